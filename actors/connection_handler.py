@@ -18,17 +18,17 @@ import msgspec
 import structlog
 
 from actors.accounting.session import accept_connection
-from actors.environment import ControllerEnvironment
-from actors.federation.door import accept_sibling, is_sibling_handshake
-from actors.names import CONSENSUS
-from actors.net.asking_managers import ManagerCall, ManagerCoroutine
-from actors.net.exchange import ReplyFrame, RequestRefusedError, RpcRequest
-from actors.net.forwarding import ForwardedConnection
-from actors.net.listener import IncomingRequest
-from actors.net.reception import SERVE, Acceptor
-from actors.net.serving import CALL_TIMEOUT_S, RATE_LIMITED, NotLeaderError, RpcService
-from actors.net.sockets import send_all
 from actors.tracer import TRACER, Span, SpanBatch
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.names import CONSENSUS
+from flurm.controller.rpc.acceptor import SERVE, Acceptor
+from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, RATE_LIMITED, NotLeaderError, RpcService
+from flurm.controller.rpc.exchange import ReplyFrame, RequestRefusedError, RpcRequest
+from flurm.controller.rpc.forwarding import ForwardedConnection
+from flurm.controller.rpc.manager_calls import ManagerCall, ManagerCoroutine
+from flurm.controller.rpc.sibling_auth import accept_sibling, is_sibling_handshake
+from flurm.net.server.listener import IncomingRequest
+from flurm.net.server.sockets import send_all
 from flurm.otp import (
     CallTimeout,
     Crash,
@@ -47,7 +47,7 @@ from flurm.otp import (
 from flurm.portable.sockets import has_hung_up
 from flurm.raft.events import TransferLeadership
 from flurm.storage.errors import StorageError
-from flurm.threads import hand_off_dispatcher, set_blocking_hook
+from flurm.util.threads import hand_off_dispatcher, set_blocking_hook
 from protocol.errors import DecodeError
 from protocol.persist import PersistTarget, detect_persist_target
 

@@ -22,13 +22,13 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors import messages as m
-from actors.environment import ControllerEnvironment
-from actors.handing_over import DiskStallDetector
-from actors.names import STATE_MANAGER
-from actors.net import bulk
-from actors.net.introductions import MembershipInfo
 from flurm.config import Config
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.ha import snapshot_sender
+from flurm.controller.ha.discovery import MembershipInfo
+from flurm.controller.ha.step_down import DiskStallDetector
+from flurm.controller.names import STATE_MANAGER
 from flurm.otp import GenServer, NoReply, Ok, Pid, Reply, Sender
 from flurm.raft import effects as e
 from flurm.raft import events as v
@@ -293,7 +293,8 @@ class Consensus(GenServer[ControllerEnvironment]):
         """Send a snapshot chunk to a peer from a background thread, because reading it blocks on the disk."""
         member, store, peers = state.server.member, state.store, state.peers
         self.system.beside(
-            lambda: bulk.send_chunk(effect, member, store, peers), "sends a snapshot chunk to another controller"
+            lambda: snapshot_sender.send_chunk(effect, member, store, peers),
+            "sends a snapshot chunk to another controller",
         )
 
     def _deliver_committed(self, state: State, entries: Any, tokens: Any) -> None:

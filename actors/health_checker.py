@@ -12,15 +12,15 @@ from typing import Any
 
 import structlog
 
-from actors.backlog import overloaded_mailboxes
-from actors.environment import ControllerEnvironment
-from actors.names import CONSENSUS, JOB_MANAGER, NODE_MANAGER, SCHEDULER, STATE_MANAGER
-from flurm.core.nodes.equipment import count_unconfined_nodes
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.mailbox_depth import overloaded_mailboxes
+from flurm.controller.names import CONSENSUS, JOB_MANAGER, NODE_MANAGER, SCHEDULER, STATE_MANAGER
+from flurm.core.nodes.gres_validation import count_unconfined_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import Job
-from flurm.health_keys import KEY_BY_TASK
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
+from flurm.util.health_keys import KEY_BY_TASK
 
 FIRST_CHECK_DELAY_S = 0.2
 INTERVAL_S = 5.0

@@ -18,27 +18,27 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors import messages as m
-from actors.backlog import is_keeping_up
-from actors.environment import ControllerEnvironment
-from actors.failures import FailureTracker
-from actors.names import CONSENSUS, NODE_MANAGER
-from actors.net.configurations import is_config_stale
-from actors.programs import backups
-from actors.programs.runner import ProgramResult, ProgramRunner, ScriptdExited
 from flurm.bridge import configure, runtime_changes
 from flurm.bridge.released_fields import for_machine_version
 from flurm.config.records import Config
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.failure_tracker import FailureTracker
+from flurm.controller.ha.config_sync import is_config_stale
+from flurm.controller.mailbox_depth import is_keeping_up
+from flurm.controller.names import CONSENSUS, NODE_MANAGER
+from flurm.controller.scripts import backup_controllers
+from flurm.controller.scripts.runner import ProgramResult, ProgramRunner, ScriptdExited
 from flurm.core import commands as c
 from flurm.core.effects import JobEnded, ProgramsChanged, Rejected
-from flurm.core.jobs import acceptance, budget
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs import budget, validation
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import TriggerKind
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.raft.events import Read
-from flurm.sched import calendars
+from flurm.sched import local_time
 from flurm.storage.state import referenced_blobs
 
 TICK_INTERVAL_S = 1.0
@@ -102,7 +102,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             if isinstance(command, c.Configure):
                 command = for_machine_version(command, self._cluster().machine_version)
             if isinstance(command, c.SubmitJob):
-                refusal = acceptance.validate_submission(self._cluster(), command)
+                refusal = validation.validate_submission(self._cluster(), command)
                 if refusal is not None:
                     return refusal
                 state.submitted += command.task_count
@@ -187,7 +187,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             with self._failures.guard("checking job time limits and deadlines"):
                 self._check_deadlines(int(self.now_s()), state)
             with self._failures.guard("updating reservations, crontabs and gang scheduling"):
-                for command in calendars.due_calendar_commands(
+                for command in local_time.due_calendar_commands(
                     self._cluster(), int(self.now_s()), self.system.env.published.active_since_s
                 ):
                     self._propose(command)
@@ -237,8 +237,10 @@ class JobManager(GenServer[ControllerEnvironment]):
 
     def _check_backup_controllers(self, state: State) -> None:
         """Fire triggers for backup controllers that have failed or come back."""
-        unreachable = backups.unreachable_backups(self._cluster(), self.system.env.config, self.system.env.peers)
-        self._fire_triggers(backups.triggers_for_change(state.unreachable_backups, unreachable))
+        unreachable = backup_controllers.unreachable_backups(
+            self._cluster(), self.system.env.config, self.system.env.peers
+        )
+        self._fire_triggers(backup_controllers.triggers_for_change(state.unreachable_backups, unreachable))
         state.unreachable_backups = unreachable
 
     def _fire_triggers(self, kinds: TriggerKind) -> None:

@@ -20,19 +20,19 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors import messages as m
-from actors.backlog import is_keeping_up
-from actors.environment import ControllerEnvironment
-from actors.failures import FailureTracker
-from actors.names import CONSENSUS
-from actors.net import agent, node_probes
-from actors.net.agents import AgentPool
-from actors.net.blob_exchange import repair_blobs
-from actors.net.doubts import SuspectNodes, backdate_for_recent_launches, select_plugin_warning
-from actors.net.signal_lines import SignalQueues
-from actors.net.silences import HeartbeatTracker
 from actors.tracer import TRACER, Span, SpanBatch
-from flurm.bridge.nodes.programs import health_check_schedule, launches_prologs
+from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, launches_prologs
+from flurm.controller import messages as m
+from flurm.controller.agent import node_probes, node_rpcs
+from flurm.controller.agent.heartbeat_timeouts import HeartbeatTracker
+from flurm.controller.agent.pool import AgentPool
+from flurm.controller.agent.signal_queues import SignalQueues
+from flurm.controller.agent.suspect_nodes import SuspectNodes, backdate_for_recent_launches, select_plugin_warning
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.failure_tracker import FailureTracker
+from flurm.controller.ha.blob_sync import repair_blobs
+from flurm.controller.mailbox_depth import is_keeping_up
+from flurm.controller.names import CONSENSUS
 from flurm.core import commands as c
 from flurm.core.effects import (
     Done,
@@ -44,7 +44,7 @@ from flurm.core.effects import (
     TerminateJob,
     WakeMoreSruns,
 )
-from flurm.core.nodes import dynamic, equipment
+from flurm.core.nodes import dynamic, gres_validation
 from flurm.core.nodes.reachability import ReachabilitySurvey
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
@@ -74,14 +74,14 @@ log = structlog.get_logger(__name__)
 class Retry(msgspec.Struct, frozen=True):
     """Timer message: retry a failed RPC task."""
 
-    task: agent.AgentTask
+    task: node_rpcs.AgentTask
     attempt: int
 
 
 class LaunchGraceExpired(msgspec.Struct, frozen=True):
     """Timer message: an accepted launch should by now be recorded in the cluster state."""
 
-    task: agent.AgentTask
+    task: node_rpcs.AgentTask
 
 
 class HeldRegistration(msgspec.Struct, frozen=True):
@@ -103,10 +103,10 @@ class State(msgspec.Struct):
     """The node manager's agent pool, in-flight RPC tasks and heartbeat tracking."""
 
     agents: AgentPool
-    in_flight: set[agent.AgentTask] = msgspec.field(default_factory=set)
-    retrying: set[agent.AgentTask] = msgspec.field(default_factory=set)
+    in_flight: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
+    retrying: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
     """Tasks with a retry timer. Heartbeats also resend node tasks, and must not add a second timer."""
-    unreached: set[agent.AgentTask] = msgspec.field(default_factory=set)
+    unreached: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
     """The tasks in `retrying` whose target did not respond."""
     missed_heartbeats: HeartbeatTracker = msgspec.field(default_factory=HeartbeatTracker)
     recheck_nodes: set[str] = msgspec.field(default_factory=set)
@@ -123,7 +123,7 @@ class State(msgspec.Struct):
     signals: SignalQueues = msgspec.field(default_factory=SignalQueues)
     suspects: SuspectNodes = msgspec.field(default_factory=SuspectNodes)
     held: dict[str, HeldRegistration] = msgspec.field(default_factory=dict)
-    accepted_launches: set[agent.AgentTask] = msgspec.field(default_factory=set)
+    accepted_launches: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
     """Launches that nodes have accepted within LAUNCH_GRACE_S."""
     peer_check: node_probes.PeerCheck = msgspec.field(default_factory=node_probes.PeerCheck)
 
@@ -159,7 +159,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self._execute_effects(effects, state)
         with self._failures.guard("checking that srun and salloc are still running"):
             for job_id in cluster.active:
-                self._start_task(agent.AgentTask(agent.TaskKind.PING_CLIENT_AFTER_OUTAGE, "", job_id), state)
+                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.PING_CLIENT_AFTER_OUTAGE, "", job_id), state)
 
     @property
     def _failures(self) -> FailureTracker:
@@ -200,7 +200,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
-            case agent.TaskResult():
+            case node_rpcs.TaskResult():
                 with self._failures.guard("processing node replies"):
                     self._handle_task_result(message, state)
             case node_probes.ProbeResult():
@@ -210,7 +210,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     )
             case RequestRegistrationLater(name):
                 state.recheck_nodes.discard(name)
-                self._start_task(agent.AgentTask(agent.TaskKind.REGISTER, name), state)
+                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, name), state)
             case HeldRegistration(command) if state.held.get(command.name) is message:
                 self.reply(state.held.pop(command.name).reply_to, Done())
             case StepDebounce():
@@ -218,11 +218,13 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case LaunchGraceExpired(task):
                 state.accepted_launches.discard(task)
                 state.in_flight.discard(task)
-                self._start_task(agent.AgentTask(agent.TaskKind.PING_CLIENT, "", task.job_id), state)
+                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.PING_CLIENT, "", task.job_id), state)
             case Retry(task, attempt):
                 state.retrying.discard(task)
                 state.unreached.discard(task)
-                (self._send_signal if task.kind is agent.TaskKind.SIGNAL else self._start_task)(task, state, attempt)
+                (self._send_signal if task.kind is node_rpcs.TaskKind.SIGNAL else self._start_task)(
+                    task, state, attempt
+                )
             case "heartbeat":
                 self._start_timer("heartbeat", self._heartbeat_interval_s(), state)
                 self._prune_deleted_nodes()
@@ -256,7 +258,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Send a reconfigure RPC to every registered, monitored node."""
         for name, node in self._cluster().nodes.items():
             if node.facts is not None and _is_monitored(node):
-                self._start_task(agent.AgentTask(agent.TaskKind.RECONFIGURE, name), state)
+                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.RECONFIGURE, name), state)
 
     def _handle_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
         """Accept a node registration, or first check with the node if the registration is unverified."""
@@ -302,7 +304,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """
         if _is_monitored(node):
             state.suspects.start_verification(unverified)
-            self._start_task(agent.AgentTask(agent.TaskKind.REGISTER, node.name), state)
+            self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, node.name), state)
         if reply_to is None:
             return
         if node.name not in state.held and state.suspects.may_have_orphan_jobs(unverified, node):
@@ -343,15 +345,15 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     STEP_DEBOUNCE_S, StepDebounce(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS))
                 )
             with self._failures.guard("sending requests to nodes"):
-                for task in agent.tasks_for_effect(
+                for task in node_rpcs.tasks_for_effect(
                     effect, self._cluster(), prologs=launches_prologs(self.system.env.config)
                 ):
-                    if task.kind is agent.TaskKind.SIGNAL:
+                    if task.kind is node_rpcs.TaskKind.SIGNAL:
                         self._enqueue_signal(task, state)
                     else:
                         self._start_task(task, state)
 
-    def _enqueue_signal(self, task: agent.AgentTask, state: State) -> None:
+    def _enqueue_signal(self, task: node_rpcs.AgentTask, state: State) -> None:
         """Queue a signal for in-order delivery, and send it if it is first."""
         job = self._cluster().jobs.get(task.job_id)
         if job is not None and any(undelivered.node == task.node for undelivered in job.pending_signals):
@@ -359,7 +361,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.signals.enqueue(task)
         self._send_signal(task, state)
 
-    def _send_signal(self, task: agent.AgentTask, state: State, attempt: int = 0) -> None:
+    def _send_signal(self, task: node_rpcs.AgentTask, state: State, attempt: int = 0) -> None:
         """Send a signal if it is first in its queue. If it is obsolete, send the next one instead."""
         next_task = task if state.signals.is_first(task) and task not in state.in_flight else None
         while next_task is not None:
@@ -367,7 +369,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             next_task, attempt = None if next_task in state.in_flight else state.signals.dequeue(next_task), 0
         self._persist_signal_queue(task, state)
 
-    def _handle_signal_result(self, result: agent.TaskResult, state: State) -> None:
+    def _handle_signal_result(self, result: node_rpcs.TaskResult, state: State) -> None:
         """Advance the signal queue after a delivery attempt. Only an unreachable node blocks the queue."""
         if not (result.done or result.reached):
             state.signals.mark_blocked(result.task)
@@ -375,7 +377,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self._send_signal(next_task, state)
         self._persist_signal_queue(result.task, state)
 
-    def _persist_signal_queue(self, task: agent.AgentTask, state: State) -> None:
+    def _persist_signal_queue(self, task: node_rpcs.AgentTask, state: State) -> None:
         """Propose an update of a job's undelivered signals, if they have changed."""
         command = state.signals.persist_command(task, int(self.now_s()))
         if command is not None and self.system.env.published.is_active_leader and self._cluster().machine_version >= 2:
@@ -391,12 +393,12 @@ class NodeManager(GenServer[ControllerEnvironment]):
         if self.system.env.published.is_active_leader and not all(waiter.is_notified for waiter in steps.waiting):
             self.cast(CONSENSUS, m.propose(c.WakeWaitingSteps(debounce.job_id, now_s=int(self.now_s()))))
 
-    def _start_task(self, task: agent.AgentTask, state: State, attempt: int = 0) -> None:
+    def _start_task(self, task: node_rpcs.AgentTask, state: State, attempt: int = 0) -> None:
         """Give a task to an agent, unless it is in flight or obsolete, or this is not the active leader."""
         cluster = self._cluster()
         if not self.system.env.published.is_active_leader:
             return
-        if task in state.in_flight or not agent.is_task_needed(task, cluster, is_retry=attempt > 0):
+        if task in state.in_flight or not node_rpcs.is_task_needed(task, cluster, is_retry=attempt > 0):
             return
         state.in_flight.add(task)
         state.requests += 1
@@ -404,14 +406,14 @@ class NodeManager(GenServer[ControllerEnvironment]):
         system, target = self.system, self.pid
         state.agents.start(task, attempt, cluster, lambda result: system.info(target, result))
 
-    def _handle_task_result(self, result: agent.TaskResult, state: State) -> None:
+    def _handle_task_result(self, result: node_rpcs.TaskResult, state: State) -> None:
         """Process an RPC result: update the node's liveness, propose its commands and retry a failure."""
-        if result.done and result.task.kind is agent.TaskKind.LAUNCH:
+        if result.done and result.task.kind is node_rpcs.TaskKind.LAUNCH:
             state.accepted_launches.add(result.task)
             self.send_after(LAUNCH_GRACE_S, LaunchGraceExpired(result.task))
         else:
             state.in_flight.discard(result.task)
-        if result.task.kind is agent.TaskKind.SIGNAL:
+        if result.task.kind is node_rpcs.TaskKind.SIGNAL:
             self._handle_signal_result(result, state)
         name = result.task.node
         attributes: dict[str, str | int] = {"node": name, "job": result.task.job_id, "error": result.error}
@@ -435,7 +437,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self._report_blocked_launch(result)
         if not result.reached and name not in state.missed_heartbeats.by_node:
             log.info("node did not answer", node=name, reason=result.error)
-        if result.task.kind in (agent.TaskKind.PING, agent.TaskKind.REGISTER):
+        if result.task.kind in (node_rpcs.TaskKind.PING, node_rpcs.TaskKind.REGISTER):
             if not result.reached:
                 self._handle_missed_ping(name, state)
             return
@@ -446,7 +448,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             delay_s = result.retry_after_s or RETRY_DELAYS_S[min(result.attempt, len(RETRY_DELAYS_S) - 1)]
             self.send_after(delay_s, Retry(result.task, result.attempt + 1))
 
-    def _report_blocked_launch(self, result: agent.TaskResult) -> None:
+    def _report_blocked_launch(self, result: node_rpcs.TaskResult) -> None:
         """Report a stuck launch or a missing job script, and start repairing the script.
 
         The job shows as RUNNING regardless, so the administrator would not notice otherwise.
@@ -539,7 +541,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 ) and name not in state.missed_heartbeats.by_node:
                     self._mark_suspect(node, problem)
                 if _is_monitored(node):
-                    lacks_gres_report = equipment.needs_gres_report(cluster, node)
+                    lacks_gres_report = gres_validation.needs_gres_report(cluster, node)
                     lost_launches = state.suspects.expired_launches(
                         name, cluster, self.system.env.config.max_missed_heartbeats
                     )
@@ -550,7 +552,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
                         or name in state.suspects.awaiting_registration
                     )
                     self._start_task(
-                        agent.AgentTask(agent.TaskKind.REGISTER if should_register else agent.TaskKind.PING, name),
+                        node_rpcs.AgentTask(
+                            node_rpcs.TaskKind.REGISTER if should_register else node_rpcs.TaskKind.PING, name
+                        ),
                         state,
                     )
             if node.lost and node.is_up:
@@ -558,7 +562,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
             if job.pinged_by:
-                self._ping_submitter(agent.TaskKind.PING_CLIENT, job_id, state)
+                self._ping_submitter(node_rpcs.TaskKind.PING_CLIENT, job_id, state)
             if job.completing:
                 self._execute_effects((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
             elif job.state is JobState.RUNNING and job.launch == "wanted":
@@ -566,7 +570,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             elif job.suspension.unacked_nodes:
                 self._execute_effects((SyncSuspendState(job_id, job.suspension.unacked_nodes),), state)
             elif job.is_interactive and self.system.env.config.inactive_limit:
-                self._ping_submitter(agent.TaskKind.CHECK_INACTIVE, job_id, state)
+                self._ping_submitter(node_rpcs.TaskKind.CHECK_INACTIVE, job_id, state)
 
     def _mark_suspect(self, node: Node, problem: str) -> None:
         """Report a suspect node and mark it as not responding."""
@@ -574,12 +578,12 @@ class NodeManager(GenServer[ControllerEnvironment]):
         if node.is_up and is_keeping_up(self.system, CONSENSUS):
             self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(node.name,))))
 
-    def _ping_submitter(self, kind: agent.TaskKind, job_id: int, state: State) -> None:
+    def _ping_submitter(self, kind: node_rpcs.TaskKind, job_id: int, state: State) -> None:
         """Check that a job's srun or salloc is alive, unless a retry is already scheduled.
 
         The retry timer carries the attempt count, which would be lost if it fired while another check was in flight.
         """
-        if (task := agent.AgentTask(kind, "", job_id)) not in state.retrying:
+        if (task := node_rpcs.AgentTask(kind, "", job_id)) not in state.retrying:
             self._start_task(task, state)
 
     def _run_health_checks(self, state: State) -> float:
@@ -588,7 +592,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         if checks.interval_s and self.system.env.published.is_active_leader:
             cluster = self._cluster()
             for name in checks.due_nodes(cluster, state.last_health_checked):
-                self._start_task(agent.AgentTask(agent.TaskKind.HEALTH, name), state)
+                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.HEALTH, name), state)
             state.last_health_checked = checks.last_in_batch(cluster, state.last_health_checked)
         return checks.tick_s or HEALTH_TICK_S
 

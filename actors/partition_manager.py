@@ -11,9 +11,9 @@ from typing import Any, TypeAlias
 
 import structlog
 
-from actors import messages as m
-from actors.environment import ControllerEnvironment
-from actors.names import CONSENSUS
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.names import CONSENSUS
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.nodes import partitions

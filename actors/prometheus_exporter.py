@@ -23,18 +23,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 import structlog
 
-from actors.environment import ControllerEnvironment
-from actors.published import WebUiStatus
 from flurm.config import Config
 from flurm.config.addresses import uses_ipv6
-from flurm.config.nearby import CONTROL_SOCKET, REST_SOCKET
+from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
 from flurm.config.records import bracket_ipv6
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.published import WebUiStatus
 from flurm.net.ports import listen_on_families
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.otp.specs import resolve_start
 
 if TYPE_CHECKING:
-    from actors.net.http_servers import HttpServerGroup
+    from flurm.net.server.http_servers import HttpServerGroup
 
 APP_BY_SOCKET = {
     CONTROL_SOCKET: ("flurm.web.app:create_control_app", "ControlSocketConnection"),
@@ -43,7 +43,7 @@ APP_BY_SOCKET = {
 }
 """Maps a socket's file name (None for TCP) to its application and the `http_servers` class that controls access."""
 SOCKET_MODES = {CONTROL_SOCKET: 0o600, REST_SOCKET: 0o666}
-APP_MODULES = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.page", "flurm.web.rest")
+APP_MODULES = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.routes", "flurm.web.rest")
 """A running application holds functions of these modules, so it must be recreated when they are upgraded."""
 DEFAULT_HOST = "127.0.0.1"
 _Opened = TypeVar("_Opened")
@@ -98,7 +98,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
 
     def _start_servers(self, sockets: Iterable[socket.socket]) -> HttpServerGroup:
         """Start an HTTP server on each socket, and publish and return the servers."""
-        from actors.net import http_servers
+        from flurm.net.server import http_servers
 
         servers = []
         for sock in sockets:

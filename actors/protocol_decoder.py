@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.environment import ControllerEnvironment
+from flurm.controller.environment import ControllerEnvironment
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from protocol.codec import body_class, decode_body, message_name, prepare
 from protocol.constants import MessageType

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from actors.environment import ControllerEnvironment
-from flurm.bridge.shown.kept import ResponseCache
+from flurm.bridge.info.response_cache import ResponseCache
+from flurm.controller.environment import ControllerEnvironment
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.portable import kernel
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from actors import messages as m
-from actors.environment import ControllerEnvironment
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.budget import OverBudget

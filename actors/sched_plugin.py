@@ -20,17 +20,17 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors import messages as m
-from flurm.os_errors import describe_error
+from flurm.controller import messages as m
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.policies import Policy
+from flurm.util.os_errors import describe_error
 
 BUILTIN_PLUGINS = {
     "flurm_sched_fifo": "flurm.sched.policies:Fifo",
     "flurm_sched_backfill": "flurm.sched.policies:Backfill",
     "flurm_sched_fairshare": "flurm.sched.policies:Fairshare",
 }
-CACHING_PACKAGES = ("flurm.sched.", "flurm.core.places.", "flurm.core.policy.")
+CACHING_PACKAGES = ("flurm.sched.", "flurm.core.select.", "flurm.core.policy.")
 """The packages whose results a policy caches between cycles."""
 
 log = structlog.get_logger(__name__)

@@ -20,23 +20,23 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors import messages as m
-from actors.environment import ControllerEnvironment
-from actors.handing_over import FailureStreak
-from actors.names import CONSENSUS, PLUGIN_SUP, QUEUE_MANAGER, STATE_MANAGER
 from actors.sched_plugin import BUILTIN_PLUGINS
 from actors.tracer import TRACER, Span, SpanBatch
-from flurm.bridge.users import groups_of
+from flurm.bridge.name_service import groups_of
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.ha.step_down import FailureStreak
+from flurm.controller.names import CONSENSUS, PLUGIN_SUP, QUEUE_MANAGER, STATE_MANAGER
 from flurm.core.commands import ApplyPlan, DecayUsage
 from flurm.core.effects import PlanChunkApplied
 from flurm.core.records.cluster import Cluster
 from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
-from flurm.sched import reckoning
-from flurm.sched.admission import admit_queue, completing_partitions
-from flurm.sched.pieces import split_plan
-from flurm.sched.selection import FIFO, PluginChain
-from flurm.sched.verdict import Plan
+from flurm.sched.partition_access import admit_queue, completing_partitions
+from flurm.sched.plan_batches import split_plan
+from flurm.sched.plugin_chain import FIFO, PluginChain
+from flurm.sched.priority import decay
+from flurm.sched.results import Plan
 
 PLUGIN_TIMEOUT_S = 30.0
 JOBS_PER_TIMEOUT = 100_000
@@ -319,7 +319,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         if env.published.is_active_leader and not state.updating_priorities:
             with env.failures.guard("recalculating job priorities"):
                 now_s, dampening = int(self.now_s()), env.config.fair_share_dampening_factor
-                for command in reckoning.due_priority_commands(
+                for command in decay.due_priority_commands(
                     env.published.cluster, now_s, dampening, env.published.active_since_s
                 ):
                     state.updating_priorities = True

@@ -18,15 +18,16 @@ from typing import Any, TypeVar
 import msgspec
 import structlog
 
-from actors import messages as m
-from actors.environment import ControllerEnvironment
-from actors.names import CONSENSUS, FEDERATION_MANAGER, JOB_MANAGER, NODE_MANAGER, SCHEDULER
-from actors.net.routing import LEADER_CHANGE_REASONS
-from actors.published import PublishedState
-from actors.snapshots import write_snapshot
-from flurm.accounting.chronicle import events_for_change
-from flurm.core import commands, machine, snapshot
+from flurm.accounting.events import events_for_change
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.names import CONSENSUS, FEDERATION_MANAGER, JOB_MANAGER, NODE_MANAGER, SCHEDULER
+from flurm.controller.published import PublishedState
+from flurm.controller.rpc.routing import LEADER_CHANGE_REASONS
+from flurm.controller.snapshots import write_snapshot
+from flurm.core import commands, snapshot, versions
 from flurm.core.apply import apply
+from flurm.core.change_set import apply_tracked
 from flurm.core.effects import (
     Effect,
     JobEnded,
@@ -39,14 +40,13 @@ from flurm.core.effects import (
 )
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
-from flurm.core.watching import apply_tracked
-from flurm.os_errors import describe_error
 from flurm.otp import GenServer, NoReply, Ok, Sender
-from flurm.raft import machine as log_machine
+from flurm.raft import machine_versions as log_machine
 from flurm.raft.effects import TakeSnapshot
 from flurm.raft.events import SnapshotTaken
 from flurm.raft.records import Configuration, Entry, EntryKind
 from flurm.storage.errors import BlobsLostError, StorageError
+from flurm.util.os_errors import describe_error
 
 SNAPSHOT_RETRY = "snapshot again"
 SNAPSHOT_COOLDOWN_ENDED = "snapshot rested"
@@ -173,7 +173,7 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _switch_machine_version(self, cluster: Cluster, entry: Entry) -> Cluster:
         """Return the cluster after an entry that changes the machine version. Raises if it is unsupported."""
         return self._require_supported_version(
-            lambda: machine.switch_version(cluster, log_machine.decode(entry.payload))
+            lambda: versions.switch_version(cluster, log_machine.decode(entry.payload))
         )
 
     def _require_supported_version(self, build: Callable[[], Cluster]) -> Cluster:
@@ -182,7 +182,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         def build_and_check() -> Cluster:
             """Build the cluster state and check that this release supports its machine version."""
             cluster = build()
-            machine.check_supported(cluster.machine_version, self.system.env.machine_versions())
+            versions.check_supported(cluster.machine_version, self.system.env.machine_versions())
             return cluster
 
         return self._read_or_stop(build_and_check)
@@ -194,7 +194,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         """
         try:
             return read()
-        except machine.UnsupportedVersionError as error:
+        except versions.UnsupportedVersionError as error:
             log.error("this release cannot read the cluster state; stopping the controller", reason=str(error))
             self.system.env.control.fail(str(error))
             raise

@@ -26,11 +26,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from bench import against, load, members, profile, report, wire
+from bench import load, members, profile, regression, report, wire
+from bench.clusters import BenchCluster, FlurmCluster, SlurmCluster
 from bench.compare import run_comparison
 from bench.differences import RegressionReport
 from bench.measures import FULL, QUICK
-from bench.sides import BenchCluster, FlurmCluster, SlurmCluster
 
 CLUSTER_TYPES: dict[str, list[type[BenchCluster]]] = {
     "both": [SlurmCluster, FlurmCluster],
@@ -88,9 +88,9 @@ def _run_cluster_benchmark(arguments: argparse.Namespace, directory: Path) -> in
         print(members.measure(directory, load.build_load_generator(directory), arguments.quick, progress))
         return 0
     if arguments.against:
-        sizes = against.QUICK if arguments.quick else against.FULL
+        sizes = regression.QUICK if arguments.quick else regression.FULL
         rounds = arguments.rounds or sizes.rounds
-        changes = against.measure(arguments.against, replace(sizes, rounds=rounds), directory, progress)
+        changes = regression.measure(arguments.against, replace(sizes, rounds=rounds), directory, progress)
         _output_report(changes, arguments.json)
         return 0 if changes.passed else 1
     results = run_comparison(

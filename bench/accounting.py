@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from protocol import messages as w
 from protocol.constants import BATCH_STEP, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
-from protocol.nested import NestedMessage, pack_messages
+from protocol.dbd_nested import NestedMessage, pack_messages
 from protocol.versions import Version
 from tests.accounting import past
 from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason

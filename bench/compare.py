@@ -18,7 +18,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
 
-from bench import crowd, measures, sched_pass, steps
+from bench import large_cluster, measures, sched_pass, steps
+from bench.clusters import BenchCluster, FlurmCluster, StockSlurmCluster
 from bench.load import BenchError, build_load_generator
 from bench.measures import WorkloadSizes
 from bench.report import (
@@ -33,7 +34,6 @@ from bench.report import (
     at_least_times,
     at_most,
 )
-from bench.sides import BenchCluster, FlurmCluster, StockSlurmCluster
 from protocol import native
 
 Progress = Callable[[str], None]
@@ -152,13 +152,13 @@ class Comparison:
         """Measure whether a job still starts quickly when many other nodes are unreachable."""
         if not self.sizes.check_budgets or FlurmCluster not in self.cluster_types:
             return
-        for unreachable in (0, crowd.NODES // 2):
-            self.progress(f"{crowd.NODES} nodes, {unreachable} of them unreachable")
-            with crowd.LargeCluster(
+        for unreachable in (0, large_cluster.NODES // 2):
+            self.progress(f"{large_cluster.NODES} nodes, {unreachable} of them unreachable")
+            with large_cluster.LargeCluster(
                 Path(mkdtemp(dir=self.directory)), build_load_generator(self.directory), unreachable
             ) as cluster:
                 latencies_ms = [measures.start_latency(cluster).running_ms for _ in range(self.sizes.starts)]
-            label = f"{crowd.NODES:,} nodes, {unreachable} unreachable, sbatch to running"
+            label = f"{large_cluster.NODES:,} nodes, {unreachable} unreachable, sbatch to running"
             self._add_row(label, "ms", {FLURM_LABEL: statistics.median(latencies_ms)}, at_most(50, "ms"))
 
     def _measure_scheduling_pass(self) -> None:

@@ -31,8 +31,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import flurm
+from bench.clusters import NODE_CPUS, FlurmCluster
 from bench.load import BenchError
-from bench.sides import NODE_CPUS, FlurmCluster
 
 TASKS, ROUNDS = 2_000, 5
 TIMEOUT_S = 300

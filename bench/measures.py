@@ -25,8 +25,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench import sched_pass
+from bench.clusters import BenchCluster
 from bench.load import BenchError
-from bench.sides import BenchCluster
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import queue_order
 

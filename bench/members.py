@@ -28,9 +28,9 @@ from typing import Any
 
 import flurm.bridge.configure as configure
 from bench.checkout import THIS_CHECKOUT, Checkout
+from bench.clusters import SLURM_CONF_PATH, STARTUP_TIMEOUT_S, BenchCluster
 from bench.load import BenchError, LoadResult
 from bench.measures import disk_syncs_per_second
-from bench.sides import SLURM_CONF_PATH, STARTUP_TIMEOUT_S, BenchCluster
 from flurm.config import Config
 from flurm.core import commands
 from flurm.core.apply import apply

@@ -28,21 +28,21 @@ from unittest import mock
 import psutil
 from msgspec.structs import replace
 
-from actors import messages as m
-from actors.environment import ControllerEnvironment
 from bench.load import BenchError
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import queries
 from flurm.cli.daemons import logs
-from flurm.collector import tune_gc, untrack_map_nodes
 from flurm.config import load
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
 from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch, Rejected, TerminateJob
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import JobSpec, Script
 from flurm.core.records.nodes import NodeFacts
 from flurm.otp import GenServer, NoReply, Ok, Response
+from flurm.util.gc_tuning import tune_gc, untrack_map_nodes
 from protocol.messages import JobInfoRequest
 from protocol.versions import NEWEST
 from tests.application.controllers import write_config

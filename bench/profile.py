@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.clusters import BenchCluster, FlurmCluster
 from bench.load import BenchError, LoadResult, build_load_generator
 from bench.measures import PING_THREADS, SUBMIT_THREADS
-from bench.sides import BenchCluster, FlurmCluster
 
 SAMPLE_RATE_HZ = 200
 LISTED_JOBS = 10_000

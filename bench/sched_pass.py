@@ -33,19 +33,19 @@ from immutables import Map
 from flurm.core.commands import BatchEnded, SubmitJob, UpdatePartition
 from flurm.core.records.cluster import AccountingSettings, Cluster, Settings
 from flurm.core.records.enums import JobState, NodeState
+from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Allocation, Job, JobSpec, NodeShare
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.registry import CPU, ROOT, Association, Qos, Row, User, with_cluster
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.resources import Resources
 from flurm.core.records.scheduling import PreemptSettings, PrioritySettings, PriorityWeights, SchedulingSettings
-from flurm.core.records.sharing import intern_job
 from flurm.core.records.tables import put_new_jobs
-from flurm.sched.likeness import get_key_cache
+from flurm.sched.cache.equivalence_keys import get_key_cache
+from flurm.sched.diagnostics.what_if import WhatIfSimulation
 from flurm.sched.plan import Plan, plan
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import PendingQueue, queue_order
-from flurm.sched.replay import WhatIfSimulation
 
 NODES, CPUS, PENDING = 1_000, 16, 10_000
 

@@ -7,9 +7,9 @@ import statistics
 from collections.abc import Callable
 from typing import NamedTuple
 
+from bench.clusters import BenchCluster
 from bench.load import BenchError
 from bench.measures import WorkloadSizes
-from bench.sides import BenchCluster
 
 _WAIT_FOR_IDLE = 'while [ -n "$(squeue -h)" ]; do sleep 0.05; done'
 

@@ -28,24 +28,24 @@ from typing import Any
 import msgspec
 from immutables import Map
 
-from actors.net.exchange import RpcRequest
-from actors.net.serving import RpcService
-from actors.published import Published
-from actors.surroundings import BaseEnvironment
-from bench import clib, sched_pass
+from bench import c_encoder, sched_pass
 from bench.load import BenchError
 from bench.report import FLURM_LABEL, Budget, ReportRow, at_most, format_rows
+from flurm.bridge.info.response_cache import ResponseCache
+from flurm.bridge.info.stats import Counters
 from flurm.bridge.sackds import SackdTable
-from flurm.bridge.shown.kept import ResponseCache
-from flurm.bridge.shown.stats import Counters
 from flurm.config.records import Config
+from flurm.controller.base_environment import BaseEnvironment
+from flurm.controller.published import Published
+from flurm.controller.rpc.dispatch import RpcService
+from flurm.controller.rpc.exchange import RpcRequest
 from flurm.core.records.cluster import Cluster
 from protocol import native, versions
 from protocol.auth import Authenticator, Identity, Signer, credential_id
 from protocol.codec import decode_body, encode_body
 from protocol.constants import NO_VAL, MessageType
+from protocol.encode_cache import clear_encode_caches
 from protocol.exchange import make_reply, make_request
-from protocol.forms import clear_encode_caches
 from protocol.frame import Frame, decode_frame
 from protocol.messages import JobInfo, JobInfoRequest, JobInfoResponse, ReturnCode, SubmitResponse
 from protocol.versions import Version
@@ -155,11 +155,13 @@ def _measure_listings(
     packed = encode_body(MessageType.RESPONSE_JOB_INFO, JobInfoResponse(record_count=jobs, jobs=records), version)
     cold_ms = statistics.median(_time_cold_encode_ms(packed, version) for _ in range(repeats))
     c_ms: float | None = None
-    if clib.is_available():
+    if c_encoder.is_available():
         try:
             with tempfile.TemporaryDirectory() as directory:
                 c_ms = statistics.median(
-                    clib.measure_pack_ms(records, version, packed[_JOB_INFO_HEADER_BYTES:], repeats, Path(directory))
+                    c_encoder.measure_pack_ms(
+                        records, version, packed[_JOB_INFO_HEADER_BYTES:], repeats, Path(directory)
+                    )
                 )
         except BenchError as error:
             progress(str(error))

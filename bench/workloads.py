@@ -17,7 +17,7 @@ from contextlib import ExitStack, closing
 from itertools import accumulate, islice
 from random import Random
 
-from flurm.simulation.workload.figures import CompletedJob, mean_slowdown, utilisation
+from flurm.simulation.workload.metrics import CompletedJob, mean_slowdown, utilisation
 from flurm.simulation.workload.traces import TraceJob
 from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 

@@ -23,9 +23,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from flurm import api
 from flurm.api.handle import JobWaiter, OutputFollower, Stream
-from flurm.api.names import JobRef
-from flurm.client.following import poll_delays
-from flurm.threads import create_thread_pool
+from flurm.api.job_refs import JobRef
+from flurm.client.job_monitor import poll_delays
+from flurm.util.threads import create_thread_pool
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

@@ -18,7 +18,7 @@ from protocol.compiler import get_codec, locate_error
 from protocol.constants import MESSAGE_BOUNDS, DbdMessageType, MessageType
 from protocol.errors import DecodeError, EncodeError
 from protocol.message_types import FORMER_NAMES
-from protocol.programs import get_native_program
+from protocol.native_compiler import get_native_program
 from protocol.schema import BODIES, Record
 
 __all__ = [

@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from protocol import forms, wire
+from protocol import encode_cache, wire
 from protocol.layout import SchemaError, iter_field_names, iter_fields, minimum_size, resolve_layout
 from protocol.schema import (
     EXPRESSION_NAMES,
@@ -77,8 +77,8 @@ class CodecWriter:
             "_bytes": bytes,
             "_read_bits": wire.read_bits,
             "_bits_form": wire.encode_bits,
-            "_text": forms.STRING_CACHE,
-            "_text_form": forms.encode_string,
+            "_text": encode_cache.STRING_CACHE,
+            "_text_form": encode_cache.encode_string,
             "_values": msgspec.structs.astuple,
             "_join": b"".join,
             "_read_address": wire.read_address,
@@ -471,7 +471,9 @@ class PackWriter(CodecWriter):
         elif len(run) == 1:
             self.emit_value(values, run[0].type, run[0].name)
         elif run:
-            self.add_chunk(f"{self.add_constant('k', forms.FieldRunCache(field.type for field in run))}[{values}]", run)
+            self.add_chunk(
+                f"{self.add_constant('k', encode_cache.FieldRunCache(field.type for field in run))}[{values}]", run
+            )
 
     def emit_scalars(self, run: tuple[Field, ...]) -> None:
         if len(run) <= _MAX_CACHED_SCALARS and all(map(_is_cacheable, run)):
@@ -497,7 +499,7 @@ class PackWriter(CodecWriter):
         field = Field(name, wire_type)
         if _is_cacheable(field):
             self._cacheable_fields.append(field)
-        elif wire_type is string and name in forms.UNCACHED_FIELDS:
+        elif wire_type is string and name in encode_cache.UNCACHED_FIELDS:
             self.add_chunk(f"_text_form({self.field_variable(name)})", name)
         elif isinstance(wire_type, Nested):
             self._emit_nested(name, wire_type.record)
@@ -516,7 +518,7 @@ class PackWriter(CodecWriter):
         if not all(isinstance(field.type, Scalar) and _is_cacheable(field) for field in iter_fields(record.WIRE)):
             self.emit_value(self.field_variable(name), Nested(record), name)
             return
-        cache = forms.NestedRecordCache(record, self.get_codec(record, self.version).pack)
+        cache = encode_cache.NestedRecordCache(record, self.get_codec(record, self.version).pack)
         self.add_chunk(f"{self.add_constant('k', cache)}[_values({self.field_variable(name)})]", name)
 
     def emit_value(self, source: str, wire_type: WireType, label: str) -> None:
@@ -654,7 +656,11 @@ _MAX_CACHED_SCALARS = 4
 def _is_cacheable(field: Field) -> bool:
     """Return whether a field can be part of an encode cache key."""
     is_simple = isinstance(field.type, Scalar) or field.type in (string, longdouble, bits)
-    return is_simple and field.type is not double and field.name not in forms.UNCACHED_FIELDS | forms.PER_USER_FIELDS
+    return (
+        is_simple
+        and field.type is not double
+        and field.name not in encode_cache.UNCACHED_FIELDS | encode_cache.PER_USER_FIELDS
+    )
 
 
 def _count(count: int, min_element_size: int, data: bytes, offset: int) -> None:

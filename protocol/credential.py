@@ -14,7 +14,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from protocol.auth.authority import NoneSigner
+from protocol.auth.authenticator import NoneSigner
 from protocol.auth.identity import Signer, check_uid_restriction
 from protocol.auth.munge import ANY, Credential, ForgedCredential, MalformedCredential, MungeKey, unseal
 from protocol.auth.net_claims import LegacyNetClaim, NetClaim

@@ -16,10 +16,10 @@ import msgspec
 
 from protocol.codec import message_name
 from protocol.compiler import recover_partial_records, resolve_layout
+from protocol.dbd_nested import unpack_messages, unpack_relay
+from protocol.describe_values import decode_enum_names, format_epoch, format_scalar, sentinel_name
 from protocol.errors import DecodeError
-from protocol.meaning import decode_enum_names, format_epoch, format_scalar, sentinel_name
 from protocol.messages import DbdMessages, DbdRelay
-from protocol.nested import unpack_messages, unpack_relay
 from protocol.schema import (
     EXPRESSION_NAMES,
     Body,

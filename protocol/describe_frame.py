@@ -27,9 +27,9 @@ from protocol.constants import (
     HeaderFlag,
 )
 from protocol.describe import DisplayNode, describe, describe_partial
+from protocol.describe_values import format_enum_value, format_epoch
 from protocol.frame import AuthSection, Frame
-from protocol.kinds import MalformedMessageError, RecordedMessage
-from protocol.meaning import format_enum_value, format_epoch
+from protocol.recorded_messages import MalformedMessageError, RecordedMessage
 
 __all__ = ["describe_failure", "describe_message", "format_title", "hexdump"]
 

@@ -207,7 +207,7 @@ Left(j, n) ==
 
 Unreported(j, n) == {e \in ends : e[1] = j /\ e[3] = n}
 (* EpilogDone: the node is clean.  It says so after all its other reports  *)
-(* of the job (actors/node_daemon/reporter.py keeps them in order).        *)
+(* of the job (actors/flurmd/reporter.py keeps them in order).        *)
 EpilogDone(j, n) ==
     /\ n \in job[j].completing /\ up[n]
     /\ (Here(j, n) = {} /\ Over(j) \subseteq seen) \/ Bug = "node freed while the job runs"

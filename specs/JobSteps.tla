@@ -1,7 +1,7 @@
 ------------------------------ MODULE JobSteps ------------------------------
 (***************************************************************************)
 (* The life cycle of jobs with steps in them: every behaviour of           *)
-(* JobLifeCycle, and beside it what flurm/core/jobs/steps.py and the node  *)
+(* JobLifeCycle, and beside it what flurm/core/steps/lifecycle.py and the node  *)
 (* daemon make of srun.                                                    *)
 (*                                                                         *)
 (* A share is <<job, restarts, step, node>>: what one step has of a node,  *)

@@ -6,7 +6,7 @@
 (* its plan travels through the log as ApplyPlan.  Meanwhile jobs end,     *)
 (* others are cancelled, nodes drain, and a leader that was replaced may   *)
 (* have a plan of its own under way.  So whoever applies a plan looks      *)
-(* again (flurm.core.places.placement.check_still_free), and a start that no      *)
+(* again (flurm.core.select.placement.check_still_free), and a start that no      *)
 (* longer fits is left out.                                                *)
 (*                                                                         *)
 (* Plan is EASY backfill (flurm.sched.plan with depth 1): jobs in order;   *)
@@ -90,7 +90,7 @@ Idle == [n \in Nodes |-> IF n \in drained THEN 0 ELSE Cpus]
 FreeNow == Less(Idle, used)
 Back(runs, limits, time) == Total(runs, {j \in DOMAIN runs : limits[j] <= time})
 FreeThen(free, runs, limits, time) == Least(Idle, Plus(free, Back(runs, limits, time)))
-Fenced(j, time, free) ==   \* flurm.sched.reserved.Fence
+Fenced(j, time, free) ==   \* flurm.sched.reservations.Fence
     [n \in Nodes |-> IF \E r \in booked : r.node = n /\ time <= r.at /\ r.at < time + Shapes[j].limit THEN 0 ELSE free[n]]
 
 NoPromise == [at |-> 99, spare |-> Nothing]
@@ -211,7 +211,7 @@ Tick ==
     /\ UNCHANGED <<queue, alloc, used, drained, plans, starts, drains, bookings>>
 
 IsClear(r) == \A j \in Running : alloc[j][r.node] > 0 => left[j] <= r.at
-Reserve(r) ==   \* flurm.core.reservations.choosing.clash
+Reserve(r) ==   \* flurm.core.reservations.selection.clash
     /\ bookings < MaxBookings /\ IsClear(r)
     /\ booked' = booked \cup {r} /\ bookings' = bookings + 1
     /\ plans' = Dropped(plans)

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from specs import recorded, tlc, traces
+from specs import simulator_runs, tlc, traces
 from specs.models import MODELS, MUTANTS, Model
 
 _TIMEOUT_S = {"default": 900.0, "mutant": 300.0, "large": None}
@@ -93,8 +93,12 @@ def _check_all(models: list[Model], workers: int, output_dir: Path | None, with_
     print(f"{'spec and model':<52} {'generated':>10} {'distinct':>9} {'depth':>5} {'seconds':>7}  result", flush=True)
     rows = [_print_row(_run_model_check(model, workers, output_dir)) for model in models]
     if with_traces:
-        rows.append(_print_row(_run_trace_check("TraceRaft", "simulations of the Raft core", recorded.check_raft)))
-        rows.append(_print_row(_run_trace_check("TraceJob", "simulations of a full cluster", recorded.check_cluster)))
+        rows.append(
+            _print_row(_run_trace_check("TraceRaft", "simulations of the Raft core", simulator_runs.check_raft))
+        )
+        rows.append(
+            _print_row(_run_trace_check("TraceJob", "simulations of a full cluster", simulator_runs.check_cluster))
+        )
     for row in rows:
         if row.failure:
             print(f"\n{row.title}\n{row.failure}")

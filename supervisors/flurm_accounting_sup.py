@@ -7,7 +7,7 @@ SPEC = Supervisor(
     intensity=10,
     period_s=60,
     children=(
-        Child("flurm_bookkeeper", "actors.accounting.bookkeeper:AccountingWriter"),
+        Child("flurm_bookkeeper", "actors.accounting.writer:AccountingWriter"),
         Child("flurm_accounting_sessions", "supervisors.flurm_accounting_sessions:SPEC"),
     ),
 )

@@ -7,6 +7,6 @@ SPEC = Supervisor(
     intensity=100,
     period_s=10,
     children=(
-        Child("flurm_sibling_line", "actors.federation.line:OutboundSibling", restart=TEMPORARY, shutdown_ms=1000),
+        Child("flurm_sibling_line", "actors.federation.outbound:OutboundSibling", restart=TEMPORARY, shutdown_ms=1000),
     ),
 )

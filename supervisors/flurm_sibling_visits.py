@@ -7,6 +7,6 @@ SPEC = Supervisor(
     intensity=100,
     period_s=10,
     children=(
-        Child("flurm_sibling_visit", "actors.federation.visit:InboundSibling", restart=TEMPORARY, shutdown_ms=1000),
+        Child("flurm_sibling_visit", "actors.federation.inbound:InboundSibling", restart=TEMPORARY, shutdown_ms=1000),
     ),
 )

@@ -13,6 +13,6 @@ SPEC = Supervisor(
         Child("flurm_metrics_sup", "supervisors.flurm_metrics_sup:SPEC"),
         Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),
         Child("flurm_federation_sup", "supervisors.flurm_federation_sup:SPEC"),
-        Child("flurm_replica_checker", "actors.replicas.checker:ReplicaChecker"),
+        Child("flurm_replica_checker", "actors.replica_checker:ReplicaChecker"),
     ),
 )

@@ -6,5 +6,5 @@ SPEC = Supervisor(
     strategy=SIMPLE_ONE_FOR_ONE,
     intensity=1000,
     period_s=10,
-    children=(Child("flurmd_handler", "actors.node_daemon.handler:Handler", shutdown_ms=5000),),
+    children=(Child("flurmd_handler", "actors.flurmd.handler:Handler", shutdown_ms=5000),),
 )

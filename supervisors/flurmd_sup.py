@@ -10,10 +10,10 @@ SPEC = Supervisor(
     intensity=10,
     period_s=60,
     children=(
-        Child("flurmd_steps", "actors.node_daemon.steps:StepTracker", shutdown_ms=10_000),
-        Child("flurmd_reporter", "actors.node_daemon.reporter:Reporter"),
-        Child("flurmd_sruns", "actors.node_daemon.sruns:SrunNotifier"),
-        Child("flurmd_registrar", "actors.node_daemon.registrar:Registrar", shutdown_ms=15_000),
+        Child("flurmd_steps", "actors.flurmd.steps:StepTracker", shutdown_ms=10_000),
+        Child("flurmd_reporter", "actors.flurmd.reporter:Reporter"),
+        Child("flurmd_sruns", "actors.flurmd.srun_notifier:SrunNotifier"),
+        Child("flurmd_registrar", "actors.flurmd.registrar:Registrar", shutdown_ms=15_000),
         Child("flurmd_handler_pool", "supervisors.flurmd_handler_pool:SPEC"),
     ),
 )

@@ -8,6 +8,6 @@ SPEC = Supervisor(
     period_s=60,
     children=(
         Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),
-        Child("flurmdbd_porter", "actors.accounting.porter:ConnectionAcceptor"),
+        Child("flurmdbd_porter", "actors.accounting.acceptor:ConnectionAcceptor"),
     ),
 )

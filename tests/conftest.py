@@ -17,7 +17,7 @@ import pytest
 import structlog
 from hypothesis import settings
 
-from flurm.log_levels import LEVELS
+from flurm.util.log_levels import LEVELS
 from tests.thorough import THOROUGH, find_part
 
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))

@@ -1,8 +1,8 @@
 """A partial controller environment for testing a few actors in isolation."""
 
-from actors.environment import ControllerEnvironment
-from actors.published import Published
-from flurm.bridge.shown.stats import Counters
+from flurm.bridge.info.stats import Counters
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.published import Published
 
 
 def make_controller_env(published=None, **fields):

@@ -18,19 +18,19 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.accounting.environment import AccountingEnvironment
-from actors.net.listener import IncomingRequest
-from actors.net.sockets import send_all
-from flurm.accounting.desk import ClientSession
-from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting.backend import AccountingBackend
+from flurm.accounting.session import ClientSession
 from flurm.bridge.configure import slurm_user_id
-from flurm.bridge.readable import sanitize_record
-from flurm.core.records.case import ascii_lower
-from flurm.keepalive import enable_keepalive
+from flurm.bridge.sanitize import sanitize_record
+from flurm.controller.accounting.environment import AccountingEnvironment
+from flurm.core.records.name_case import ascii_lower
 from flurm.net.persistent import PersistentRpcError
+from flurm.net.server.listener import IncomingRequest
+from flurm.net.server.sockets import send_all
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
+from flurm.util.keepalive import enable_keepalive
 from protocol.auth import CredentialError
-from protocol.auth.authority import AccessDenied
+from protocol.auth.authenticator import AccessDenied
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import DecodeError, EncodeError

@@ -15,14 +15,14 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors import messages as m
-from actors.environment import ControllerEnvironment
-from actors.names import JOB_MANAGER
+from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.errors import AccountingUnavailableError
-from flurm.accounting.keeper import AccountingBackend
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.names import JOB_MANAGER
 from flurm.core import commands as c
 from flurm.core.effects import Reply
-from flurm.core.federation import post
+from flurm.core.federation import outbox
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from flurm.raft.effects import Reject
@@ -123,7 +123,7 @@ class FederationManager(GenServer[ControllerEnvironment]):
                 with contextlib.suppress(OtpError):  # The next tick retries.
                     args = {"sibling": sibling, "name": cluster.federation.members[sibling].name}
                     self.system.start_child(OUTBOUND_SUPERVISOR, args, name)
-            elif post.peek_messages(cluster, sibling):
+            elif outbox.peek_messages(cluster, sibling):
                 self.cast(name, m.StateChanged())
         if not state.is_tick_scheduled:
             state.is_tick_scheduled = True
@@ -146,7 +146,7 @@ class FederationManager(GenServer[ControllerEnvironment]):
         ):
             return
         has_undelivered = any(
-            post.peek_messages(cluster, n) for n, contact in env.published.contacts.copy().items() if contact.is_open
+            outbox.peek_messages(cluster, n) for n, contact in env.published.contacts.copy().items() if contact.is_open
         )
         recently_notified = (
             state.drained_notice_s is not None

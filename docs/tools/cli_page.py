@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from docs.tools.formatting import code_block, escape, page
 from flurm.cli import flurmd, slurmdbd
-from flurm.cli.catalogue import CommandInfo, OptionInfo, describe_command, describe_options
+from flurm.cli.command_catalog import CommandInfo, OptionInfo, describe_command, describe_options
 from flurm.cli.main import CLIENT_COMMANDS, COMMAND_GROUPS, DAEMON_COMMANDS
 
 PAGE = "cli.md"

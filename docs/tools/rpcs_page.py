@@ -3,8 +3,8 @@
 import errno
 
 from docs.tools.formatting import page
+from flurm.bridge.authorization import describe_permission
 from flurm.bridge.requests import TABLE, RejectingHandler, RpcSpec
-from flurm.bridge.rights import describe_permission
 from flurm.config.reference.markdown import render_table
 from protocol.constants import MessageType
 from protocol.errno import Errno

@@ -11,12 +11,12 @@ from concurrent.futures import wait
 from contextlib import closing
 from pathlib import Path
 
-from flurm.accounting.books import DIRECTORY, sqlite_file
 from flurm.accounting.errors import REPAIR_ADVICE
 from flurm.accounting.history import schema
 from flurm.accounting.outbox import DECODE_ERRORS, EventBatch
+from flurm.accounting.store import DIRECTORY, sqlite_file
 from flurm.storage.check import CheckReport, Finding, Severity
-from flurm.threads import run_in_thread
+from flurm.util.threads import run_in_thread
 
 __all__ = ["check_history"]
 

@@ -14,8 +14,8 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from flurm.accounting import reports
-from flurm.accounting.reports import AccountingEvent
+from flurm.accounting import event_types
+from flurm.accounting.event_types import AccountingEvent
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, remove_leftovers, write_atomically
 
@@ -46,7 +46,7 @@ class EventBatch(msgspec.Struct):
         entries: list[tuple[int, int, bytes]] = []
         upto, total = self.upto, 0
         for index, time_s, events in self.entries:
-            data = reports.encode_events(events)
+            data = event_types.encode_events(events)
             total += len(data)
             if entries and max_bytes is not None and total > max_bytes:
                 upto = index - 1
@@ -58,7 +58,7 @@ class EventBatch(msgspec.Struct):
     def decode(cls, content: bytes) -> EventBatch:
         """Deserialize a batch. Raises one of DECODE_ERRORS."""
         cluster, after, upto, encoded = _batch_decoder.decode(content)
-        entries = [(index, time_s, reports.decode_events(data)) for index, time_s, data in encoded]
+        entries = [(index, time_s, event_types.decode_events(data)) for index, time_s, data in encoded]
         return cls(cluster, after, upto, [*entries], sum(len(events) for *_, events in entries))
 
 

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 import msgspec
 import sqlalchemy as sa
 
+from flurm.accounting.event_types import AuditRecord
 from flurm.accounting.history import jobs, listings, usage
-from flurm.accounting.registry import choosing, users
-from flurm.accounting.registry.draft import RegistryTransaction
-from flurm.accounting.reports import AuditRecord
+from flurm.accounting.registry import filters, users
+from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.codec import pack, unpack
@@ -64,7 +64,7 @@ def _pack_matching_jobs(cond: wire.DbJobCond, txn: RegistryTransaction, connecti
 
 def _association_usage(cond: wire.DbAssocCond, txn: RegistryTransaction, connection: sa.Connection) -> wire.DbdAssocs:
     """Return the matching associations with their usage."""
-    associations = choosing.visible_associations(cond, txn)
+    associations = filters.visible_associations(cond, txn)
     usage.attach_association_usage(associations, cond, txn, connection)
     return wire.DbdAssocs(associations)
 

@@ -9,31 +9,31 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.accounting import controllers, housekeeping
-from flurm.accounting.desk import ClientSession
+from flurm.accounting import admin_requests, controller_rpc
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.registry import (
     accounts,
     associations,
-    choosing,
     clusters,
     federations,
+    filters,
     qos,
     resources,
     users,
     wckeys,
 )
-from flurm.accounting.registry.draft import RegistryTransaction, access_denied_error, matches_filter
-from flurm.accounting.registry.shown import RegistryView
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, matches_filter
+from flurm.accounting.session import ClientSession
 from flurm.core.outcome import AdminLevel
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.codec import message_name
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
+from protocol.dbd_nested import NestedMessage
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError
-from protocol.nested import NestedMessage
 from protocol.versions import Version
 
 __all__ = ["REQUESTS", "Role", "handle_request"]
@@ -75,13 +75,13 @@ def _history(query: str) -> Handler:
 
 
 def _get_associations(cond: wire.DbAssocCond, session: ClientSession) -> wire.DbdAssocs:
-    if choosing.wants_usage(cond):
+    if filters.wants_usage(cond):
         return session.query("association usage", cond)
-    return wire.DbdAssocs(choosing.visible_associations(cond, session.txn))
+    return wire.DbdAssocs(filters.visible_associations(cond, session.txn))
 
 
 def _get_users(cond: wire.DbUserCond, session: ClientSession) -> wire.DbdUsers:
-    if choosing.wants_usage(cond.assoc_cond):
+    if filters.wants_usage(cond.assoc_cond):
         return session.query("user usage", (cond, session.cluster))
     return users.get(cond, session.txn, session.cluster)
 
@@ -128,7 +128,7 @@ def _controller_message_spec(message_type: int) -> RequestSpec:
     """Return the dispatch entry for a message type that controllers send to the daemon."""
     return RequestSpec(
         Role.DAEMONS,
-        lambda record, session: controllers.store_messages([NestedMessage(message_type, record)], session)[0],
+        lambda record, session: controller_rpc.store_messages([NestedMessage(message_type, record)], session)[0],
     )
 
 
@@ -188,18 +188,19 @@ REQUESTS: dict[int, RequestSpec] = {
     Dbd.DBD_MODIFY_RES: RequestSpec(Role.ADMINISTRATORS, _registry(resources.modify), _GOT_LIST),
     Dbd.DBD_REMOVE_RES: RequestSpec(Role.ADMINISTRATORS, _registry(resources.remove), _GOT_LIST),
 
-    Dbd.DBD_GET_CONFIG: RequestSpec(Role.ANYBODY, housekeeping.get_config),
-    Dbd.DBD_GET_STATS: RequestSpec(Role.ADMINISTRATORS, housekeeping.get_statistics, Dbd.DBD_GOT_STATS),
-    Dbd.DBD_CLEAR_STATS: RequestSpec(Role.ADMINISTRATORS, housekeeping.clear_statistics),
-    Dbd.DBD_ROLL_USAGE: RequestSpec(Role.OPERATORS, housekeeping.roll_up_usage),
-    Dbd.DBD_ARCHIVE_DUMP: RequestSpec(Role.DAEMONS, housekeeping.dump_archive),
-    Dbd.DBD_ARCHIVE_LOAD: RequestSpec(Role.DAEMONS, housekeeping.load_archive),
+    Dbd.DBD_GET_CONFIG: RequestSpec(Role.ANYBODY, admin_requests.get_config),
+    Dbd.DBD_GET_STATS: RequestSpec(Role.ADMINISTRATORS, admin_requests.get_statistics, Dbd.DBD_GOT_STATS),
+    Dbd.DBD_CLEAR_STATS: RequestSpec(Role.ADMINISTRATORS, admin_requests.clear_statistics),
+    Dbd.DBD_ROLL_USAGE: RequestSpec(Role.OPERATORS, admin_requests.roll_up_usage),
+    Dbd.DBD_ARCHIVE_DUMP: RequestSpec(Role.DAEMONS, admin_requests.dump_archive),
+    Dbd.DBD_ARCHIVE_LOAD: RequestSpec(Role.DAEMONS, admin_requests.load_archive),
     Dbd.DBD_RECONFIG: RequestSpec(Role.ADMINISTRATORS, lambda _, session: session.backend.reconfigure()),
     Dbd.DBD_SHUTDOWN: RequestSpec(Role.ADMINISTRATORS, lambda _, session: session.backend.shut_down()),
 
-    Dbd.DBD_SEND_MULT_MSG: RequestSpec(Role.DAEMONS, controllers.handle_message_batch, Dbd.DBD_GOT_MULT_MSG),
-    Dbd.DBD_SEND_MULT_JOB_START: RequestSpec(Role.DAEMONS, controllers.handle_job_starts, Dbd.DBD_GOT_MULT_JOB_START),
-    **{message_type: _controller_message_spec(message_type) for message_type in sorted(controllers.CONTROLLER_MESSAGE_TYPES)},
+    Dbd.DBD_SEND_MULT_MSG: RequestSpec(Role.DAEMONS, controller_rpc.handle_message_batch, Dbd.DBD_GOT_MULT_MSG),
+    Dbd.DBD_SEND_MULT_JOB_START: RequestSpec(Role.DAEMONS, controller_rpc.handle_job_starts,
+                                             Dbd.DBD_GOT_MULT_JOB_START),
+    **{message_type: _controller_message_spec(message_type) for message_type in sorted(controller_rpc.CONTROLLER_MESSAGE_TYPES)},
 }  # fmt: skip
 _ADMIN_LEVEL_BY_ROLE = {
     Role.ANYBODY: AdminLevel.NONE,

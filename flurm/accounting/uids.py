@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, wait
 from itertools import chain
 
-from flurm.bridge import users
-from flurm.core.records.case import ascii_lower
+from flurm.bridge import name_service
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry, User
-from flurm.threads import run_in_thread
+from flurm.util.threads import run_in_thread
 
 __all__ = ["UidResolver"]
 
@@ -89,15 +89,15 @@ class UidResolver:
 
     def _resolve_uid(self, user: User) -> int | None:
         """Return the uid that the user should have now, or None. The old uid survives a name service outage."""
-        if user.uid is not None and not users.user_exists(user.name):
-            if (owner := users.user_name(user.uid)) is None:
+        if user.uid is not None and not name_service.user_exists(user.name):
+            if (owner := name_service.user_name(user.uid)) is None:
                 missed_s = time.monotonic() - self._missing_since_s.setdefault(user.name, time.monotonic())
                 return None if _is_privileged(user) and missed_s >= MISSING_USER_GRACE_S else user.uid
             if user.name in (owner, ascii_lower(owner)):
                 self._missing_since_s.pop(user.name, None)
                 return user.uid
         self._missing_since_s.pop(user.name, None)
-        return users.uid_ignoring_case(user.name)
+        return name_service.uid_ignoring_case(user.name)
 
 
 def _is_privileged(user: User) -> bool:
@@ -117,7 +117,7 @@ def _should_reclaim_uid(user: User, registry: Registry) -> bool:
     """
     if user.uid is None or not _is_displaced(user, registry):
         return False
-    holder, login = registry.user_by_uid(user.uid), users.user_name(user.uid) or ""
+    holder, login = registry.user_by_uid(user.uid), name_service.user_name(user.uid) or ""
     spellings = login, ascii_lower(login)
     return holder is None or (user.name in spellings and holder.name not in spellings)
 
@@ -126,7 +126,7 @@ def _full_scan_users(rows: list[User]) -> Iterator[User]:
     """Yield all users, privileged ones first and with their cached uids revalidated. Blocks on the name service."""
     for user in sorted(rows, key=_is_privileged, reverse=True):
         if _is_privileged(user) and user.uid is not None:
-            users.invalidate_if_uid_reassigned(user.name, user.uid)
+            name_service.invalidate_if_uid_reassigned(user.name, user.uid)
         yield user
 
 
@@ -140,5 +140,5 @@ def _urgent_scan_users(rows: list[User], unknown_uids: list[int], registry: Regi
 def _match_unknown_uids(unresolved: list[User], unknown_uids: list[int]) -> Iterator[User]:
     """Yield the users without a uid who may own one of `unknown_uids`. Blocks on the name service."""
     for uid in unknown_uids:
-        users.user_name(uid)
-    yield from (user for user in unresolved if users.has_case_variant(user.name))
+        name_service.user_name(uid)
+    yield from (user for user in unresolved if name_service.has_case_variant(user.name))

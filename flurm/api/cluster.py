@@ -12,12 +12,12 @@ from flurm.api.connecting import connected
 from flurm.api.errors import Error, Unreachable, translate_errors
 from flurm.api.executor import Executor
 from flurm.api.handle import Job, submit_description
-from flurm.api.names import JobRef, as_iterable, parse_job_ref
-from flurm.api.numbers import require_int
+from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
 from flurm.api.options import Command, OptionValue, build_job_description, check_env
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
-from flurm.bridge import states
-from flurm.client import busy, following, jobs
+from flurm.api.validation import require_int
+from flurm.bridge import state_names
+from flurm.client import job_monitor, jobs, submit_retry
 from flurm.client.nodes import load_nodes
 from protocol import messages as wire
 from protocol.constants import ShowFlag
@@ -98,7 +98,7 @@ class Cluster:
         controller = connected(self.config)
         options |= {"cpus": cpus, "mem": mem, "gpus": gpus, "name": name}
         job = build_job_description(command, options, {**controller.variables, **(env or {})}, controller, after)
-        return submit_description(job, controller, busy.TIMEOUT_S)
+        return submit_description(job, controller, submit_retry.TIMEOUT_S)
 
     def job(self, named: JobRef) -> Job:
         """Return a handle for an existing job, without checking that the job exists.
@@ -150,7 +150,7 @@ class Cluster:
         partitions = None if partition is None else set(_as_string_list("partition", partition))
         controller = connected(self.config)
         with translate_errors(controller):
-            records = following.fetch_all_jobs(controller, uid)
+            records = job_monitor.fetch_all_jobs(controller, uid)
         infos = (
             info
             for job in records
@@ -264,7 +264,7 @@ def _state_filter(state: str | Iterable[str] | None) -> Callable[[wire.JobInfo],
         return lambda job: True
     selected = set()
     for name in names:
-        if (number := states.parse_job_state(name)) is None:
-            raise ValueError(f"unknown job state {name!r}; use one of {states.JOB_STATE_NAMES.replace(',', ', ')}")
-        selected.add(states.format_job_state(number))
-    return lambda job: states.format_job_state(job.job_state) in selected
+        if (number := state_names.parse_job_state(name)) is None:
+            raise ValueError(f"unknown job state {name!r}; use one of {state_names.JOB_STATE_NAMES.replace(',', ', ')}")
+        selected.add(state_names.format_job_state(number))
+    return lambda job: state_names.format_job_state(job.job_state) in selected

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from flurm.api.errors import Error, Unreachable
-from flurm.client.any_release import NegotiatingClient
 from flurm.client.connection import VERSION, client_from_config
 from flurm.client.errors import NotConfiguredError
+from flurm.client.version_negotiation import NegotiatingClient
 from flurm.config import Config, ConfigError, load
-from flurm.config.nearby import CLIENT_CONF, with_system_defaults
+from flurm.config.discovery import CLIENT_CONF, with_system_defaults
 from flurm.config.roles import ConfigRole
 from protocol.constants import MessageType
 from protocol.schema import Record

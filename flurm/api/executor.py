@@ -19,20 +19,20 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
-from flurm.api.backlog import RemoteCall
+from flurm.api.call_queue import RemoteCall
 from flurm.api.connecting import Connection, connected
-from flurm.api.crew import WorkerPool
-from flurm.api.door import WorkerListener
-from flurm.api.earlier import check_purged_dependencies
+from flurm.api.dependencies import check_purged_dependencies
 from flurm.api.errors import translate_errors
 from flurm.api.handle import Job, submit_description
-from flurm.api.names import JobRef, as_iterable
-from flurm.api.numbers import check_timeout, require_int
+from flurm.api.job_refs import JobRef, as_iterable
 from flurm.api.options import OptionValue, build_job_description, check_env
+from flurm.api.validation import check_timeout, require_int
+from flurm.api.worker_listener import WorkerListener
+from flurm.api.worker_pool import WorkerPool
 from flurm.calls import pickling, worker
 from flurm.client.nodes import load_nodes
 from flurm.config import Config
-from flurm.config.nearby import is_started
+from flurm.config.discovery import is_started
 from protocol.constants import NO_VAL, NO_VAL16
 from protocol.messages import JobDescription
 

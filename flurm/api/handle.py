@@ -12,9 +12,9 @@ from typing import Any, Literal
 
 from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, translate_errors
-from flurm.api.numbers import check_timeout, require_int
 from flurm.api.records import JobInfo, job_infos
-from flurm.client import federation, following, jobs, submitting, written
+from flurm.api.validation import check_timeout, require_int
+from flurm.client import batch_submit, federation, job_monitor, job_output, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.struck_out import PLACEHOLDER_JOB_ID, Roll, cancelled_placeholder, requested_task_ids
 from protocol import messages as wire
@@ -193,7 +193,7 @@ class Job:
             Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
         """
         return b"".join(
-            self._read_new_output(written.OutputReader(self._controller), stream, self._fetch_batch_record())
+            self._read_new_output(job_output.OutputReader(self._controller), stream, self._fetch_batch_record())
         )
 
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
@@ -213,7 +213,7 @@ class Job:
                 print(line, end="")
         """
         reader = OutputFollower(self, stream)
-        for pause_s in following.poll_delays():
+        for pause_s in job_monitor.poll_delays():
             yield from reader.read_lines()
             if reader.is_finished:
                 return
@@ -274,7 +274,7 @@ class Job:
 
     def _kill(self, number: int, flags: int) -> None:
         with translate_errors(self._controller, self):
-            following.kill_job(str(self), self._controller, number, flags)
+            job_monitor.kill_job(str(self), self._controller, number, flags)
 
     def _fetch_records(self) -> list[wire.JobInfo]:
         """Fetch the job's current wire records.
@@ -282,7 +282,9 @@ class Job:
         Records of ended jobs are cached, because the controller purges them and accounting has less detail.
         """
         ended = {key: record for key, record in self._seen.items() if jobs.is_finished(record)}
-        fetch = following.fetch_job_records if ended and len(ended) == len(self._seen) else following.fetch_with_history
+        fetch = (
+            job_monitor.fetch_job_records if ended and len(ended) == len(self._seen) else job_monitor.fetch_with_history
+        )
         try:
             with translate_errors(self._controller, self):
                 records = self._roll.poll(self._query_id(), self._controller, fetch)
@@ -294,7 +296,7 @@ class Job:
                         {self.task_id}, Job(self._controller, self.id)._fetch_records()[0]
                     )
                 }
-            elif fetch is following.fetch_with_history:
+            elif fetch is job_monitor.fetch_with_history:
                 raise
         return list(self._seen.values())
 
@@ -317,12 +319,14 @@ class Job:
         if self.task_id is None and any(record.array_job_id == self.id for record in records):
             raise Error(f"job {self} is an array and has no output of its own; read the output of each of its tasks()")
         with translate_errors(self._controller, self):
-            return following.single_batch_record(str(self), records)
+            return job_monitor.single_batch_record(str(self), records)
 
-    def _read_new_output(self, output: written.OutputReader, stream: Stream, record: wire.JobInfo) -> Iterator[bytes]:
+    def _read_new_output(
+        self, output: job_output.OutputReader, stream: Stream, record: wire.JobInfo
+    ) -> Iterator[bytes]:
         """Yield the chunks of a stream that `output` has not read yet."""
-        if stream not in written.STREAMS:
-            raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(written.STREAMS)}")
+        if stream not in job_output.STREAMS:
+            raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(job_output.STREAMS)}")
         with translate_errors(self._controller, self):
             yield from output.read_new(record, stream, must_exist=jobs.is_finished(record))
 
@@ -334,7 +338,7 @@ class JobWaiter:
         check_timeout(timeout_s)
         self._job, self._timeout_s, self._check = job, timeout_s, check
         self._deadline_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
-        self._pauses = following.poll_delays()
+        self._pauses = job_monitor.poll_delays()
 
     def poll(self) -> int | None:
         """Return the job's exit code, or None if it has not ended. Raises the same errors as `Job.wait`."""
@@ -364,7 +368,7 @@ class OutputFollower:
 
     def __init__(self, job: Job, stream: Stream) -> None:
         self.is_finished = False
-        self._job, self._stream, self._output = job, stream, written.OutputReader(job._controller)
+        self._job, self._stream, self._output = job, stream, job_output.OutputReader(job._controller)
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
         self._partial_line: list[str] = []
         """The chunks of an unfinished line, which may be very long."""
@@ -389,7 +393,7 @@ class OutputFollower:
 def submit_description(job: wire.JobDescription, controller: ControllerClient, busy_timeout_s: float = 0) -> Job:
     """Submit a job description and return its handle, retrying a busy controller for `busy_timeout_s`."""
     with translate_errors(controller):
-        job_id, messages = submitting.submit(job, controller, log.warning, busy_timeout_s)
+        job_id, messages = batch_submit.submit(job, controller, log.warning, busy_timeout_s)
     for line in messages:
         log.warning("job %d: %s", job_id, line)
     handle = Job(controller, job_id)
@@ -407,10 +411,10 @@ def format_output_tail(job: Job) -> str:
     """Return the last lines of a job's error output as a message suffix, or "" if unavailable."""
     try:
         record, tail = job._fetch_batch_record(), b""
-        if reason := written.open_failure_message(record):
+        if reason := job_output.open_failure_message(record):
             return f"; {reason}"
         stream: Stream = "stdout" if record.std_err in (None, record.std_out) else "stderr"
-        for chunk in job._read_new_output(written.OutputReader(job._controller), stream, record):
+        for chunk in job._read_new_output(job_output.OutputReader(job._controller), stream, record):
             tail = (tail + chunk)[-TAIL_BYTES:]
     except Error:
         return ""

@@ -13,12 +13,12 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from flurm.api.earlier import check_purged_dependencies
+from flurm.api.dependencies import check_purged_dependencies
 from flurm.api.errors import strip_cli_prefix
 from flurm.api.handle import check_same_cluster, log
-from flurm.api.names import JobRef, as_iterable, parse_job_ref
-from flurm.cli.forms import add_format_hint
-from flurm.client import submitting
+from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
+from flurm.cli.value_formats import add_format_hint
+from flurm.client import batch_submit
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import NODE_LIST_OPTIONS
@@ -35,7 +35,7 @@ Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 OptionValue = str | int | bool | timedelta | datetime | os.PathLike[str] | Collection[str | int] | None
 """The types that a job option accepts."""
 
-_BY_KEYWORD = {name.replace("-", "_"): option for option in submitting.OPTIONS for name in option.longs}
+_BY_KEYWORD = {name.replace("-", "_"): option for option in batch_submit.OPTIONS for name in option.longs}
 _BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"]}
 _FOREIGN_KEYWORDS = {
     "timeout_min": "time", "mem_gb": "mem", "queue": "partition", "cwd": "chdir", "stdout": "output", "stderr": "error",
@@ -75,7 +75,7 @@ def build_job_description(
         ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)]
     )
     try:
-        job = submitting.build_submission(script, sbatch_options, submit_line, controller)
+        job = batch_submit.build_submission(script, sbatch_options, submit_line, controller)
     except (CommandError, UsageError) as error:
         raise ValueError(add_format_hint(strip_cli_prefix(error))) from None
     for unknown in check_purged_dependencies(dependencies, controller):
@@ -115,10 +115,12 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             raise TypeError(f"the option {keyword} is given twice, under two different names; remove one")
         if option.argument is Argument.NONE and value is not True:
             raise TypeError(f"{keyword}={value!r}: expected True or False")
-        if option.dest in submitting.PATH_OPTIONS and not isinstance(value, str | os.PathLike):  # e.g. subprocess.PIPE
+        if option.dest in batch_submit.PATH_OPTIONS and not isinstance(
+            value, str | os.PathLike
+        ):  # e.g. subprocess.PIPE
             raise TypeError(f"{keyword}={value!r}: expected a path")
         is_flag = value is True and option.argument is not Argument.REQUIRED
-        is_path = option.dest in submitting.PATH_OPTIONS + NODE_LIST_OPTIONS
+        is_path = option.dest in batch_submit.PATH_OPTIONS + NODE_LIST_OPTIONS
         parsed[option.dest] = (
             None if is_flag else _format_path(keyword, value) if is_path else _format_value(keyword, value)
         )
@@ -184,7 +186,7 @@ def _build_script(command: Command) -> Script:
         path = Path(command).expanduser().absolute()
         script = Script(path.read_bytes().decode(errors="surrogateescape"), path.name, [str(path)])
     elif isinstance(command, str) and command.lstrip("\ufeff \t\r\n").startswith("#!"):
-        script = Script(submitting.dedent_script(command), "sbatch", [])
+        script = Script(batch_submit.dedent_script(command), "sbatch", [])
     else:
         script = _wrap_command(command)
     if not script.text.startswith("#!"):
@@ -207,9 +209,9 @@ def _wrap_command(command: str | Sequence[str | os.PathLike[str]]) -> Script:
     args = [command] if isinstance(command, str) else [_format_argument(item) for item in command]
     if not args or not args[0].strip():
         raise ValueError("the command is empty")
-    if path := submitting.script_with_ignored_directives(args):
+    if path := batch_submit.script_with_ignored_directives(args):
         log.warning("the #SBATCH lines of %s are ignored; use flurm.submit(Path(%r)) to apply them", path, path)
-    return submitting.wrap_command(args, is_shell_line=isinstance(command, str))
+    return batch_submit.wrap_command(args, is_shell_line=isinstance(command, str))
 
 
 def _format_argument(value: object) -> str:

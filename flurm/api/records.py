@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from flurm.bridge import states
-from flurm.client import following, jobs
-from flurm.client.texts import user_name
-from flurm.core.records.statuses import describe_signal
+from flurm.bridge import state_names
+from flurm.client import job_monitor, jobs
+from flurm.client.formatting import user_name
+from flurm.core.records.wait_status import describe_signal
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, JobReason, JobState
 from protocol.hostlist import expand
@@ -119,9 +119,9 @@ def job_infos(job: wire.JobInfo, only_task_id: int | None = None) -> Iterator[Jo
             user=job.user_name or user_name(job.user_id),
             account=job.account or None,
             partition=job.partition or "",
-            state=states.format_job_state(job.job_state),
+            state=state_names.format_job_state(job.job_state),
             reason=None if reason == "None" else reason,
-            exit_code=following.job_exit_status(job) if has_ended else None,
+            exit_code=job_monitor.job_exit_status(job) if has_ended else None,
             nodes=tuple(expand(job.nodes)) if job.nodes and has_started else (),
             cpus=int(tres.get("cpu") or job.num_cpus),
             mem_mib=_parse_mib(tres.get("mem", "0")),
@@ -140,8 +140,8 @@ def node_info(node: wire.NodeInfo) -> NodeInfo:
     """Convert a node's wire record to a NodeInfo."""
     return NodeInfo(
         name=node.name or "",
-        state=states.format_node_state(node.node_state).rstrip("*#%~!^@$+-"),
-        flags=tuple(states.node_flag_names(node.node_state)),
+        state=state_names.format_node_state(node.node_state).rstrip("*#%~!^@$+-"),
+        flags=tuple(state_names.node_flag_names(node.node_state)),
         reason=node.reason or None,
         cpus=node.cpus_efctv or node.cpus,
         cpus_used=node.select_nodeinfo.alloc_cpus,

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import re
 
-from flurm.bridge import unbuilt
-from flurm.bridge.calls import PARTITION_MANAGER, Action, ManagerCall, to_job_manager
+from flurm.bridge import unsupported
+from flurm.bridge.admin_requests import ReadAccounts, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
 from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import PARTITION_MANAGER, Action, ManagerCall, to_job_manager
 from flurm.bridge.nodes.features import has_valid_active_features
-from flurm.bridge.nodes.sets import expand_node_sets, node_set_changes
-from flurm.bridge.orders import ReadAccounts, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
+from flurm.bridge.nodes.node_sets import expand_node_sets, node_set_changes
 from flurm.config import ConfigError
-from flurm.config.cpu_binds import has_conflicting_bindings
+from flurm.config.cpu_bind import has_conflicting_bindings
 from flurm.config.debug_levels import from_slurm_level
 from flurm.config.from_slurm import parse_node_line
 from flurm.config.records import NodeConfig
@@ -27,14 +27,14 @@ from flurm.core.commands import (
     UpdatePartition,
 )
 from flurm.core.effects import Done, Rejected
-from flurm.core.nodes import equipment
+from flurm.core.nodes import gres_validation
 from flurm.core.nodes.partitions import SIGNS
-from flurm.core.places.names import known_nodes
 from flurm.core.records.enums import NodeFlag, PartitionState, Refusal
 from flurm.core.records.enums import NodeState as CoreNodeState
 from flurm.core.records.nodes import CREATED, Node, Partition
 from flurm.core.records.power import POWER_SAVING_OFF
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select.node_names import known_nodes
 from protocol import messages as wire
 from protocol.constants import (
     INFINITE,
@@ -96,7 +96,7 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Action:
         return _CONFLICTING_CPU_BIND
     if not (names := expand_node_sets(record.node_names, context)):
         return Rejected(Refusal.INVALID_NODE_NAME)
-    if refusal := unbuilt.check_supported(record, context.cluster.settings):
+    if refusal := unsupported.check_supported(record, context.cluster.settings):
         return refusal
     state: str | None = None
     if record.node_state != NO_VAL:
@@ -124,7 +124,7 @@ def _find_gres_shortage(gres: str, names: str, context: Context) -> str | None:
     """Return why one of the nodes would be drained if it were configured with `gres`, or None."""
     nodes = (context.cluster.nodes[name] for name in known_nodes(context.cluster, names) or ())
     faults = (
-        (node.name, equipment.validate(node.with_(gres=gres), node.reported_gres))
+        (node.name, gres_validation.validate(node.with_(gres=gres), node.reported_gres))
         for node in nodes
         if node.reported_gres
     )
@@ -133,7 +133,7 @@ def _find_gres_shortage(gres: str, names: str, context: Context) -> str | None:
 
 def reboot_nodes(record: wire.RebootRequest, context: Context) -> Action:
     """Handle REQUEST_REBOOT_NODES (`scontrol reboot [ASAP] [nextstate=] [reason=] NODES`)."""
-    return unbuilt.check_supported(record, context.cluster.settings) or to_job_manager(
+    return unsupported.check_supported(record, context.cluster.settings) or to_job_manager(
         RebootNodes(
             now_s=context.now_s,
             user_id=context.uid,
@@ -315,7 +315,7 @@ def _validate_partition(record: wire.PartitionUpdate, context: Context) -> Rejec
             return Rejected(
                 Refusal.INVALID_ARGUMENT, f"{weight[:40]}: expected weights such as CPU=1,Mem=1G,GRES/gpu=2"
             )
-    return unbuilt.check_supported(record, context.cluster.settings)
+    return unsupported.check_supported(record, context.cluster.settings)
 
 
 def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, object]:

@@ -7,13 +7,13 @@ from typing import Any
 
 import msgspec
 
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.bridge.fingerprints import compute_fingerprint, is_same_config
-from flurm.bridge.nodes.programs import awaits_prologs
+from flurm.bridge.nodes.prologs_health_checks import awaits_prologs
 from flurm.config import ConfigFiles, config_mtime_s, effective_config, load_configless_files
 from flurm.config.accounting import build_accounting_settings
 from flurm.config.burst_buffer import burst_buffer_settings
-from flurm.config.cpu_binds import parse_cpu_bind
+from flurm.config.cpu_bind import parse_cpu_bind
 from flurm.config.mcs import build_mcs_settings
 from flurm.config.power import build_power_saving
 from flurm.config.reconfigure import check_utf8
@@ -21,13 +21,13 @@ from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.scheduling import build_scheduling_settings
 from flurm.core.commands import Configure
 from flurm.core.jobs.targets import parse_tasks
-from flurm.core.places.demand import SELECT_TYPE_PARAMETERS
-from flurm.core.places.offers import specialized_core_mask
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select.demand import SELECT_TYPE_PARAMETERS
+from flurm.core.select.node_share import specialized_core_mask
 from protocol.constants import CpuBind
 from protocol.hostlist import fold
 from protocol.versions import Version
@@ -160,7 +160,7 @@ DEFAULT_MAIL_PROGRAM = "/bin/mail"
 
 def slurm_user_id(config: Config) -> int:
     """Return the uid of SlurmUser, or this process's effective uid if SlurmUser is root or unknown."""
-    return users.uid_of(config.slurm_user) or os.geteuid()
+    return name_service.uid_of(config.slurm_user) or os.geteuid()
 
 
 def node_from_config(node: NodeConfig, index: int, now_s: int) -> Node:

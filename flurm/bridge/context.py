@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from flurm.bridge import users
-from flurm.bridge.federation.contacts import SiblingStatus
-from flurm.bridge.readable import sanitize_text
+from flurm.bridge import name_service
+from flurm.bridge.federation.sibling_status import SiblingStatus
+from flurm.bridge.info import nodes as show_nodes
+from flurm.bridge.info import stats as show_stats
+from flurm.bridge.info.response_cache import ResponseCache
+from flurm.bridge.info.steps import NameResolver
 from flurm.bridge.sackds import SackdTable
-from flurm.bridge.shown import nodes as show_nodes
-from flurm.bridge.shown import stats as show_stats
-from flurm.bridge.shown.kept import ResponseCache
-from flurm.bridge.shown.steps import NameResolver
+from flurm.bridge.sanitize import sanitize_text
 from flurm.config.configless import ConfigFiles
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
-from flurm.sched.verdict import PendingReason
+from flurm.sched.results import PendingReason
 from protocol.auth import Authenticator
 from protocol.auth.identity import TokenIdentity
 
@@ -26,11 +26,11 @@ class LocalNameResolver:
 
     def user(self, uid: int) -> str | None:
         """Return the login name for a uid, or None if it is unknown."""
-        return users.user_name(uid)
+        return name_service.user_name(uid)
 
     def group(self, gid: int) -> str | None:
         """Return the group name for a gid, or None if it is unknown."""
-        return users.group_name(gid)
+        return name_service.group_name(gid)
 
 
 _LOCAL_NAMES = LocalNameResolver()
@@ -105,4 +105,4 @@ class Context:
     def user_name(self, uid: int) -> str | None:
         """Return the login name for a uid, preferring the client-supplied identity to a local lookup."""
         identity = self.client_identity_for(uid)
-        return sanitize_text(identity.name) if identity and identity.name else users.user_name(uid)
+        return sanitize_text(identity.name) if identity and identity.name else name_service.user_name(uid)

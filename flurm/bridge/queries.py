@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from flurm.bridge import authorization
 from flurm.bridge import config_files as files
-from flurm.bridge import rights
-from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import RpcResponse
+from flurm.bridge.info import config as show_config
+from flurm.bridge.info import licenses as show_licenses
+from flurm.bridge.info import nodes as show_nodes
+from flurm.bridge.info import partitions as show_partitions
+from flurm.bridge.info import stats as show_stats
+from flurm.bridge.info import topology as show_topology
 from flurm.bridge.nodes.power_saving import effective_config
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, rc_response
-from flurm.bridge.shown import config as show_config
-from flurm.bridge.shown import licenses as show_licenses
-from flurm.bridge.shown import nodes as show_nodes
-from flurm.bridge.shown import partitions as show_partitions
-from flurm.bridge.shown import stats as show_stats
-from flurm.bridge.shown import topology as show_topology
 from flurm.core.outcome import is_operator
 from protocol import messages as wire
 from protocol.constants import ConfigRequestFlag, MessageType
@@ -50,7 +50,7 @@ def node_info(request: wire.NodeInfoRequest, context: Context) -> RpcResponse:
     changed_s = context.response_cache.node_changes.changed_s(context.cluster, context.now_s)
     if is_unchanged(request.last_update, changed_s, context.now_s):
         return NO_CHANGE
-    hidden = rights.nodes_hidden_from_caller(context, request.show_flags)
+    hidden = authorization.nodes_hidden_from_caller(context, request.show_flags)
     response = show_nodes.nodes_response(
         context.cluster, context.version, request.show_flags, context.now_s, context.loads, hidden
     )
@@ -59,7 +59,7 @@ def node_info(request: wire.NodeInfoRequest, context: Context) -> RpcResponse:
 
 def node_info_single(request: wire.NodeInfoSingleRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_NODE_INFO_SINGLE (`scontrol show node NAME`)."""
-    hidden = rights.nodes_hidden_from_caller(context, request.show_flags)
+    hidden = authorization.nodes_hidden_from_caller(context, request.show_flags)
     response = show_nodes.one_node_response(
         context.cluster, request.node_name, context.version, context.now_s, context.loads, request.show_flags, hidden
     )
@@ -75,9 +75,9 @@ def partition_info(request: wire.PartitionInfoRequest, context: Context) -> RpcR
     response = show_partitions.partitions_response(
         context.cluster,
         order,
-        rights.effective_show_flags(context, request.show_flags),
+        authorization.effective_show_flags(context, request.show_flags),
         context.now_s,
-        denied=rights.partitions_denied_to_caller(context),
+        denied=authorization.partitions_denied_to_caller(context),
         version=context.version,
     )
     return MessageType.RESPONSE_PARTITION_INFO, response
@@ -132,9 +132,9 @@ def config_files(request: wire.ConfigRequest, context: Context) -> RpcResponse:
     """
     if context.config_files is None:
         return rc_response(Errno.ESLURM_CONFIGLESS_DISABLED)
-    if request.flags & ConfigRequestFlag.SLURMD and not rights.is_daemon(context):
+    if request.flags & ConfigRequestFlag.SLURMD and not authorization.is_daemon(context):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
-    if request.flags & ConfigRequestFlag.SACKD and rights.is_daemon(context) and context.peer[0]:
+    if request.flags & ConfigRequestFlag.SACKD and authorization.is_daemon(context) and context.peer[0]:
         context.sackds.register(context.peer[0], request, context.version, context.config.slurmd_port, context.uid)
     return MessageType.RESPONSE_CONFIG, files.build_config_response(
         context.config_files, context.version, request.flags

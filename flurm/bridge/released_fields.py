@@ -12,7 +12,7 @@ import msgspec
 
 from flurm.config.records import NodeConfig, PartitionConfig
 from flurm.core.commands import Configure
-from flurm.core.records.buffers import BurstBufferSettings
+from flurm.core.records.burst_buffer import BurstBufferSettings
 from flurm.core.records.cluster import AccountingSettings, Settings
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, SuspendExclusions

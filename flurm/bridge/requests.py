@@ -16,16 +16,8 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from flurm.bridge import administration as admin
-from flurm.bridge import queries, reservations, rights, shares, tokens, triggers
-from flurm.bridge.buffers import shown as buffers
-from flurm.bridge.calls import Action, RpcResponse
-from flurm.bridge.context import Context
-from flurm.bridge.federation.shown import federation_info
-from flurm.bridge.jobs import allocations, broadcast, control, crontabs, layout, priorities, steps, submission, will_run
-from flurm.bridge.jobs import queries as job_queries
-from flurm.bridge.nodes import addresses, power_saving, reports
-from flurm.bridge.replies import ResponseForm, rc_response
-from flurm.bridge.rights import (
+from flurm.bridge import authorization, queries, reservations, shares, tokens, triggers
+from flurm.bridge.authorization import (
     ADMINS,
     ADMINS_EACCES,
     ANY_USER,
@@ -46,6 +38,24 @@ from flurm.bridge.rights import (
     VIEW_RESERVATIONS,
     Permission,
 )
+from flurm.bridge.burst_buffer import info as buffers
+from flurm.bridge.context import Context
+from flurm.bridge.federation.info import federation_info
+from flurm.bridge.handler_results import Action, RpcResponse
+from flurm.bridge.jobs import (
+    allocations,
+    control,
+    crontabs,
+    priorities,
+    resource_layout,
+    sbcast,
+    steps,
+    submission,
+    will_run,
+)
+from flurm.bridge.jobs import queries as job_queries
+from flurm.bridge.nodes import addresses, power_saving, reports
+from flurm.bridge.replies import ResponseForm, rc_response
 from flurm.core.effects import Rejected
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -104,7 +114,7 @@ def lookup_rpc(msg_type: int) -> RpcSpec:
 
 def authorize_rpc(msg_type: int, context: Context) -> Rejected | None:
     """Return a rejection if the caller may not send this type of request, otherwise None."""
-    return rights.check_permission(lookup_rpc(msg_type).permission, context)
+    return authorization.check_permission(lookup_rpc(msg_type).permission, context)
 
 
 _EINVAL = errno.EINVAL
@@ -154,9 +164,9 @@ TABLE: dict[int, RpcSpec] = {
     ),
     MessageType.REQUEST_JOB_STEP_INFO: RpcSpec(VIEW_JOBS, job_queries.step_info, ServedBy.UP_TO_DATE),
     MessageType.REQUEST_STEP_LAYOUT: RpcSpec(VIEW_JOBS, job_queries.step_layout, ServedBy.UP_TO_DATE),
-    MessageType.REQUEST_JOB_SBCAST_CRED: RpcSpec(OWNER, broadcast.issue_credential, ServedBy.CONFIRMED_LEADER),
+    MessageType.REQUEST_JOB_SBCAST_CRED: RpcSpec(OWNER, sbcast.issue_credential, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_BATCH_SCRIPT: RpcSpec(OWNER, job_queries.batch_script, ServedBy.UP_TO_DATE),
-    MessageType.REQUEST_RESOURCE_LAYOUT: RpcSpec(OWNER, layout.get_resource_layout, ServedBy.UP_TO_DATE),
+    MessageType.REQUEST_RESOURCE_LAYOUT: RpcSpec(OWNER, resource_layout.get_resource_layout, ServedBy.UP_TO_DATE),
     MessageType.REQUEST_CRONTAB: RpcSpec(OWNER, crontabs.get_crontab, ServedBy.UP_TO_DATE),
     MessageType.REQUEST_JOB_WILL_RUN: RpcSpec(ANY_USER, will_run.handle_will_run, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_PRIORITY_FACTORS: RpcSpec(VIEW_JOBS, priorities.priority_factors, ServedBy.UP_TO_DATE),

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import re
 
-from flurm.bridge import rights, users
-from flurm.bridge.calls import Action, RpcResponse, to_job_manager
+from flurm.bridge import authorization, name_service
 from flurm.bridge.context import Context
-from flurm.bridge.nodes.sets import expand_node_sets
-from flurm.bridge.shown.resources import node_bits, node_list
+from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
+from flurm.bridge.info.resources import node_bits, node_list
+from flurm.bridge.nodes.node_sets import expand_node_sets
 from flurm.core.commands import DeleteReservation, SetReservation
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import format_tasks
-from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.reservations import PURGE_AFTER_S, Reservation, ReservationRequest, access_list_allows
 from flurm.core.reservations import access
-from flurm.sched.admission import has_reservation_group_access
-from flurm.sched.calendars import utc_offset_s
+from flurm.sched.local_time import utc_offset_s
+from flurm.sched.partition_access import has_reservation_group_access
 from flurm.sched.timeline import YEAR_S
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, MessageType, PrivateData, ReservationFlag
@@ -76,7 +76,7 @@ def update(record: wire.ReservationUpdate, context: Context, *, is_new: bool = F
     spec = _apply_tres(_parse_request(record, context), record)
     if spec is None or record.burst_buffer or record.resv_watts not in (0, NO_VAL):
         return Rejected(Refusal.NOT_SUPPORTED, "only nodes, cores, generic resources and licenses can be reserved")
-    if any(users.gid_of(name.lstrip("+")) is None for name in spec.lists.get("groups", ()) if name[0] != "-"):
+    if any(name_service.gid_of(name.lstrip("+")) is None for name in spec.lists.get("groups", ()) if name[0] != "-"):
         return Rejected(Refusal.GROUP_ID_MISSING)
     return to_job_manager(SetReservation(context.uid, record.name or "", spec, is_new, now_s=context.now_s))
 
@@ -109,7 +109,7 @@ def _parse_request(record: wire.ReservationUpdate, context: Context) -> Reservat
         node_count=sum(record.node_cnts) or _none_if_unset(record.node_cnt),
         core_counts=tuple(filter(None, (*record.core_cnts, _none_if_unset(record.core_cnt)))) or None,
         lists=lists,
-        uids={name: uid for name in user_names if (uid := users.uid_of(name)) is not None},
+        uids={name: uid for name in user_names if (uid := name_service.uid_of(name)) is not None},
         plain={name: text or None for name in _STRING_FIELDS if (text := getattr(record, name)) is not None}
         | {field: number for field, name in _DURATION_FIELDS.items() if (number := getattr(record, name)) != NO_VAL},
     )
@@ -141,7 +141,7 @@ def delete(record: wire.ReservationName, context: Context) -> Action:
     """Handle REQUEST_DELETE_RESERVATION."""
     reservation = context.cluster.reservations.get(record.name or "")
     if reservation is None:
-        return rights.check_permission(rights.OPERATORS, context) or Rejected(Refusal.RESERVATION_INVALID)
+        return authorization.check_permission(authorization.OPERATORS, context) or Rejected(Refusal.RESERVATION_INVALID)
     return to_job_manager(
         DeleteReservation(context.uid, reservation.name, _caller_has_access(reservation, context), now_s=context.now_s)
     )
@@ -151,7 +151,7 @@ def _caller_has_access(reservation: Reservation, context: Context) -> bool:
     """Return whether the caller matches the reservation's users, groups and accounts."""
     if not (
         access.allows_user(reservation, context.uid)
-        and has_reservation_group_access(reservation, context.uid, users.groups_of)
+        and has_reservation_group_access(reservation, context.uid, name_service.groups_of)
     ):
         return False
     if not reservation.accounts:
@@ -171,7 +171,9 @@ def _caller_has_access(reservation: Reservation, context: Context) -> bool:
 def check_reservation_groups(names: object, user_id: int, cluster: Cluster) -> Rejected | None:
     """Return a rejection if the user is not in the groups of each named reservation, otherwise None."""
     requested = filter(None, map(cluster.reservations.get, str(names).split(","))) if names else ()
-    is_member = all(has_reservation_group_access(reservation, user_id, users.groups_of) for reservation in requested)
+    is_member = all(
+        has_reservation_group_access(reservation, user_id, name_service.groups_of) for reservation in requested
+    )
     return None if is_member else Rejected(Refusal.RESERVATION_ACCESS)
 
 
@@ -179,7 +181,7 @@ def info(request: wire.ReservationInfoRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_RESERVATION_INFO. With PrivateData=reservations, list only the caller's."""
     reservations, is_private = (
         context.cluster.reservations.values(),
-        rights.is_hidden_from_caller(context, PrivateData.RESERVATIONS),
+        authorization.is_hidden_from_caller(context, PrivateData.RESERVATIONS),
     )
     visible = (
         resv

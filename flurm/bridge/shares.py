@@ -12,18 +12,18 @@ from msgspec.structs import replace
 
 from flurm.accounting import tres
 from flurm.accounting.registry import limits
-from flurm.accounting.registry.draft import list_rows, lowercase_names, matches_filter
-from flurm.accounting.registry.shown import RegistryView
-from flurm.bridge import rights
-from flurm.bridge.calls import RpcResponse
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import list_rows, lowercase_names, matches_filter
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
-from flurm.core.policy.limits import UsageGroup
-from flurm.core.policy.tally import LimitUsage, submitted_by_group
+from flurm.bridge.handler_results import RpcResponse
+from flurm.core.policy.assoc_qos_limits import UsageGroup
+from flurm.core.policy.limit_usage import LimitUsage, submitted_by_group
 from flurm.core.policy.tres import WALL
 from flurm.core.policy.usage import charge_and_decay, raw_usage
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import NODE, STANDARD_TRES, Association, Registry
-from flurm.sched.shares import ShareTree, raw_shares
+from flurm.sched.priority.fair_tree import ShareTree, raw_shares
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, MessageType, PrivateData
 
@@ -87,7 +87,7 @@ class _UsageView:
 
     def qos_usage_breakdown(self, qos: int) -> dict[str, Any]:
         """Return the per-user and per-account usage of a QOS; only the caller's with PrivateData=users."""
-        users, accounts, is_private = [], [], rights.is_hidden_from_caller(self.context, PrivateData.USERS)
+        users, accounts, is_private = [], [], authorization.is_hidden_from_caller(self.context, PrivateData.USERS)
         for group in sorted((key for key in self._submitted if key[:2] == ("qos", qos)), key=str):
             owner, (allocated, seconds) = group[2], self._allocated_tres(group)
             running, queued = self._limit_usage.totals(group, WALL)[0], self._submitted[group]
@@ -106,7 +106,7 @@ class _UsageView:
         """Return the requested associations; under PrivateData, only those the caller owns or coordinates."""
         caller, is_private = (
             self.registry.user_by_uid(self.context.uid),
-            any(rights.is_hidden_from_caller(self.context, flag) for flag in private),
+            any(authorization.is_hidden_from_caller(self.context, flag) for flag in private),
         )
         rows = self.rows
         if accounts := set(lowercase_names(request.acct_list)):
@@ -192,12 +192,12 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> RpcRe
         response.assoc_list.append(_with_usage_and_limits(view, wire.DbAssocWithUsage, record, assoc_usage))
     for qos in list_rows(view.registry.qos) if request.flags & _QOS else ():
         if matches_filter(qos.name, request.qos_list):
-            qos_id = 0 if rights.is_hidden_from_caller(context, PrivateData.USAGE) else qos.id
+            qos_id = 0 if authorization.is_hidden_from_caller(context, PrivateData.USAGE) else qos.id
             fields = view.usage_fields("qos", qos_id) | view.qos_usage_breakdown(qos_id)
             used = wire.DbQosUsage(0, *view.job_counts("qos", qos_id), **fields)
             response.qos_list.append(_with_usage_and_limits(view, wire.DbQosWithUsage, view.converter.qos(qos), used))
     for user in list_rows(view.registry.users, names=request.user_list) if request.flags & _USERS else ():
-        if user.uid == context.uid or not rights.is_hidden_from_caller(context, PrivateData.USERS):
+        if user.uid == context.uid or not authorization.is_hidden_from_caller(context, PrivateData.USERS):
             response.user_list.append(view.converter.user(user, cluster_name))
     return MessageType.RESPONSE_ASSOC_MGR_INFO, response
 

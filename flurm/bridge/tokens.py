@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import errno
 
-from flurm.bridge.calls import ManagerCall, RpcResponse, to_job_manager
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import ManagerCall, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
 from flurm.config import Config
 from flurm.core.commands import RevokeLogin

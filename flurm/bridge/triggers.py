@@ -6,15 +6,15 @@ always comes from the credential, never from the record.
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Action, RpcResponse, to_job_manager
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.asked import MAX_PATH_LEN
-from flurm.core.around.triggers import armed_triggers
+from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
+from flurm.bridge.jobs.job_desc import MAX_PATH_LEN
 from flurm.core.commands import ClearTriggers, ControllerEvent, SetTrigger
 from flurm.core.effects import Rejected
-from flurm.core.places.names import expansion_work
 from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import Trigger, TriggerResource
+from flurm.core.scripts.triggers import armed_triggers
+from flurm.core.select.node_names import expansion_work
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.field_constants import TriggerFlag

@@ -26,7 +26,7 @@ import traceback
 from typing import Any, NoReturn
 
 from flurm.calls import pickling
-from flurm.calls.line import WorkerChannel
+from flurm.calls.channel import WorkerChannel
 
 __all__ = ["SETTINGS_VARIABLE"]
 

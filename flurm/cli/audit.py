@@ -8,8 +8,8 @@ import click
 
 from flurm.cli.common import evaluate_and_print, format_table, read_config, to_local_time
 from flurm.cli.main import config_option
-from flurm.client.accounting.asking import parse_past_time, parse_uid
-from flurm.console.visible import sanitize_text
+from flurm.client.accounting.connection import parse_past_time, parse_uid
+from flurm.console.sanitize import sanitize_text
 
 
 @click.command("audit")

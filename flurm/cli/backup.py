@@ -13,8 +13,8 @@ from pathlib import Path
 
 import click
 
-from flurm.accounting.books import AccountingStore
 from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.store import AccountingStore
 from flurm.cli.common import (
     NotRunningError,
     control_request,
@@ -26,7 +26,7 @@ from flurm.cli.common import (
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.main import config_option
 from flurm.config import Config
-from flurm.config.nearby import find_uninitialized_site
+from flurm.config.discovery import find_uninitialized_site
 from flurm.storage import backup, trusted_paths
 from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.files import atomic_writer

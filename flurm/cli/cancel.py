@@ -6,11 +6,11 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import job_commands
 from flurm.cli.main import config_option
 
 
-@click.command("cancel", context_settings=everyday.PASSTHROUGH_SETTINGS)
+@click.command("cancel", context_settings=job_commands.PASSTHROUGH_SETTINGS)
 @config_option
 @click.argument("words", metavar="JOB...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
@@ -23,4 +23,4 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
       flurm cancel 12 13
       flurm cancel --name train
     """
-    return everyday.run_slurm_command(config_path, "scancel", *words)
+    return job_commands.run_slurm_command(config_path, "scancel", *words)

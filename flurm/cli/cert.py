@@ -18,7 +18,7 @@ from flurm import tls
 from flurm.cli.common import DIRECTORY, read_config
 from flurm.cli.main import config_option
 from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, read_certificate, read_certificates
-from flurm.tls.making import DAY_S, CertificateInfo
+from flurm.tls.issuing import DAY_S, CertificateInfo
 
 CA_DAYS, CERTIFICATE_DAYS, EXPIRY_WARNING_DAYS = 3650, 825, 30
 

@@ -15,22 +15,27 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from flurm.cli.site_programs import find_unrunnable_programs
-from flurm.cli.site_scripts import find_script_problems
+from flurm.cli.plugin_script_checks import find_script_problems
+from flurm.cli.program_checks import find_unrunnable_programs
 from flurm.config.drop_in import is_controller_host, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.from_slurm import build_site_config
+from flurm.config.hostnames import find_local_nodes
 from flurm.config.load import load
 from flurm.config.machine import detect_machine
-from flurm.config.own_names import find_local_nodes
 from flurm.config.reconfigure import check_utf8
 from flurm.config.records import Config
 from flurm.config.slurmconf import Grammar, Support, parse_file, read_slurm_conf
 from flurm.config.slurmconf.companions import COMPANIONS, GRES_CONF, OCI_CONF
-from flurm.config.slurmconf.report import Finding, check_compatibility, check_file_compatibility, read_companion_files
+from flurm.config.slurmconf.compatibility import (
+    Finding,
+    check_compatibility,
+    check_file_compatibility,
+    read_companion_files,
+)
 from flurm.config.slurmdbd import SLURMDBD_CONF, UNSUPPORTED_NOTE, load_slurmdbd_conf
-from flurm.node.cards.conf import gres_conf_errors
-from flurm.node.companions import node_config_grammars
+from flurm.node.config_check import node_config_grammars
+from flurm.node.gres.conf import gres_conf_errors
 
 _BLOCKS_START = "the controller cannot start on this host until this is fixed"
 _CAN_START, _CANNOT_START = "FLURM can start with this file", "FLURM cannot start with this file"

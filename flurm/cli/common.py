@@ -17,8 +17,7 @@ from typing import Any
 import click
 
 from flurm.config import Config, ConfigError, find_config_file, load
-from flurm.config.load import SYSTEM_STATE_DIR
-from flurm.config.nearby import (
+from flurm.config.discovery import (
     CONTROL_SOCKET,
     controller_start_command,
     find_shadowed_site,
@@ -30,12 +29,13 @@ from flurm.config.nearby import (
     other_cluster_slurm_conf,
     with_system_defaults,
 )
-from flurm.console.visible import sanitize_text
-from flurm.os_errors import format_os_error
+from flurm.config.load import SYSTEM_STATE_DIR
+from flurm.console.sanitize import sanitize_text
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES
 from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
+from flurm.util.os_errors import format_os_error
 
 CONTROLLER_LOG = "flurm.log"
 """The file in log_dir to which `flurm start` redirects the controller's output."""

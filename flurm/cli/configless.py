@@ -7,13 +7,13 @@ import time
 from itertools import product
 from pathlib import Path
 
-from flurm import drafts
 from flurm.cli.daemons.daemon import DaemonError
 from flurm.config import Config, create_signer, munge_key_path
 from flurm.config.auth import system_slurm_key_path
 from flurm.config.records import bracket_ipv6
 from flurm.net import rpc
 from flurm.storage import trusted_paths
+from flurm.util import atomic_write
 from protocol.auth import FrameSigner
 from protocol.constants import ConfigRequestFlag, MessageType
 from protocol.errors import ProtocolError
@@ -133,7 +133,7 @@ def _write_files(response: ConfigResponse, directory: Path) -> Path:
         name = Path(file.file_name or "").name
         if name and file.exists:
             content = (file.file_content or "").encode("utf-8", "surrogateescape")
-            drafts.replace_file(directory / name, content, 0o755 if file.execute else 0o644)
+            atomic_write.replace_file(directory / name, content, 0o755 if file.execute else 0o644)
     if not (directory / "slurm.conf").exists():
         raise DaemonError("the configuration files sent by the controller do not include slurm.conf")
     return directory / "slurm.conf"

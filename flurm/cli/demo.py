@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from flurm.os_errors import format_os_error
+from flurm.util.os_errors import format_os_error
 
 DIRECTORY = Path(".demo")
 JOB_TIMEOUT_S = 30.0

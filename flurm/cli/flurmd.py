@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flurm.cli.daemons import early_signals
-from flurm.collector import tune_gc
-from flurm.inherited import reset_inherited_signals
-from flurm.os_errors import format_os_error
-from flurm.streams import run_and_flush
-from flurm.utf8 import ensure_utf8_mode
+from flurm.util.gc_tuning import tune_gc
+from flurm.util.os_errors import format_os_error
+from flurm.util.output_errors import run_and_flush
+from flurm.util.signal_reset import reset_inherited_signals
+from flurm.util.utf8 import ensure_utf8_mode
 
 if TYPE_CHECKING:
-    from actors.net.joining.tokens import JoinClaims
     from flurm.cli.daemons.logs import LogFile
     from flurm.config import Config
+    from flurm.controller.join.tokens import JoinClaims
 
 EXIT_FAILED, EXIT_SPOOL_LOCKED = 1, 2
 _LEVELS = ("debug", "info", "warning", "error")
@@ -94,13 +94,13 @@ def main(
     reset_inherited_signals()
     early_signals.defer_signals()
     tune_gc()
-    from actors.node_daemon.application import NodeDaemon
+    from flurm.app.flurmd import NodeDaemon
     from flurm.cli.daemons import logs
     from flurm.cli.daemons.daemon import detach, noop_notifier, set_safe_umask
     from flurm.cli.daemons.serving import serve_node
     from flurm.cli.join import InvalidJoinTokenError, JoinError
     from flurm.config import ConfigError, find_config_file
-    from flurm.node.daemon import LOG_FILE, SpoolLockedError
+    from flurm.node.daemon_startup import LOG_FILE, SpoolLockedError
     from flurm.otp import OtpError
 
     set_safe_umask()
@@ -228,7 +228,7 @@ def _open_log(path: str | None, config: Config) -> LogFile | None:
     Without a path, leave the streams alone. Return the default log if they already point to it, or else None.
     """
     from flurm.cli.daemons import logs
-    from flurm.node.daemon import LOG_FILE
+    from flurm.node.daemon_startup import LOG_FILE
 
     if path is None:
         return logs.StdioLogFile.from_stderr(Path(config.log_dir) / LOG_FILE, config)

@@ -15,12 +15,12 @@ from flurm.cli.common import CONTROLLER_LOG, STARTING_FD_VARIABLE, read_config, 
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import install_signal_handlers, make_systemd_notifier, noop_notifier, set_safe_umask
 from flurm.cli.main import config_option
-from flurm.collector import untrack_map_nodes
 from flurm.config import ConfigError, find_config_file, load
 from flurm.config.load import ConfigFile
-from flurm.log_levels import LEVEL_NAMES
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import startup_marker
+from flurm.util.gc_tuning import untrack_map_nodes
+from flurm.util.log_levels import LEVEL_NAMES
 
 log = structlog.get_logger(__name__)
 
@@ -52,9 +52,9 @@ def command(config_path: Path | None, log_level: str | None) -> None:
         startup_marker(Path(config.state_dir), int(inherited_fd) if inherited_fd.isdecimal() else None)
     )
     # These imports are slow. Take the startup lock first so that `flurm stop` can see the start in progress.
-    from flurm import client_conf
-    from flurm.application import Application, StartupError
-    from flurm.embedded_node import machine_with_previous_name
+    from flurm.app import client_conf
+    from flurm.app.application import Application, StartupError
+    from flurm.app.embedded_node import machine_with_previous_name
     from flurm.otp import StartError
 
     log_file = logs.StdioLogFile.from_stderr(Path(config.log_dir) / CONTROLLER_LOG, config)

@@ -17,13 +17,10 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from flurm.bridge import configure, users
-from flurm.bridge.importing import saved
-from flurm.bridge.importing.answers import ImportNote, SlurmSnapshot, format_backlog_warning
-from flurm.bridge.importing.cluster import ImportResult, convert_cluster
+from flurm.bridge import configure, name_service
 from flurm.cli.common import DIRECTORY, single_member_configuration
 from flurm.cli.daemons.daemon import set_safe_umask
-from flurm.cli.site_scripts import find_script_problems
+from flurm.cli.plugin_script_checks import find_script_problems
 from flurm.client.connection import current_user_signer
 from flurm.client.errors import NotConfiguredError
 from flurm.config import Config, ConfigError, tls_files
@@ -32,13 +29,16 @@ from flurm.config.load import SYSTEM_CONFIG_FILES
 from flurm.config.reconfigure import check_utf8
 from flurm.config.select_types import select_type_warning
 from flurm.config.slurmconf import Support, read_slurm_conf
-from flurm.config.slurmconf.report import check_compatibility, read_companion_files
+from flurm.config.slurmconf.compatibility import check_compatibility, read_companion_files
 from flurm.core.records.cluster import Cluster
-from flurm.importing import spool
-from flurm.importing.asking import MigrationError, SlurmctldClient, fetch_accounting_ids
-from flurm.storage import founding
+from flurm.migrate import spool
+from flurm.migrate.convert import job_state_file
+from flurm.migrate.convert.cluster import ImportResult, convert_cluster
+from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot, format_backlog_warning
+from flurm.migrate.fetch import MigrationError, SlurmctldClient, fetch_accounting_ids
+from flurm.storage import bootstrap
 from flurm.storage.errors import StorageError
-from flurm.uninterrupted import defer_signals
+from flurm.util.deferred_signals import defer_signals
 from protocol.errors import ProtocolError
 from protocol.versions import name as version_name
 
@@ -124,7 +124,7 @@ def command(
             tls_files(config)  # Do not shut down slurmctld if FLURM lacks the certificates to start.
             if missing := list(find_script_problems(config)):
                 raise MigrationError("\n".join(["FLURM's controller would not start:", *missing]))
-            founding.check_can_bootstrap(directory, force)
+            bootstrap.check_can_bootstrap(directory, force)
         client = SlurmctldClient(_resolve_source(source, config), current_user_signer(config))
         slurm_state_dir = spool_dir or _find_slurm_state_dir(config)
         if (unreported := client.wait_for_dbd_queue()) and shutdown:
@@ -142,12 +142,12 @@ def command(
         with _as_click_errors(_FAILED_AFTER_SHUTDOWN if shutdown else ""):
             if slurm_state_dir is not None:
                 responses = msgspec.structs.replace(
-                    responses, saved=saved.parse_job_state_file(spool.read_job_state(slurm_state_dir))
+                    responses, saved=job_state_file.parse_job_state_file(spool.read_job_state(slurm_state_dir))
                 )
             imported = _convert_state(responses, config)
             if not dry_run:
                 set_safe_umask()
-                founding.bootstrap_state_dir(
+                bootstrap.bootstrap_state_dir(
                     directory, imported.cluster, imported.blobs, force, single_member_configuration(config)
                 )
         print_report = _print_json_report if as_json else _print_report
@@ -176,7 +176,7 @@ def _as_click_errors(suffix: str = "") -> Iterator[None]:
 
 def _check_user(config: Config) -> None:
     """Require root or SlurmUser, because slurmctld hides job scripts and other data from other users."""
-    slurm_uid = users.uid_of(config.slurm_user)
+    slurm_uid = name_service.uid_of(config.slurm_user)
     if os.geteuid() not in (0, slurm_uid):
         raise MigrationError(
             f"only root and SlurmUser ({config.slurm_user}) can read slurmctld's full state: run the import as one of "
@@ -225,7 +225,7 @@ def _convert_state(responses: SlurmSnapshot, config: Config) -> ImportResult:
     # Configure exactly as the controller will at startup, so that it keeps administrators' runtime changes.
     configure_command = configure.build_configure_command(config, now_s=int(time.time()), keep_changes=True)
     set_features = {name: node_set.feature for name, node_set in config.node_sets.items()}
-    return convert_cluster(responses, configure_command, users.user_name, set_features)
+    return convert_cluster(responses, configure_command, name_service.user_name, set_features)
 
 
 def _count_jobs_by_state(cluster: Cluster) -> dict[str, int]:

@@ -8,8 +8,8 @@ import click
 
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history.database import Database
-from flurm.accounting.importing.taking_over import import_slurmdbd
-from flurm.bridge.users import uid_of
+from flurm.accounting.importing.importer import import_slurmdbd
+from flurm.bridge.name_service import uid_of
 from flurm.cli.daemons.controller import CODE_PATHS
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser
 from flurm.config import ConfigError

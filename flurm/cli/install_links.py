@@ -26,10 +26,10 @@ from pathlib import Path
 
 import click
 
-from flurm import drafts
 from flurm.cli.common import DIRECTORY
 from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
+from flurm.util import atomic_write
 
 CHECK_TIMEOUT_S = 60.0
 _MAX_SHEBANG_BYTES = 127
@@ -166,13 +166,13 @@ def _copy_interpreter(libexec: Path, name: str) -> Path:
     """
     target = libexec / "bin" / name
     target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    drafts.replace_file(target, Path(sys.executable).read_bytes(), 0o755)
+    atomic_write.replace_file(target, Path(sys.executable).read_bytes(), 0o755)
     return target
 
 
 def _write_file(path: Path, text: str, mode: int = 0o755) -> None:
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    drafts.replace_file(path, os.fsencode(text), mode)
+    atomic_write.replace_file(path, os.fsencode(text), mode)
 
 
 def _verify_interpreters(libexec: Path, daemons: dict[str, str]) -> None:

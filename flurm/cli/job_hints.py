@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 
 from flurm.bridge.times import format_full_duration
-from flurm.client import following, jobs
+from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes
@@ -37,7 +37,7 @@ def explain_rejection(error: RpcError, controller: ControllerClient) -> None:
 def after_submission(job_id: int, request: JobDescription, controller: ControllerClient) -> Iterator[str]:
     """Yield hints about a job that was accepted. The time limit is only mentioned at a terminal, not to scripts."""
     try:
-        job = following.fetch_job_records(str(job_id), controller)[0]
+        job = job_monitor.fetch_job_records(str(job_id), controller)[0]
         is_too_large = jobs.is_pending(job) and _exceeds_partitions(job, controller)
     except RpcError:  # The job is submitted, so a missing hint must not make the command fail.
         return

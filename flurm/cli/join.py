@@ -8,11 +8,11 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.net.joining.asking import JoinCancelledError, JoinError, fetch_key
-from actors.net.joining.tokens import InvalidJoinTokenError, JoinClaims, decode_unverified
-from flurm.drafts import temp_path_for
+from flurm.controller.join.client import JoinCancelledError, JoinError, fetch_key
+from flurm.controller.join.tokens import InvalidJoinTokenError, JoinClaims, decode_unverified
 from flurm.storage import trusted_paths
-from flurm.uninterrupted import defer_signals
+from flurm.util.atomic_write import temp_path_for
+from flurm.util.deferred_signals import defer_signals
 
 _FIRST_AFTER_COMM, _ARG_START, _ARG_END = 3, 48, 49
 """Field numbers in /proc/PID/stat, as listed in proc(5)."""

@@ -9,7 +9,7 @@ import click
 
 from flurm.cli.common import evaluate_and_print, read_config, to_local_time
 from flurm.cli.main import config_option
-from flurm.console.show import format_value
+from flurm.console.formatting import format_value
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _NO_TOKENS_MESSAGE = "There are no valid join tokens. Create one with `flurm nodes token create`."

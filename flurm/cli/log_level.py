@@ -15,7 +15,7 @@ from flurm.cli.main import config_option
 @click.option(
     "--module",
     default=None,
-    help="Change the level of one internal process or Python module only, e.g. flurm_consensus or actors.net.",
+    help="Change the level of one internal process or Python module only, e.g. flurm_consensus or flurm.controller.",
 )
 @click.argument("level", required=False)
 def command(config_path: Path | None, module: str | None, level: str | None) -> None:

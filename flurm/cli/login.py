@@ -12,12 +12,13 @@ from urllib.parse import urlsplit
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import job_commands
 from flurm.cli.common import ControlPermissionError, NotRunningError, control_request
 from flurm.cli.main import config_option
 from flurm.cli.status import describe_web_ui
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
+from flurm.client.formatting import format_duration
 from flurm.client.login import (
     LIFESPAN_CAPPED_MESSAGE,
     NoTokenError,
@@ -25,13 +26,12 @@ from flurm.client.login import (
     login_lifespan_s,
     request_login_token,
 )
-from flurm.client.texts import format_duration
 from flurm.config.addresses import advertised_host, is_loopback
-from flurm.config.nearby import REST_SOCKET
+from flurm.config.discovery import REST_SOCKET
 from flurm.config.personal import personal_owner, trusted_uids
 from flurm.config.records import Config, bracket_ipv6
 from flurm.net.hosts import LOCALHOST
-from flurm.net.listeners import listener_uids
+from flurm.net.socket_owners import listener_uids
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
 
@@ -52,7 +52,7 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
     Example:
       flurm login --minutes 60
     """
-    with everyday.connect(config_path) as controller:
+    with job_commands.connect(config_path) as controller:
         config, seconds = controller.config, 60 * (minutes or 0) or login_lifespan_s(controller.config)
         web_url = url or _verify_web_url(
             _web_url_from_config(controller) if config.http_port else _discover_web_url(config), config
@@ -69,15 +69,15 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
             raise click.ClickException(f"cannot get a login token: {error}") from error
     click.echo(f"{web_url.rstrip('/')}/login#{token}")
     if (granted_s := granted_lifespan_s(token)) < seconds:
-        everyday.print_notice(LIFESPAN_CAPPED_MESSAGE)
-    everyday.print_notice(
+        job_commands.print_notice(LIFESPAN_CAPPED_MESSAGE)
+    job_commands.print_notice(
         f"open this link in a browser and keep it secret; anyone who has it can act as you for "
         f"{format_duration(granted_s)}"
     )
     host = advertised_host(controller.addresses[0][0], config)
     if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
         port = config.http_port
-        everyday.print_notice(
+        job_commands.print_notice(
             "the web UI listens only on the controller's localhost; from another host, open a tunnel: ssh -L "
             f"{port}:localhost:{port} {host}"
         )

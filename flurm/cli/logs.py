@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import job_commands
 from flurm.cli.main import config_option
-from flurm.client import following
+from flurm.client import job_monitor
 
 
 @click.command("logs")
@@ -26,6 +26,6 @@ def command(config_path: Path | None, follow: bool, job: str) -> int:
       flurm logs --follow 12
       flurm logs '12_[3-5]'
     """
-    with everyday.connect(config_path) as controller:
-        following.show_outputs(job, controller, everyday.print_notice, follow=follow)
+    with job_commands.connect(config_path) as controller:
+        job_monitor.show_outputs(job, controller, job_commands.print_notice, follow=follow)
     return 0

@@ -17,10 +17,10 @@ import click
 
 from flurm import __version__
 from flurm.cli.daemons import early_signals
-from flurm.collector import tune_gc
-from flurm.inherited import reset_inherited_signals
-from flurm.streams import BROKEN_PIPE, INTERRUPTED, format_output_error, has_unwritable_output, run_and_flush
-from flurm.utf8 import ensure_utf8_mode
+from flurm.util.gc_tuning import tune_gc
+from flurm.util.output_errors import BROKEN_PIPE, INTERRUPTED, format_output_error, has_unwritable_output, run_and_flush
+from flurm.util.signal_reset import reset_inherited_signals
+from flurm.util.utf8 import ensure_utf8_mode
 
 CLIENT_COMMANDS = (
     "sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol",
@@ -206,7 +206,7 @@ def _dispatch(arguments: list[str]) -> int:
             raise
         if isinstance(error, OSError) and has_unwritable_output():
             raise
-        from flurm.cli.mistakes import report_internal_error
+        from flurm.cli.error_messages import report_internal_error
 
         report_internal_error(error)
         return 1
@@ -231,7 +231,7 @@ def _run_click_command(arguments: list[str]) -> int:
     try:
         result = group.main(args=arguments, prog_name="flurm", standalone_mode=False)
     except click.UsageError as error:
-        from flurm.cli.mistakes import add_suggestion
+        from flurm.cli.error_messages import add_suggestion
 
         add_suggestion(error, (*CLIENT_COMMANDS, *DAEMON_COMMANDS)).show()
         return 2

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from flurm import __version__
-from flurm.cli.catalogue import CommandInfo, describe_command
+from flurm.cli.command_catalog import CommandInfo, describe_command
 from flurm.cli.common import write_public_file
 
 _ENVIRONMENT = {

@@ -9,7 +9,7 @@ import click
 
 from flurm.cli.common import SECONDS, control_request, read_config
 from flurm.cli.main import config_option
-from flurm.extras import missing_extra_message
+from flurm.util.optional_deps import missing_extra_message
 
 
 @click.command(name="observer")

@@ -10,7 +10,7 @@ import click
 from flurm import nesting
 from flurm.otp.code import CodeError
 from flurm.otp.release import Relup, build_release, diff_modules, find_process_modules, format_relup, read_release
-from flurm.otp.reshaping import convert_layout
+from flurm.otp.release_layout import convert_layout
 
 DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 

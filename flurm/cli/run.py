@@ -8,16 +8,16 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday, job_hints
+from flurm.cli import job_commands, job_hints
 from flurm.cli.main import config_option
-from flurm.client import following, jobs, written
+from flurm.client import job_monitor, job_output, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
-from flurm.streams import INTERRUPTED
+from flurm.util.output_errors import INTERRUPTED
 from protocol.constants import JobState
 
 
-@click.command("run", cls=everyday.JobCommand, context_settings=everyday.PASSTHROUGH_SETTINGS)
+@click.command("run", cls=job_commands.JobCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
 @config_option
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
@@ -34,16 +34,16 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
       flurm run hostname
       flurm run --gpus 1 --time 2h python train.py
     """
-    with everyday.connect(everyday.resolve_config_option(words, config_path)) as controller:
-        request = everyday.build_job_description(words, controller, allow_array=False)
-        output = written.OutputReader(controller, request)
-        job_id = str(everyday.submit_job(request, controller))
+    with job_commands.connect(job_commands.resolve_config_option(words, config_path)) as controller:
+        request = job_commands.build_job_description(words, controller, allow_array=False)
+        output = job_output.OutputReader(controller, request)
+        job_id = str(job_commands.submit_job(request, controller))
         try:
             for hint in job_hints.after_submission(int(job_id), request, controller):
-                everyday.print_notice(hint)
-            job = following.show_output(job_id, controller, everyday.print_notice, follow=True, output=output)
-        except written.OutputMissingError as error:
-            everyday.print_notice(str(error))
+                job_commands.print_notice(hint)
+            job = job_monitor.show_output(job_id, controller, job_commands.print_notice, follow=True, output=output)
+        except job_output.OutputMissingError as error:
+            job_commands.print_notice(str(error))
             job = error.job
         except (KeyboardInterrupt, BrokenPipeError) as interruption:
             _cancel_job(job_id, controller)
@@ -51,17 +51,17 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
                 raise
             return INTERRUPTED
         except OSError:
-            everyday.print_notice(
+            job_commands.print_notice(
                 f"stopped following job {job_id}, which was not cancelled; `flurm logs {job_id}` shows its output"
             )
             raise
     if jobs.base_state(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
-        everyday.print_notice(f"job {following.format_job_summary(job)}")
+        job_commands.print_notice(f"job {job_monitor.format_job_summary(job)}")
     if jobs.base_state(job) == JobState.TIMEOUT:
-        everyday.print_notice(
+        job_commands.print_notice(
             f"job {job_id} reached its time limit of {job.time_limit} min; use --time to request more"
         )
-    return following.job_exit_status(job)
+    return job_monitor.job_exit_status(job)
 
 
 def _cancel_job(job_id: str, controller: ControllerClient) -> None:
@@ -71,11 +71,11 @@ def _cancel_job(job_id: str, controller: ControllerClient) -> None:
     """
     previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
-        everyday.print_notice(f"cancelling job {job_id}")
-        following.kill_job(job_id, controller)
+        job_commands.print_notice(f"cancelling job {job_id}")
+        job_monitor.kill_job(job_id, controller)
     except RpcError as error:
         if error.is_transient:  # Any other error means that the job has already ended.
-            everyday.print_notice(
+            job_commands.print_notice(
                 f"job {job_id} could not be cancelled and may still run; try `flurm cancel {job_id}`: {error}"
             )
     finally:

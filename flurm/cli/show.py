@@ -7,10 +7,10 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import job_commands
 from flurm.cli.main import config_option
-from flurm.client import following
-from flurm.client.named_jobs import array_task_ids
+from flurm.client import job_monitor
+from flurm.client.job_targets import array_task_ids
 from flurm.client.scontrol.show_job import format_job
 from flurm.client.struck_out import PLACEHOLDER_JOB_ID
 
@@ -26,11 +26,11 @@ def command(config_path: Path | None, job: str) -> int:
       flurm show 12
     """
     if "[" not in job:
-        return everyday.run_slurm_command(config_path, "scontrol", "show", "job", job)
+        return job_commands.run_slurm_command(config_path, "scontrol", "show", "job", job)
     # scontrol does not accept ranges such as 12_[3-5], which squeue prints for pending array tasks.
-    with everyday.connect(config_path) as controller:
+    with job_commands.connect(config_path) as controller:
         records = [
-            record for record in following.fetch_job_records(job, controller) if record.job_id != PLACEHOLDER_JOB_ID
+            record for record in job_monitor.fetch_job_records(job, controller) if record.job_id != PLACEHOLDER_JOB_ID
         ]
     if not records:
         raise click.ClickException(f"job {job} was cancelled while pending, so no details were recorded")

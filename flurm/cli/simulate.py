@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from flurm.cli.main import config_option
-from flurm.extras import missing_extra_message
+from flurm.util.optional_deps import missing_extra_message
 
 HASH_SEED = "0"
 MAX_MINUTES = 1e6

@@ -14,8 +14,8 @@ from flurm.cli.daemons.options import (
     parse_int_option,
     report_usage_error,
 )
-from flurm.inherited import reset_inherited_signals
-from flurm.streams import run_and_flush
+from flurm.util.output_errors import run_and_flush
+from flurm.util.signal_reset import reset_inherited_signals
 
 __all__ = ["main"]
 

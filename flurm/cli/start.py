@@ -28,13 +28,13 @@ from flurm.cli.common import (
     refuse_root_on_slurm_users_state,
 )
 from flurm.cli.daemons.daemon import set_safe_umask
+from flurm.cli.error_messages import format_internal_error
 from flurm.cli.main import config_option
-from flurm.cli.mistakes import format_internal_error
+from flurm.cli.startup_advice import describe_wait
 from flurm.cli.status import describe_web_ui
-from flurm.cli.waiting import describe_wait
 from flurm.config import Config
-from flurm.config.nearby import CLIENT_CONF, CONTROL_SOCKET
-from flurm.node.daemon import LOG_FILE as NODE_LOG
+from flurm.config.discovery import CLIENT_CONF, CONTROL_SOCKET
+from flurm.node.daemon_startup import LOG_FILE as NODE_LOG
 from flurm.storage import trusted_paths
 from flurm.storage.lock import startup_marker, transfer_startup_marker
 
@@ -86,7 +86,7 @@ def command(config_path: Path | None) -> None:
         child = _spawn_controller(config, config_path, log_path, lock_fd)
         transfer_startup_marker(lock_fd, child.process.pid)
     # This import is slow. It comes after the spawn so that `flurm stop` can see the start in progress.
-    from flurm import client_conf
+    from flurm.app import client_conf
 
     status = _wait_until_ready(config, child, log_path)
     if _is_serving(status):

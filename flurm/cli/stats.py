@@ -15,10 +15,10 @@ import click
 
 from flurm.accounting.periods import day_start
 from flurm.bridge.times import format_full_duration
-from flurm.cli import everyday
+from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.main import config_option
-from flurm.client.accounting.asking import open_accounting, parse_uid
+from flurm.client.accounting.connection import open_accounting, parse_uid
 from flurm.client.sacct.fields import SacctRow, expand_array_tasks
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
@@ -49,7 +49,7 @@ def command(config_path: Path | None, user: str | None, days: int, as_json: bool
       flurm stats --days 30
     """
     by_day: dict[str, list[SacctRow]] = defaultdict(list)
-    with everyday.connect(config_path) as controller, open_accounting("stats", controller) as session:
+    with job_commands.connect(config_path) as controller, open_accounting("stats", controller) as session:
         # Include jobs that never became eligible.
         flags = JobCondFlag.NO_TRUNC | JobCondFlag.DUP | JobCondFlag.NO_DEFAULT_USAGE
         cond = DbJobCond(cluster_list=[session.cluster], flags=flags)

@@ -14,9 +14,9 @@ import click
 
 from flurm.cli.common import NoControlAccessError, control_request, read_config
 from flurm.cli.main import config_option
-from flurm.cli.waiting import certificate_warning, describe_wait
+from flurm.cli.startup_advice import certificate_warning, describe_wait
 from flurm.config import Config
-from flurm.health_keys import TASK_BY_KEY
+from flurm.util.health_keys import TASK_BY_KEY
 
 CGROUP_FALLBACKS = {
     "memory": "memory limits are enforced by polling, and CPUs are bound by affinity",

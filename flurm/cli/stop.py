@@ -13,9 +13,9 @@ import click
 from flurm.cli.common import NoSocketError, NotRunningError, control_request, read_config
 from flurm.cli.main import config_option
 from flurm.config import Config
-from flurm.config.nearby import CONTROL_SOCKET, is_started
+from flurm.config.discovery import CONTROL_SOCKET, is_started
+from flurm.portable.polling import open_exit_fd
 from flurm.portable.sockets import get_peer_ids
-from flurm.portable.waiting import open_exit_fd
 
 TIMEOUT_S = 60.0
 POLL_S = 0.05

@@ -12,7 +12,7 @@ from typing import Any
 import click
 import msgspec
 
-from flurm.accounting.books import DIRECTORY
+from flurm.accounting.store import DIRECTORY
 from flurm.cli.common import NotRunningError, evaluate, read_config
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser
 from flurm.cli.main import config_option

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday, job_hints
+from flurm.cli import job_commands, job_hints
 from flurm.cli.main import config_option
 
 
-@click.command("submit", cls=everyday.JobCommand, context_settings=everyday.PASSTHROUGH_SETTINGS)
+@click.command("submit", cls=job_commands.JobCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
 @config_option
 @click.option("--parsable", is_flag=True, help="Print only the job ID.")
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
@@ -29,13 +29,13 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
       flurm submit --cpus 2 --mem 4G --time 2h python train.py
       flurm submit "make && make test"
     """
-    with everyday.connect(everyday.resolve_config_option(words, config_path)) as controller:
-        request = everyday.build_job_description(words, controller, allow_array=True)
-        job_id = everyday.submit_job(request, controller)
-        if parsable or everyday.wants_parsable(words):
+    with job_commands.connect(job_commands.resolve_config_option(words, config_path)) as controller:
+        request = job_commands.build_job_description(words, controller, allow_array=True)
+        job_id = job_commands.submit_job(request, controller)
+        if parsable or job_commands.wants_parsable(words):
             click.echo(job_id)
             return 0
         click.echo(f"Submitted job {job_id}")
         for hint in job_hints.after_submission(job_id, request, controller):
-            everyday.print_notice(hint)
+            job_commands.print_notice(hint)
     return 0

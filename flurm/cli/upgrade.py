@@ -10,7 +10,7 @@ import click
 
 from flurm.cli.common import NoResponseError, NotRunningError, evaluate, evaluate_and_print, read_config
 from flurm.cli.main import config_option
-from flurm.cli.rolling import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
+from flurm.cli.rolling_upgrade import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
 from flurm.config import Config
 from flurm.console.fleet import REJECTED
 from flurm.console.refused import CallRefusedError

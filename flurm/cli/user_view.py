@@ -17,13 +17,13 @@ from typing import Any
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import job_commands
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
-from flurm.client.named_jobs import array_task_ids
+from flurm.client.formatting import user_name
+from flurm.client.job_targets import array_task_ids
 from flurm.client.nodes import load_nodes
-from flurm.client.texts import user_name
 from flurm.config.records import bracket_ipv6
 from flurm.core.records.enums import NodeFlag
 from protocol import messages as wire
@@ -44,7 +44,7 @@ def print_view(
     if os.geteuid() == 0:  # Root's scripts rely on the error to learn that no controller runs on this host.
         raise denied
     try:
-        with everyday.connect(config_path) as controller:
+        with job_commands.connect(config_path) as controller:
             result = view(controller)
     except click.ClickException as error:
         cause = error.__cause__

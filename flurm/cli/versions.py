@@ -8,7 +8,7 @@ import click
 
 from flurm.cli.common import evaluate_and_print, read_config, to_local_time
 from flurm.cli.main import config_option
-from flurm.console.show import format_value
+from flurm.console.formatting import format_value
 
 
 @click.command(name="versions")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import everyday
+from flurm.cli import job_commands
 from flurm.cli.main import config_option
-from flurm.client import following
+from flurm.client import job_monitor
 
 
 @click.command("wait")
@@ -24,8 +24,8 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> int:
       flurm wait 12 13
     """
     highest = 0
-    with everyday.connect(config_path) as controller:
-        for job in following.wait_for_jobs(list(names), controller, everyday.print_notice):
-            click.echo(following.format_job_summary(job))
-            highest = max(highest, following.job_exit_status(job))
+    with job_commands.connect(config_path) as controller:
+        for job in job_monitor.wait_for_jobs(list(names), controller, job_commands.print_notice):
+            click.echo(job_monitor.format_job_summary(job))
+            highest = max(highest, job_monitor.job_exit_status(job))
     return highest

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import click
 
-from flurm.bridge import states
-from flurm.cli import everyday
+from flurm.bridge import state_names
+from flurm.cli import job_commands
 from flurm.cli.main import config_option
-from flurm.client import following, jobs
+from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
-from flurm.client.named_jobs import array_task_ids
+from flurm.client.job_targets import array_task_ids
 from flurm.client.struck_out import PLACEHOLDER_JOB_ID
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.errno import Errno
@@ -33,7 +33,7 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
       flurm why 12
     """
     has_failed = False
-    with everyday.connect(config_path) as controller:
+    with job_commands.connect(config_path) as controller:
         for name in names:
             try:
                 _print_explanation(name, controller)
@@ -49,8 +49,8 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
 
 def _print_explanation(name: str, controller: ControllerClient) -> None:
     """Print why the job or each of its array tasks is waiting, or else its state."""
-    records = following.fetch_with_history(name, controller)
-    tasks = Counter(states.format_job_state(job.job_state) for job in records for _ in array_task_ids(job))
+    records = job_monitor.fetch_with_history(name, controller)
+    tasks = Counter(state_names.format_job_state(job.job_state) for job in records for _ in array_task_ids(job))
     if tasks.total() > 1 and all(map(jobs.is_finished, records)):
         state_counts = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
         click.echo(f"Job {name} is not pending: all of its array tasks have ended ({state_counts}).")
@@ -77,4 +77,4 @@ def _explain_job(job: JobInfo, controller: ControllerClient) -> str:
             raise
     if jobs.is_pending(job):
         return f"Job {jobs.format_job_id(job)} is pending: {jobs.format_reason(job)}."
-    return f"Job {jobs.format_job_id(job)} is not pending: it is {states.format_job_state(job.job_state)}."
+    return f"Job {jobs.format_job_id(job)} is not pending: it is {state_names.format_job_state(job.job_state)}."

@@ -15,7 +15,7 @@ from flurm.client.wire.recordings import RecordingError, RecordingItem, find_rec
 from protocol import versions
 from protocol.describe import DisplayNode, format_tree, to_json
 from protocol.describe_frame import describe_failure, describe_message, format_title, hexdump
-from protocol.kinds import MalformedMessageError, RecordedMessage, UnsupportedMessageError, decode_recorded
+from protocol.recorded_messages import MalformedMessageError, RecordedMessage, UnsupportedMessageError, decode_recorded
 
 
 @click.command(name="decode")

@@ -11,7 +11,7 @@ import msgspec
 import protocol.messages  # noqa: F401  (registers every body)
 from flurm.client.wire.show import LayoutRow, SchemaInfo, UnknownSchemaError, codec_sources, find_schema, layout_rows
 from protocol import versions
-from protocol.meaning import list_enum_members
+from protocol.describe_values import list_enum_members
 from protocol.schema import Field, Record
 
 

@@ -10,9 +10,9 @@ import click
 from actors.sched_plugin import create_policies, installed_plugins
 from flurm.cli.common import read_config
 from flurm.config import ConfigError, load
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.simulation.workload import traces
-from flurm.simulation.workload.trial import replay_workload
+from flurm.simulation.workload.replay import replay_workload
 
 
 def run_replay(path: Path, config_path: Path | None, shares_text: str) -> None:

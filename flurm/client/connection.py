@@ -1,10 +1,10 @@
 """The RPC client for a cluster's controllers, with authentication and failover.
 
-The configuration is discovered by `flurm.config.nearby`. Any controller can serve any request, so the first response is
+The configuration is discovered by `flurm.config.discovery`. Any controller can serve any request, so the first response is
 used.
 
 A controller that received a request but did not respond may have executed it. The next controller therefore gets the
-identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.core.answers`).
+identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.core.request_dedup`).
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from typing import TypeVar
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
 from flurm.config import Config, ConfigError
-from flurm.config.nearby import discover_config
+from flurm.config.discovery import discover_config
 from flurm.config.personal import ForeignListenerError, check_server
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.net.rpc import NotConnectedError, UnreachableError, send
 from protocol.auth import FrameSigner, JwtSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
@@ -192,8 +192,8 @@ class ControllerClient:
         if not isinstance(body, expected):
             raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         if sys.stdout.isatty() and expected not in _VERBATIM_RESPONSES:
-            from flurm.bridge.readable import transform_strings
-            from flurm.console.visible import sanitize_text
+            from flurm.bridge.sanitize import transform_strings
+            from flurm.console.sanitize import sanitize_text
 
             transform_strings(body, sanitize_text)
         return body

@@ -8,11 +8,11 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from flurm.client.clusters import federation_members, fetch_federation
+from flurm.client.cluster_selection import federation_members, fetch_federation
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.jobs import is_finished
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.dbd_constants import FEDERATION_STATE_BASE, FederationState
 from protocol.errno import Errno
@@ -60,7 +60,7 @@ def query_members(
     """
     if len(members) == 1:
         return [(members[0], load(members[0]))]
-    from flurm.threads import create_thread_pool
+    from flurm.util.threads import create_thread_pool
 
     def load_or_error(member: ControllerClient) -> T | RpcError:
         try:

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib import import_module
 from typing import NamedTuple
 
+from flurm.client.abbreviations import Keyword
 from flurm.client.options import Argument, Option, ParsedOptions, UsageError, flag, parse
-from flurm.client.shortened import Keyword
 
 __all__ = [
     "COMMAND_INFO",

@@ -12,16 +12,16 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from flurm.client import choices, plugins
+from flurm.client import option_help, plugins
 from flurm.client.errors import CommandError, NotConfiguredError
 from flurm.client.help import COMMAND_INFO, command_options, detect_help_request, help_text, parse_command_line
 from flurm.client.hints import terminal_hint
-from flurm.client.lacked import UNSUPPORTED_ENV_VARS
 from flurm.client.options import UsageError, is_false_value
+from flurm.client.unsupported_options import UNSUPPORTED_ENV_VARS
 from flurm.client.version import VERSION_TEXT
-from flurm.collector import tune_gc
-from flurm.streams import BROKEN_PIPE, INTERRUPTED, format_output_error, run_and_flush
-from flurm.utf8 import ensure_utf8_mode
+from flurm.util.gc_tuning import tune_gc
+from flurm.util.output_errors import BROKEN_PIPE, INTERRUPTED, format_output_error, run_and_flush
+from flurm.util.utf8 import ensure_utf8_mode
 from protocol.hostlist import HostlistError
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def run(name: str, argv: list[str]) -> int:
         and controller.client is not None
         and controller.client.is_unreachable
     ):
-        from flurm.config.nearby import uses_other_cluster
+        from flurm.config.discovery import uses_other_cluster
 
         addresses = ", ".join(f"{host}:{port}" for host, port in controller.client.addresses)
         print(
@@ -75,7 +75,7 @@ def _run(name: str, argv: list[str], controller: _LazyController) -> int:
                 print(*lines, sep="\n", flush=True)
                 return 0
             options = command_options(name) + plugins.active_hooks().options
-            if (help_status := choices.handle_option_help(name, options, argv, controller)) is not None:
+            if (help_status := option_help.handle_option_help(name, options, argv, controller)) is not None:
                 sys.stdout.flush()
                 return help_status
             if name in _TIME_FORMAT_COMMANDS and (time_format := os.environ.get("SLURM_TIME_FORMAT")):
@@ -137,7 +137,7 @@ def _warn_unsupported_env_vars(name: str) -> None:
 
 
 def _check_time_format(name: str, time_format: str) -> None:
-    from flurm.client.texts import is_time_format
+    from flurm.client.formatting import is_time_format
 
     if not is_time_format(time_format):
         print(f"{name}: error: invalid SLURM_TIME_FORMAT = '{time_format}'", file=sys.stderr)
@@ -153,7 +153,7 @@ class _LazyController:
     def config(self) -> Config | None:
         """Load the configuration, or return None if it is invalid. The error is reported on first use."""
         from flurm.config import ConfigError
-        from flurm.config.nearby import discover_config
+        from flurm.config.discovery import discover_config
 
         with contextlib.suppress(ConfigError):
             self._config = discover_config()
@@ -161,8 +161,8 @@ class _LazyController:
 
     def __call__(self) -> ControllerClient:
         if self.client is None:
-            from flurm.client.any_release import NegotiatingClient
             from flurm.client.connection import client_from_config
+            from flurm.client.version_negotiation import NegotiatingClient
 
             self.client = NegotiatingClient(client_from_config(self._config), prints_auth_errors=True)
         return self.client

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flurm.bridge.states import with_cpu_usage
+from flurm.bridge.state_names import with_cpu_usage
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.config.records import NodeConfig

@@ -13,7 +13,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from flurm.client.hints import did_you_mean
-from flurm.client.lacked import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
+from flurm.client.unsupported_options import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
 
 __all__ = [
     "JSON_YAML_OPTIONS",

@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from flurm.client.no_plugins import NO_PLUGINS, SpankHooks
+from flurm.client.spank_hooks import NO_PLUGINS, SpankHooks
 
 if TYPE_CHECKING:
     from flurm.config import Config

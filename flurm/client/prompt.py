@@ -13,11 +13,11 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 
+from flurm.client.abbreviations import Keyword
+from flurm.client.abbreviations import parse_keywords as shortened
 from flurm.client.errors import CommandError
 from flurm.client.help import detect_help_request, help_text, parse_command_line
 from flurm.client.options import Argument, Option, UsageError
-from flurm.client.shortened import Keyword
-from flurm.client.shortened import parse_keywords as shortened
 from flurm.client.version import VERSION_TEXT
 from protocol.hostlist import HostlistError
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from flurm.client.errors import CommandError, NotConfiguredError
 from flurm.client.help import command_options
-from flurm.client.no_plugins import NO_PLUGINS, SpankHooks
 from flurm.client.options import Argument, Option, ParsedOptions
+from flurm.client.spank_hooks import NO_PLUGINS, SpankHooks
 from flurm.config import Config, ConfigError
 from flurm.config.plugstack import read_plugstack
 from protocol.spank import INHERITED_PREFIX, NO_ARGUMENT, OPTION_PREFIX, OPTION_TYPE

@@ -68,7 +68,7 @@ class Roll:
 
     def _find_never_started(self, missing: set[int], array_id: int, controller: ControllerClient) -> set[int]:
         """Return the missing tasks that cannot have run, judging by accounting or else by MinJobAge."""
-        from flurm.client.remembered import fetch_job_history
+        from flurm.client.purged_jobs import fetch_job_history
 
         if history := fetch_job_history(array_id, controller):
             return missing - _task_ids(job for job in history if jobs.is_finished(job) or not job.array_task_str)

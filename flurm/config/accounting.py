@@ -7,8 +7,8 @@ accounting or select a separate daemon on another port.
 from __future__ import annotations
 
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
+from flurm.config.option_codes import ENFORCE_BITS
 from flurm.config.records import Config
-from flurm.config.show_fields import ENFORCE_BITS
 from flurm.core.records.cluster import AccountingSettings
 from protocol.constants import SLURMDBD_PORT
 

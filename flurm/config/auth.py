@@ -16,7 +16,7 @@ from pathlib import Path
 
 from flurm.config.addresses import is_loopback
 from flurm.config.errors import ConfigError
-from flurm.config.key_set import JWKS_SUFFIX, KeySet, ProviderKeyFile
+from flurm.config.jwks import JWKS_SUFFIX, KeySet, ProviderKeyFile
 from flurm.config.munge_key import (
     DENY_NONE,
     DENY_OTHERS,
@@ -28,7 +28,7 @@ from flurm.config.munge_key import (
 )
 from flurm.config.records import Config
 from protocol.auth import Authenticator, MungeKey, NoneSigner, ReplayCache, Signer, TokenKey, TokenSigner
-from protocol.auth.authority import UserIdLookup
+from protocol.auth.authenticator import UserIdLookup
 from protocol.credential import LaunchSigner
 
 __all__ = [

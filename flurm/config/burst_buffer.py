@@ -9,7 +9,7 @@ import msgspec
 from flurm.config.records import Config
 from flurm.config.slurmconf import Setting, parse_file
 from flurm.config.slurmconf.companions import BURST_BUFFER_CONF
-from flurm.core.records.buffers import PLUGIN, BurstBufferSettings
+from flurm.core.records.burst_buffer import PLUGIN, BurstBufferSettings
 
 __all__ = ["apply_burst_buffer_conf", "burst_buffer_conf_path", "burst_buffer_script_path", "burst_buffer_settings"]
 

@@ -1,6 +1,6 @@
 """Conversion between FLURM's log levels and Slurm's, quiet (0) to debug5 (9); see `scontrol setdebug`."""
 
-import flurm.config.show_fields as f
+import flurm.config.option_codes as f
 
 __all__ = ["INFO", "MAX_DEBUG_LEVEL", "from_slurm_level", "to_slurm_level"]
 

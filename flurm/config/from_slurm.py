@@ -14,14 +14,14 @@ import flurm.config.nodes as nodes
 import flurm.config.settings as settings
 from flurm.config.errors import ConfigError, closest_match
 from flurm.config.machine import Machine
-from flurm.config.reading import parse_key_settings, parse_key_value, slurm_conf_defaults
 from flurm.config.records import Config, ControllerAddress, NodeConfig, NodeSetConfig, PartitionConfig
 from flurm.config.roles import ConfigRole
 from flurm.config.show_cgroup import read_cgroup_settings
 from flurm.config.site_settings import SiteSettings
+from flurm.config.slurm_values import parse_key_settings, parse_key_value, slurm_conf_defaults
 from flurm.config.slurmconf import SLURM_CONF, ParsedFile, Record, Setting, parse_slurm_conf, read_slurm_conf
 from flurm.config.slurmconf.keys import Key
-from flurm.config.slurmconf.kinds import port_range
+from flurm.config.slurmconf.value_types import port_range
 from flurm.config.topology import load_switches
 from flurm.config.values import Parser, port, strings
 from protocol.hostlist import expand, fold, sort_hostnames

@@ -20,10 +20,10 @@ import flurm.config.settings as settings
 import flurm.config.slurm_table as slurm_table
 from flurm.config.directories import SYSTEM_DIRECTORIES, default_directory
 from flurm.config.errors import closest_match
+from flurm.config.hostnames import find_local_nodes
+from flurm.config.lint import lint_config
 from flurm.config.machine import Machine, detect_machine
 from flurm.config.mcs import mcs_warnings
-from flurm.config.oddities import lint_config
-from flurm.config.own_names import find_local_nodes
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
 from flurm.config.roles import ConfigRole
 from flurm.config.toml_lines import Path as KeyPath

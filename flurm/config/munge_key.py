@@ -12,7 +12,7 @@ from pathlib import Path
 
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
-from flurm.drafts import temp_path_for
+from flurm.util.atomic_write import temp_path_for
 
 SYSTEM_KEY = "/etc/munge/munge.key"
 SYSTEM_SOCKET = "/run/munge/munge.socket.2"

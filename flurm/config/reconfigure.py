@@ -11,9 +11,9 @@ import msgspec
 
 from flurm.config.burst_buffer import burst_buffer_conf_path
 from flurm.config.errors import ConfigError
-from flurm.config.reading import RESTART_SETTINGS
 from flurm.config.records import Config
 from flurm.config.site_settings import SiteSettings
+from flurm.config.slurm_values import RESTART_SETTINGS
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.lexer import Lexer
 from flurm.config.topology import FILE as TOPOLOGY_CONF

@@ -6,9 +6,9 @@ docs/reference/flurm-toml.md lists every key with its unit and default.
 
 import msgspec
 
-from flurm.config.reading import parse_site_settings
 from flurm.config.site_settings import SiteSettings
-from flurm.core.records.buffers import BurstBufferSettings
+from flurm.config.slurm_values import parse_site_settings
+from flurm.core.records.burst_buffer import BurstBufferSettings
 from flurm.core.records.nodes import Switch
 
 

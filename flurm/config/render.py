@@ -12,6 +12,7 @@ import msgspec
 
 from flurm.config.accounting import client_accounting_settings
 from flurm.config.addresses import uses_ipv6
+from flurm.config.effective_values import effective_text, implied_task_plugin
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.plugstack import plugstack_file
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
@@ -19,7 +20,6 @@ from flurm.config.select_types import incompatible_select_keys
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import ExportPolicy, RecordKind
 from flurm.config.slurmconf.record_keys import NODE_NAME, PARTITION_NAME
-from flurm.config.texts import effective_text, implied_task_plugin
 from protocol.hostlist import fold
 
 _SLURMD_DEFAULTS = {

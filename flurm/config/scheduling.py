@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from flurm.config.option_codes import NO_VAL16
 from flurm.config.records import Config
-from flurm.config.show_fields import NO_VAL16
-from flurm.config.slurmconf.kinds import parse_option_set
+from flurm.config.slurmconf.value_types import parse_option_set
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.scheduling import (
     BackfillSettings,

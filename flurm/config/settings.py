@@ -7,7 +7,7 @@ A key sets the attribute of the same name unless its row names another. The defa
 import msgspec
 
 import flurm.config.values as v
-from flurm.config.ages import parse_purge_ages
+from flurm.config.purge_ages import parse_purge_ages
 
 UINT16 = v.integer(0, 65535)
 POSITIVE = v.integer(1)

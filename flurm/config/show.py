@@ -9,14 +9,14 @@ values such as times and the next job ID.
 import re
 from typing import Any
 
-import flurm.config.show_fields as f
+import flurm.config.option_codes as f
 from flurm.config.accounting import client_accounting_settings
+from flurm.config.effective_values import effective_text, implied_task_plugin
 from flurm.config.records import Config
 from flurm.config.show_combined import combined_fields, encode_memory_limit, uid_or_no_val
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key, Since, is_before
-from flurm.config.slurmconf.kinds import PROGRAMS
-from flurm.config.texts import effective_text, implied_task_plugin
+from flurm.config.slurmconf.value_types import PROGRAMS
 
 __all__ = ["config_fields", "encode_memory_limit", "uid_or_no_val"]
 

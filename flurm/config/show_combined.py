@@ -10,14 +10,14 @@ from functools import reduce
 from operator import or_
 from typing import Any
 
+import flurm.config.option_codes as f
 import flurm.config.show_cgroup as show_cgroup
-import flurm.config.show_fields as f
 from flurm.config.accounting import tracked_tres
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import is_before
-from flurm.config.slurmconf.kinds import parse_option_set, parse_yes_no
+from flurm.config.slurmconf.value_types import parse_option_set, parse_yes_no
 from protocol.constants import SLURMDBD_PORT
 from protocol.field_constants import HealthCheckState
 

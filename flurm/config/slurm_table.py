@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 import flurm.config.settings as settings
 from flurm.config.errors import closest_match
-from flurm.config.reading import CLUSTER_PARSERS, parse_key_settings, parse_site_settings
+from flurm.config.slurm_values import CLUSTER_PARSERS, parse_key_settings, parse_site_settings
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS

@@ -9,15 +9,15 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from flurm.config.ages import PURGE_KINDS, parse_purge_age
 from flurm.config.drop_in import slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.load import find_config_file, load
-from flurm.config.reading import parse_key_settings
+from flurm.config.purge_ages import PURGE_KINDS, parse_purge_age
 from flurm.config.records import Config, bracket_ipv6
+from flurm.config.slurm_values import parse_key_settings
 from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, Support, parse_file
 from flurm.config.slurmconf.keys import key_group
-from flurm.config.slurmconf.kinds import LEVEL, TEXT, U16, YES_NO, ValueType
+from flurm.config.slurmconf.value_types import LEVEL, TEXT, U16, YES_NO, ValueType
 from protocol.constants import SLURMDBD_PORT
 from protocol.dbd_constants import PurgeFlag
 

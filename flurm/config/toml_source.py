@@ -9,7 +9,7 @@ from typing import Any
 
 import flurm.config.settings as settings
 from flurm.config.errors import ConfigError, closest_match
-from flurm.config.meant import suggest_key, suggest_line
+from flurm.config.suggestions import suggest_key, suggest_line
 from flurm.config.toml_lines import Path as KeyPath
 from flurm.config.toml_lines import locate_keys, nearest_line
 

@@ -9,8 +9,8 @@ The reference generator looks up parsers by function name, and reads `low`, `hig
 import re
 from collections.abc import Callable, Iterable
 
-from flurm.core.places.licenses import parse as parse_licenses
 from flurm.core.policy.tres import parse_weights
+from flurm.core.select.licenses import parse as parse_licenses
 
 Parser = Callable[[object], object]
 

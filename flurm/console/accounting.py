@@ -6,12 +6,12 @@ from datetime import datetime
 
 import msgspec
 
-from actors.accounting.embedded import EmbeddedBackend
-from actors.environment import ControllerSystem
 from flurm.accounting.errors import AccountingUnavailableError
-from flurm.accounting.registry.draft import RegistryTransaction
-from flurm.bridge.users import user_name
+from flurm.accounting.registry.transaction import RegistryTransaction
+from flurm.bridge.name_service import user_name
 from flurm.console.refused import CallRefusedError
+from flurm.controller.accounting.embedded import EmbeddedBackend
+from flurm.controller.environment import ControllerSystem
 from flurm.storage.errors import StorageError
 
 __all__ = ["Accounting"]

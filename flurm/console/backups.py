@@ -6,9 +6,9 @@ import os
 import time
 from pathlib import Path
 
-from actors.environment import ControllerSystem
-from actors.net.members import Membership
 from flurm.accounting.errors import AccountingUnavailableError
+from flurm.controller.environment import ControllerSystem
+from flurm.controller.ha.membership import Membership
 from flurm.storage import backup
 
 __all__ = ["Backups"]

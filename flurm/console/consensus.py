@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from actors.environment import ControllerSystem
-from actors.net import members
-from actors.net.configurations import ConfigSync
-from actors.net.members import Membership
-from actors.net.odd_key import majority_with_other_key
 from flurm.console.fleet import ControllerInfo, Fleet
+from flurm.console.formatting import to_jsonable
 from flurm.console.refused import CallRefusedError
-from flurm.console.show import to_jsonable
+from flurm.controller.environment import ControllerSystem
+from flurm.controller.ha import membership
+from flurm.controller.ha.config_sync import ConfigSync
+from flurm.controller.ha.key_mismatch import majority_with_other_key
+from flurm.controller.ha.membership import Membership
 from flurm.raft.records import Status
 
 __all__ = ["Consensus"]
@@ -107,7 +107,7 @@ class Consensus:
         """Run a membership or leadership change, converting a rejection to a console error."""
         try:
             return change()
-        except members.MembershipChangeError as error:
+        except membership.MembershipChangeError as error:
             raise CallRefusedError(str(error)) from None
 
 

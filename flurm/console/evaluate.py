@@ -21,8 +21,8 @@ import msgspec
 
 from flurm.config.errors import closest_match
 from flurm.console.source import GUARDS, ConsoleSyntaxError, compile_input
-from flurm.os_errors import describe_error
-from flurm.threads import background_thread
+from flurm.util.os_errors import describe_error
+from flurm.util.threads import background_thread
 
 __all__ = ["EvalResult", "Evaluator"]
 

@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from actors.environment import ControllerSystem
-from actors.net.peers import PeerError
 from flurm.console.refused import CallRefusedError
 from flurm.console.releases import Releases
-from flurm.core import machine
+from flurm.controller.environment import ControllerSystem
+from flurm.controller.peers import PeerError
+from flurm.core import versions
 from flurm.otp.upgrade import UpgradeError
-from flurm.threads import background_thread, create_thread_pool
+from flurm.util.threads import background_thread, create_thread_pool
 
 PEER_CALL_KIND = "release"
 """Identifies these calls on the peer connections."""
@@ -142,7 +142,7 @@ class Fleet:
         active_version = cluster.machine_version if cluster is not None else 0
         return ControllerInfo(
             releases.version,
-            *machine.supported_range(),
+            *versions.supported_range(),
             active_version,
             published.cluster_index,
             self._system.env.clock.time(),

@@ -8,13 +8,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-from actors import messages as m
-from actors.environment import ControllerSystem
-from actors.names import JOB_MANAGER
-from actors.net.joining import tokens
-from actors.net.joining.door import JoinServer
 from flurm.config.addresses import advertised_host
 from flurm.console.refused import CallRefusedError
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerSystem
+from flurm.controller.join import tokens
+from flurm.controller.join.server import JoinServer
+from flurm.controller.names import JOB_MANAGER
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster

@@ -6,17 +6,17 @@ import difflib
 import time
 from typing import Any
 
-from actors.net import agent
-from flurm.bridge.shown.nodes import derived_node_flags
-from flurm.console.part import ConsoleObject
+from flurm.bridge.info.nodes import derived_node_flags
+from flurm.console.base import ConsoleObject
 from flurm.console.refused import CallRefusedError
-from flurm.core.places.free import FreeResources
+from flurm.controller.agent import node_rpcs
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node
 from flurm.core.reservations import access
+from flurm.core.select.free_resources import FreeResources
 from protocol.constants import NodeStateFlag
 
 __all__ = ["NodeManagerCalls"]
@@ -64,9 +64,11 @@ class NodeManagerCalls(ConsoleObject):
         if node.is_powered_off:
             return f"{name} is powered down: run `scontrol update nodename={name} state=power_up` to power it up."
         lines = [f"{name} is configured at {node.address or node.hostname or name}, port {node.port}."]
-        results: list[agent.TaskResult] = []
+        results: list[node_rpcs.TaskResult] = []
         before_s = self._system.env.published.registered_s.get(name)
-        agent.run_task(agent.AgentTask(agent.TaskKind.REGISTER, name), 0, cluster, self._system.env, results.append)
+        node_rpcs.run_task(
+            node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, name), 0, cluster, self._system.env, results.append
+        )
         if not results[0].done:
             lines += f"The node daemon does not answer: {results[0].error}.", _unresponsive_node_advice(node)
         else:

@@ -12,15 +12,15 @@ from typing import Any
 import structlog
 
 import flurm
-from actors import messages as m
-from actors.environment import ControllerSystem
-from actors.names import SCHEDULER
-from actors.snapshots import snapshot_now
 from flurm import nesting
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerSystem
+from flurm.controller.names import SCHEDULER
+from flurm.controller.snapshots import snapshot_now
 from flurm.otp import OtpError
 from flurm.otp.code import CodeError
 from flurm.otp.release import MANIFEST, read_release
-from flurm.otp.reshaping import convert_layout
+from flurm.otp.release_layout import convert_layout
 from flurm.otp.upgrade import UpgradeError
 
 __all__ = ["Releases"]

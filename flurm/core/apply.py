@@ -2,7 +2,7 @@
 
 `apply` is pure and total. It uses no clock or randomness and never raises for a command that decodes, so the same log
 produces the same state on every controller. `RULES` maps each command type to its rule. A later machine version can
-override a rule (`flurm.core.machine`).
+override a rule (`flurm.core.versions`).
 """
 
 import traceback
@@ -11,31 +11,24 @@ from typing import Any
 
 import msgspec
 
-from flurm.core import answers, configuration, logins, machine
 from flurm.core import commands as c
-from flurm.core.around import (
-    program_ends,
-    triggers,  # fmt: skip
-)
-from flurm.core.buffers import answers as buffer_answers
-from flurm.core.buffers import stages as buffer_stages
+from flurm.core import configuration, logins, request_dedup, versions
+from flurm.core.burst_buffer import script_results as buffer_answers
+from flurm.core.burst_buffer import stages as buffer_stages
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
 from flurm.core.jobs import (
     accounts,
-    allocators,
+    cancel,
     dependents,
-    kills,
+    hetjob,
+    interactive,
     lifecycle,
-    owed_signals,
-    parts,
+    pending_signals,
     plans,
-    recurring,
     requeues,
-    step_ends,
-    step_times,
-    steps,
+    scrontab,
     submission,
-    suspension,
+    suspend_gang,
     top,
     updates,
 )
@@ -43,13 +36,16 @@ from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import future, join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
 from flurm.core.nodes import updates as node_updates
-from flurm.core.nodes.power import rounds as power
+from flurm.core.nodes.power import power_save as power
 from flurm.core.outcome import Outcome
 from flurm.core.policy import priority, usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.reservations import changes as reservations
-from flurm.core.reservations import upkeep
+from flurm.core.reservations import maintenance
+from flurm.core.reservations import updates as reservations
+from flurm.core.scripts import results, triggers
+from flurm.core.steps import completion, time_limits
+from flurm.core.steps import lifecycle as step_lifecycle
 
 
 def _apply_wake(cluster: Cluster, command: c.WakeJobs) -> Outcome:
@@ -69,30 +65,30 @@ def _apply_federation_command(
 RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.SubmitJob: submission.submit,
     c.UpdateJob: updates.update,
-    c.KillJob: kills.kill,
-    c.KillJobs: kills.kill_many,
+    c.KillJob: cancel.kill,
+    c.KillJobs: cancel.kill_many,
     c.RequeueJob: requeues.requeue,
     c.TopJobs: top.move_to_top,
-    c.CreateStep: steps.create,
-    c.StepLaunched: steps.handle_launched,
-    c.WakeWaitingSteps: step_ends.wake_next_batch,
-    c.WatchSteps: steps.add_watcher,
-    c.StepEnded: steps.handle_ended,
-    c.KillStep: steps.kill,
-    c.UpdateStep: step_times.update,
-    c.ExpireSteps: step_times.expire,
+    c.CreateStep: step_lifecycle.create,
+    c.StepLaunched: step_lifecycle.handle_launched,
+    c.WakeWaitingSteps: completion.wake_next_batch,
+    c.WatchSteps: step_lifecycle.add_watcher,
+    c.StepEnded: step_lifecycle.handle_ended,
+    c.KillStep: step_lifecycle.kill,
+    c.UpdateStep: time_limits.update,
+    c.ExpireSteps: time_limits.expire,
     c.ApplyPlan: plans.apply_plan,
     c.DecayUsage: usage.apply_decay,
     c.RecalculatePriorities: priority.update_priorities,
     c.SetUsage: usage.set_usage,
-    c.SuspendJob: suspension.handle_suspend_request,
-    c.GangTick: suspension.gang_tick,
-    c.SuspendAcked: suspension.handle_ack,
+    c.SuspendJob: suspend_gang.handle_suspend_request,
+    c.GangTick: suspend_gang.gang_tick,
+    c.SuspendAcked: suspend_gang.handle_ack,
     c.SetReservation: reservations.set_reservation,
     c.DeleteReservation: reservations.delete_reservation,
-    c.ReservationTick: upkeep.tick,
-    c.SetCrontab: recurring.set_crontab,
-    c.ScheduleCronJobs: recurring.schedule_next_runs,
+    c.ReservationTick: maintenance.tick,
+    c.SetCrontab: scrontab.set_crontab,
+    c.ScheduleCronJobs: scrontab.schedule_next_runs,
     c.LaunchDone: lifecycle.handle_launch_done,
     c.BatchEnded: lifecycle.handle_batch_ended,
     c.PrologAccepted: lifecycle.handle_prolog_accepted,
@@ -100,8 +96,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.EpilogDone: lifecycle.handle_epilog_done,
     c.ExpireJobs: lifecycle.expire,
     c.SubmitterGone: lifecycle.handle_submitter_gone,
-    c.SubmitterSeen: allocators.record_client_contact,
-    c.SetPendingSignals: owed_signals.set_pending_signals,
+    c.SubmitterSeen: interactive.record_client_contact,
+    c.SetPendingSignals: pending_signals.set_pending_signals,
     c.PurgeJobs: lifecycle.purge,
     c.WakeJobs: _apply_wake,
     c.RegisterNode: nodes.register,
@@ -114,8 +110,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.CreatePartition: partitions.create,
     c.UpdatePartition: partitions.update,
     c.DeletePartition: partitions.delete,
-    c.ProgramDone: program_ends.handle_program_done,
-    c.SendTimeLimitWarnings: program_ends.send_time_limit_warnings,
+    c.ProgramDone: results.handle_program_done,
+    c.SendTimeLimitWarnings: results.send_time_limit_warnings,
     c.SetTrigger: triggers.set_trigger,
     c.ClearTriggers: triggers.clear_triggers,
     c.ControllerEvent: triggers.record_controller_event,
@@ -146,7 +142,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
 def _propagate_changes(outcome: Outcome, now_s: int) -> Outcome:
     """Propagate job changes to hetjob components, burst buffers and dependent jobs until none remain."""
     while True:
-        outcome = parts.propagate_changes(outcome, now_s) if outcome.cluster.changed_components else outcome
+        outcome = hetjob.propagate_changes(outcome, now_s) if outcome.cluster.changed_components else outcome
         outcome = buffer_stages.propagate_changes(outcome, now_s) if outcome.cluster.changed_buffers else outcome
         cluster, effects = dependents.propagate_changes(outcome.cluster, now_s)
         outcome = Outcome(cluster, outcome.reply, (*outcome.effects, *effects))
@@ -154,7 +150,7 @@ def _propagate_changes(outcome: Outcome, now_s: int) -> Outcome:
             return outcome
 
 
-def _run_rule(rule: machine.Rule, cluster: Cluster, command: c.AnyCommand) -> Outcome:
+def _run_rule(rule: versions.Rule, cluster: Cluster, command: c.AnyCommand) -> Outcome:
     """Run a command's rule and propagate its changes, through the federation layer if necessary.
 
     The federation rules are imported only if the cluster is in a federation or is joining one.
@@ -177,16 +173,16 @@ def apply(cluster: Cluster, command: c.AnyCommand) -> Outcome:
     An exception in a rule is a bug, but the log must remain replayable. The command is then rejected with INTERNAL and
     changes nothing, and a `RuleFailed` effect carries the traceback.
     """
-    cached_reply = answers.get_cached_reply(cluster, command.request_id)
+    cached_reply = request_dedup.get_cached_reply(cluster, command.request_id)
     if cached_reply is not None:
         return Outcome(cluster.with_(version=cluster.version + 1), cached_reply)
     try:
-        rule = machine.find_rule_override(cluster.machine_version, type(command)) or RULES[type(command)]
+        rule = versions.find_rule_override(cluster.machine_version, type(command)) or RULES[type(command)]
         outcome = _run_rule(rule, cluster, command)
     except Exception:
         failure = RuleFailed(type(command).__name__, traceback.format_exc())
         outcome = Outcome(cluster, Rejected(Refusal.INTERNAL), (failure,))
-    cache_changes = answers.cache_reply(outcome.cluster, command.request_id, outcome.reply, command.now_s)
+    cache_changes = request_dedup.cache_reply(outcome.cluster, command.request_id, outcome.reply, command.now_s)
     after = outcome.cluster.with_(version=cluster.version + 1, **cache_changes)
     effects = outcome.effects if after.programs is cluster.programs else (*outcome.effects, ProgramsChanged())
     return Outcome(after, outcome.reply, effects)

@@ -9,26 +9,26 @@ import contextlib
 
 import msgspec
 
-from flurm.core import first_release, machine
+from flurm.core import legacy_format, versions
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
-from flurm.core.records.buffers import BufferPool
+from flurm.core.records.burst_buffer import BufferPool
 from flurm.core.records.cluster import AccountingSettings, Settings
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import JobState, PartitionState, Reason
+from flurm.core.records.federation_messages import SiblingMessage, SiblingRequeue, SiblingSync, VerbatimMessage
 from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script, UndeliveredSignal
-from flurm.core.records.letters import SiblingMessage, SiblingRequeue, SiblingSync, VerbatimMessage
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
 from flurm.core.records.registry import Row
 from flurm.core.records.reservations import ReservationRequest
 from flurm.core.records.scheduling import PriorityState, SchedulingSettings
+from flurm.core.records.step_usage import NO_USAGE, StepUsage
 from flurm.core.records.steps import Srun, StepSpec
 from flurm.core.records.triggers import Trigger
-from flurm.core.records.used import NO_USAGE, StepUsage
 
 
 class Command(Record, frozen=True, tag=True, kw_only=True):
@@ -244,7 +244,7 @@ class StartDecision(Record, frozen=True):
 class Preemption(Record, frozen=True):
     """A scheduler decision to preempt a running job for a pending one.
 
-    `mode` is a preemption mode from `flurm.core.policy.precedence`.
+    `mode` is a preemption mode from `flurm.core.policy.preempt_rules`.
     """
 
     job_id: int
@@ -737,7 +737,7 @@ class ChangeRegistry(Command, frozen=True):
     """The registry version that the changes were computed from."""
     rows: tuple[Row, ...] = ()
     events: bytes = msgspec.field(default=b"", name="reports")
-    """Encoded accounting events to record with the change (`flurm.accounting.reports`)."""
+    """Encoded accounting events to record with the change (`flurm.accounting.event_types`)."""
 
 
 class AuditAdminRequest(Command, frozen=True, tag="Ordered"):
@@ -848,12 +848,12 @@ def decode(data: bytes) -> AnyCommand:
 
     Raises `UnsupportedVersionError` if a newer release wrote it, and `msgspec.DecodeError` for other invalid data.
     """
-    if not first_release.may_be_legacy(data):
+    if not legacy_format.may_be_legacy(data):
         with contextlib.suppress(msgspec.ValidationError):
             return _decoder.decode(data)
     try:
-        return _decoder.decode(first_release.convert_command(data))
+        return _decoder.decode(legacy_format.convert_command(data))
     except msgspec.ValidationError as error:
-        raise machine.UnsupportedVersionError(
+        raise versions.UnsupportedVersionError(
             f"the Raft log contains data that this FLURM release does not recognize: {error}"
         ) from error

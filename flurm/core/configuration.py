@@ -8,26 +8,26 @@ alternative.
 from immutables import Map
 
 from flurm.core import rejection_texts
-from flurm.core.around.trigger_events import record_trigger_event
 from flurm.core.commands import Configure
 from flurm.core.effects import Effect, PingNodes, ScheduleSoon
-from flurm.core.jobs import accounts, lifecycle, open_times
-from flurm.core.nodes import redeclared
+from flurm.core.jobs import accounts, implicit_time_limit, lifecycle
+from flurm.core.nodes import config_changes
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic, renumber_nodes
-from flurm.core.nodes.power import rounds as power
+from flurm.core.nodes.power import power_save as power
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.places.names import expand
 from flurm.core.policy import mcs
 from flurm.core.policy.priority import convert_to_basic_priorities, with_normalization
-from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.registry import with_cluster, with_tres
 from flurm.core.records.tables import put_job, recount_submitted
 from flurm.core.records.triggers import TriggerKind
+from flurm.core.scripts.trigger_events import record_trigger_event
+from flurm.core.select.node_names import expand
 
 _ADDRESS_FIELDS = ("hostname", "address")
 _DEFINITION_FIELDS = (
@@ -73,7 +73,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     cluster, effects = _remove_unconfigured_nodes(cluster, command)
     power_before, mcs_before = cluster.settings.power, cluster.settings.mcs
     if cluster.machine_version >= 2 and command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
-        cluster = redeclared.allocate_running_memory(cluster)
+        cluster = config_changes.allocate_running_memory(cluster)
     if cluster.scheduling.priorities.weights is not None and command.scheduling.priorities.weights is None:
         cluster = convert_to_basic_priorities(cluster)
     cluster = cluster.with_(
@@ -95,7 +95,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     for node in command.nodes:
         cluster = _merge_configured_node(cluster, node, indexes[node.name], changed)
     for node in command.nodes:
-        cluster, node_effects = redeclared.apply_configured_state(cluster, node, command.now_s)
+        cluster, node_effects = config_changes.apply_configured_state(cluster, node, command.now_s)
         effects += node_effects
     cluster = _merge_partitions(
         cluster, command.partitions, keep_existing=not changed or command.settings.keeps_partitions
@@ -109,7 +109,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     cluster = accounts.fill_missing_defaults(cluster, command.now_s)
     if cluster.settings.mcs != mcs_before:
         cluster = mcs.relabel_jobs(cluster)
-    cluster = open_times.refresh_pending_jobs(cluster, command.now_s).with_(
+    cluster = implicit_time_limit.refresh_pending_jobs(cluster, command.now_s).with_(
         nodes_changed_s=command.now_s, partitions_changed_s=command.now_s, jobs_changed_s=command.now_s
     )
     cluster = record_trigger_event(cluster, TriggerKind.RECONFIG)
@@ -209,7 +209,9 @@ def _merge_configured_node(cluster: Cluster, node: Node, index: int, changed: bo
             **{name: getattr(node, name) for name in _DEFINITION_FIELDS + (() if keep_address else _ADDRESS_FIELDS)}
         )
     cluster = cluster.with_(nodes=cluster.nodes.set(node.name, existing))
-    return redeclared.with_cores_renumbered(cluster, node.name, threads) if cluster.machine_version >= 2 else cluster
+    return (
+        config_changes.with_cores_renumbered(cluster, node.name, threads) if cluster.machine_version >= 2 else cluster
+    )
 
 
 def _merge_partitions(cluster: Cluster, configured: tuple[Partition, ...], *, keep_existing: bool) -> Cluster:

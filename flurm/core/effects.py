@@ -63,7 +63,7 @@ class ExpireStep(msgspec.Struct, frozen=True):
 
 
 class ForwardStepCompletion(msgspec.Struct, frozen=True):
-    """Report a range of a step's nodes as complete to the parent slurmd (`flurm.core.jobs.step_tree`).
+    """Report a range of a step's nodes as complete to the parent slurmd (`flurm.core.steps.completion_tree`).
 
     This effect is not recovered after a failure, because slurmd stops waiting after a minute.
     """

@@ -4,10 +4,10 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from flurm.core.effects import Done, Effect, Rejected, Reply
-from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
+from flurm.core.records.name_case import ascii_lower
 
 
 class Outcome(NamedTuple):

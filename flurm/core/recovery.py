@@ -1,13 +1,13 @@
 """Derive unfinished effects from the state, so that they can be resumed after a restart."""
 
 from flurm.core.effects import Effect, LaunchBatch, RebootNode, SyncSuspendState, TerminateJob
-from flurm.core.jobs import owed_signals
-from flurm.core.jobs.step_ends import wake_effects
-from flurm.core.jobs.step_queue import launch_effects, notify_if_drained
-from flurm.core.jobs.step_times import expire_effect
+from flurm.core.jobs import pending_signals
 from flurm.core.nodes.reboots import has_unsent_reboot
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.steps.completion import wake_effects
+from flurm.core.steps.queue import launch_effects, notify_if_drained
+from flurm.core.steps.time_limits import expire_effect
 
 
 def outstanding_effects(cluster: Cluster) -> tuple[Effect, ...]:
@@ -27,7 +27,7 @@ def outstanding_effects(cluster: Cluster) -> tuple[Effect, ...]:
             effects.append(SyncSuspendState(job_id, job.suspension.unacked_nodes))
         if job.prolog_nodes and job.launch in (None, "sent"):
             effects.append(LaunchBatch(job_id))
-        effects += owed_signals.resend_effects(job)
+        effects += pending_signals.resend_effects(job)
     for job_id, steps in cluster.steps.items():
         effects += wake_effects(job_id, steps.waiting)
         effects += notify_if_drained(job_id, steps)

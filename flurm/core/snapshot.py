@@ -21,11 +21,11 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgspec
 from immutables import Map
 
-from flurm.core import first_release, machine
+from flurm.core import legacy_format, versions
 from flurm.core.records import encoding
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.record import is_index
-from flurm.core.records.stored_jobs import JobReader
+from flurm.core.records.snapshot_jobs import JobReader
 from flurm.core.records.tables import rebuild_indexes
 
 MAGIC = b"FLURM-3\n"
@@ -106,9 +106,9 @@ def load(data: bytes) -> Cluster:
 
     Raises `UnsupportedVersionError` if a newer release wrote it, and `msgspec.DecodeError` for other invalid data.
     """
-    sections = _split_sections(data) if data.startswith(MAGIC) else first_release.convert_snapshot(data)
+    sections = _split_sections(data) if data.startswith(MAGIC) else legacy_format.convert_snapshot(data)
     _, header = next(sections)
-    machine.check_supported(_version_decoder.decode(header).machine_version)
+    versions.check_supported(_version_decoder.decode(header).machine_version)
     tables: dict[str, Any] = {name: Map().mutate() for name in TABLES}
     reader, jobs = JobReader(), []
     try:
@@ -119,7 +119,7 @@ def load(data: bytes) -> Cluster:
             else:
                 tables[name].update(_row_decoders[name].decode(rows))
     except (KeyError, msgspec.ValidationError) as error:
-        raise machine.UnsupportedVersionError(
+        raise versions.UnsupportedVersionError(
             f"the snapshot contains data that this FLURM release does not recognize: {error}"
         ) from error
     return rebuild_indexes(Cluster(**fields, **{name: table.finish() for name, table in tables.items()}), jobs)

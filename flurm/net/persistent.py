@@ -9,10 +9,10 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from flurm.keepalive import enable_keepalive
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError
 from flurm.portable.sockets import NO_SIGNAL
+from flurm.util.keepalive import enable_keepalive
 from protocol.auth import FrameSigner
 from protocol.dbd_constants import PersistType
 from protocol.errno import Errno, errno_text

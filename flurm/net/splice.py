@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 
-from flurm.threads import background_thread
+from flurm.util.threads import background_thread
 
 __all__ = ["splice"]
 

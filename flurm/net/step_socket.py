@@ -29,7 +29,7 @@ def list_step_pids(path: Path) -> list[int]:
 def read_step_usage(path: Path) -> tuple[int, ...]:
     """Return the resource usage of the login sessions in a FLURM extern step.
 
-    The tuple has the fields of `flurm.node.meter.UsageSample`. Raises OSError.
+    The tuple has the fields of `flurm.node.stepd.jobacct_gather.UsageSample`. Raises OSError.
     """
     return _query(path, StepSocketRequest.USAGE, USAGE_STRUCT)[0]
 

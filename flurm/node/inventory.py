@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.portable import machine
-from flurm.threads import run_in_thread
+from flurm.util.threads import run_in_thread
 
 _CPU_ROOT = Path("/sys/devices/system/cpu")
 _DISK_PROBE_TIMEOUT_S = 2.0

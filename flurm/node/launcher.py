@@ -27,15 +27,13 @@ from typing import Any
 
 import structlog
 
-from flurm.node import cgroups, ends, outputs, private_dirs, spool, systemd_scope
-from flurm.node.environment import DEFAULT_PROPAGATION, Propagation
-from flurm.node.extern_plan import ExternSpec, make_extern_plan
-from flurm.node.held_orders import DeferredCommands
-from flurm.node.manager_line import StepdConnection, connect_to_stepd
-from flurm.node.plan import DEFAULT_STEPD_SETTINGS, StepdSettings, make_plan
-from flurm.node.resting import IdleStepdPool, wake_stepd
-from flurm.node.run_program import retry_on_shortage
-from flurm.node.spec import (
+from flurm.node import cgroups, output_records, private_dirs, spool, step_results, systemd_scope
+from flurm.node.deferred_commands import DeferredCommands
+from flurm.node.idle_stepds import IdleStepdPool, wake_stepd
+from flurm.node.launch.environment import DEFAULT_PROPAGATION, Propagation
+from flurm.node.launch.extern_plan import ExternSpec, make_extern_plan
+from flurm.node.launch.plan import DEFAULT_STEPD_SETTINGS, StepdSettings, make_plan
+from flurm.node.launch.spec import (
     BATCH_STEP,
     PROLOG_STAGE,
     FinishedStep,
@@ -49,12 +47,14 @@ from flurm.node.spec import (
     StepStarted,
     WaitingStep,
 )
-from flurm.node.srun_plan import make_srun_plan
-from flurm.node.srun_spec import SrunSpec
-from flurm.node.step_socket import remove_stale_socket
+from flurm.node.launch.srun_plan import make_srun_plan
+from flurm.node.launch.srun_spec import SrunSpec
+from flurm.node.run_program import retry_on_shortage
+from flurm.node.stepd.step_socket import remove_stale_socket
+from flurm.node.stepd_connection import StepdConnection, connect_to_stepd
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
-from flurm.threads import background_thread
+from flurm.util.threads import background_thread
 from protocol.step_socket import format_socket_name
 
 log = structlog.get_logger(__name__)
@@ -172,7 +172,7 @@ class Launcher:
             else:
                 self._deferred.register(key)
             if key.is_batch:
-                outputs.record_paths(self.spool_dir, plan)
+                output_records.record_paths(self.spool_dir, plan)
         return True
 
     def ensure_private_dirs(self, job_id: int, uid: int, gid: int, bases: dict[str, str]) -> dict[str, str]:
@@ -205,13 +205,13 @@ class Launcher:
         status = {"stage": stage, "error": error, "wait_status": wait_status, "slurm_rc": slurm_rc}
         with self._lock:
             self._deferred.pop(key)
-        ends.record_unstarted_step(self.spool_dir / key.name, status)
+        step_results.record_unstarted_step(self.spool_dir / key.name, status)
         return StepFailedToStart(key, stage, error, wait_status, slurm_rc)
 
     def write_job_error(self, key: StepKey, text: str) -> None:
         """Append a message, as the user, to the stderr file of an unstarted batch step. Does not wait."""
         with contextlib.suppress(OSError, KeyError):
-            request = outputs.build_append_error_request(
+            request = output_records.build_append_error_request(
                 spool.read_record(self.spool_dir / key.name, spool.PLAN) or {}, text
             )
             block, reply_socket = socket.socketpair()
@@ -293,8 +293,8 @@ class Launcher:
                     recovered.append(
                         FinishedStep(
                             key,
-                            ends.resolve_step_result(directory, key, status),
-                            ends.task_events_from_status(key, status),
+                            step_results.resolve_step_result(directory, key, status),
+                            step_results.task_events_from_status(key, status),
                         )
                     )
         return recovered
@@ -454,8 +454,8 @@ class Launcher:
                     )
                     self._assign_stepd(step.key, step.uid, step.attempts + 1)
                     return
-                status = ends.record_stepd_failure(directory)
-        result = ends.resolve_step_result(directory, step.key, status)
+                status = step_results.record_stepd_failure(directory)
+        result = step_results.resolve_step_result(directory, step.key, status)
         if isinstance(result, StepEnded) and not step.start_reported and not result.lost:
             record = spool.read_record(directory, spool.STARTED) or {}
             self._emit(StepStarted(step.key, record.get("script_pid", 0)))

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool
-from flurm.os_errors import is_resource_exhausted
+from flurm.util.os_errors import is_resource_exhausted
 
 __all__ = [
     "NEW_NAMESPACE",

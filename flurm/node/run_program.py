@@ -22,11 +22,11 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from typing import IO, TypeVar
 
-from flurm.node.programs import ProgramNotFoundError, expand_program_patterns
-from flurm.os_errors import is_resource_exhausted
+from flurm.node.prolog_epilog import ProgramNotFoundError, expand_program_patterns
 from flurm.portable import files
-from flurm.portable.waiting import open_exit_fd
-from flurm.threads import run_in_thread
+from flurm.portable.polling import open_exit_fd
+from flurm.util.os_errors import is_resource_exhausted
+from flurm.util.threads import run_in_thread
 
 __all__ = ["retry_on_shortage", "run_site_program", "run_site_programs"]
 

@@ -13,8 +13,9 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
-from flurm.node import identity, task_files
+from flurm.node import process_setup
 from flurm.node.cgroups import Cgroup
+from flurm.node.stepd import task_files
 from flurm.portable import IS_LINUX, files
 from flurm.portable.sockets import message_pair
 
@@ -77,7 +78,7 @@ def _uses_only_keys(settings: Mapping[str, Any], known: set[str]) -> bool:
 def _build_args(plan: dict[str, Any], task_plan: dict[str, Any], cgroup: Cgroup | None) -> list[object]:
     """Return the starter's arguments. Each line of the list corresponds to one of its setup steps."""
     variables = [f"{name}={value}" for name, value in plan["environment"].items() if name != "SLURM_TASK_PID"]
-    limits = identity.compute_rlimits(plan)
+    limits = process_setup.compute_rlimits(plan)
     stderr = task_plan["stdout"] if task_plan["stderr"] is None else task_plan["stderr"]
     tmpdir = plan["environment"]["TMPDIR"]
     return [
@@ -119,6 +120,6 @@ def _spawn_starter(args: list[object], channel_fd: int) -> int:
             {},
             file_actions=file_actions,
             setpgroup=0,
-            setsigdef=identity.NON_DEFAULT_SIGNALS,
+            setsigdef=process_setup.NON_DEFAULT_SIGNALS,
             setsigmask=(),
         )

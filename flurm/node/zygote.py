@@ -20,9 +20,9 @@ import traceback
 from pathlib import Path
 
 from flurm.node import file_limit
-from flurm.node.errands import run_file_op
-from flurm.node.stand_in import FALLBACK_REPLY_OP, run_reply_fallback
-from flurm.node.tenure import run_stepd
+from flurm.node.stepd.launch_reply_fallback import FALLBACK_REPLY_OP, run_reply_fallback
+from flurm.node.stepd.main import run_stepd
+from flurm.node.user_file_ops import run_file_op
 from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import structlog
 
-from flurm.interpreter import package_environment
 from flurm.node import file_limit, systemd_scope
 from flurm.portable.sockets import message_pair, send_message
+from flurm.util.interpreter import package_environment
 
 __all__ = ["ZygoteProcess"]
 

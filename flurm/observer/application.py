@@ -18,11 +18,11 @@ from textual.widgets.tree import TreeNode
 from flurm.cli.common import NotRunningError
 from flurm.cli.top import compute_rates, format_bytes
 from flurm.cli.tree_screen import format_uptime
-from flurm.client.texts import user_name
+from flurm.client.formatting import user_name
 from flurm.config import Config
-from flurm.console.visible import sanitize_text
-from flurm.observer.cancelling import ConfirmDialog, cancel_job
-from flurm.observer.look import ControllerSnapshot, fetch_process_details, fetch_snapshot, stop_recording
+from flurm.console.sanitize import sanitize_text
+from flurm.observer.job_cancel import ConfirmDialog, cancel_job
+from flurm.observer.polling import ControllerSnapshot, fetch_process_details, fetch_snapshot, stop_recording
 
 HISTORY_LENGTH = 120
 _PAGES = ("jobs", "tree", "top", "nodes", "load")

@@ -18,8 +18,9 @@ from pathlib import Path
 
 import msgspec
 
-from flurm import drafts, nesting
+from flurm import nesting
 from flurm.otp.code.errors import CodeError
+from flurm.util import atomic_write
 
 __all__ = [
     "Instruction",
@@ -89,7 +90,7 @@ def build_release(directory: Path, name: str, version: str, packages: Iterable[s
         "[modules]",
         *(f'"{module}" = "{digest}"' for module, digest in sorted(release.modules.items())),
     ]
-    drafts.replace_file(directory / MANIFEST, ("\n".join(lines) + "\n").encode())
+    atomic_write.replace_file(directory / MANIFEST, ("\n".join(lines) + "\n").encode())
     return release
 
 

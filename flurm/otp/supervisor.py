@@ -31,7 +31,7 @@ from flurm.otp.supervision import (
     Supervision,
     SupervisorReport,
 )
-from flurm.threads import APPLICATION, ThreadCounts
+from flurm.util.threads import APPLICATION, ThreadCounts
 
 _log = structlog.get_logger(__name__)
 _FOREVER_S = float("inf")

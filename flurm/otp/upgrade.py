@@ -10,7 +10,7 @@ Any failure restores the code, states and classes, and resumes the processes. `c
 state and not modify the old one. A rollback works like an upgrade, except that the newer code's `code_change` builds
 the older state and receives a `Downgrade` as `old_vsn`.
 
-A dry run performs the upgrade in a fork of this process (`flurm.otp.runtime.rehearsal`). It cannot predict whether all
+A dry run performs the upgrade in a fork of this process (`flurm.otp.runtime.dry_run`). It cannot predict whether all
 processes will suspend in time.
 """
 
@@ -35,7 +35,7 @@ from flurm.otp.gen_statem import GenStatem
 from flurm.otp.messages import RuntimeEvent
 from flurm.otp.release import ADD, LOAD, REMOVE, UPDATE, Instruction, Release, diff_modules, read_release, read_relup
 from flurm.otp.runtime.debugging import Downgrade
-from flurm.otp.runtime.rehearsal import try_in_fork
+from flurm.otp.runtime.dry_run import try_in_fork
 from flurm.otp.runtime.sender import DOWN, REPLIED
 from flurm.otp.supervisor import SupervisorServer
 

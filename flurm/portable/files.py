@@ -10,7 +10,7 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
-from flurm.portable import IS_LINUX, newer_calls
+from flurm.portable import IS_LINUX, syscalls
 
 __all__ = [
     "O_LOOKUP",
@@ -67,7 +67,7 @@ def drop_page_cache(file: int) -> None:
 def open_anonymous_file() -> BinaryIO:
     """Return an empty, unbuffered file with no name, suitable for passing to another process."""
     if IS_LINUX:
-        return open(newer_calls.memfd_create("block"), "r+b", buffering=0)
+        return open(syscalls.memfd_create("block"), "r+b", buffering=0)
     import tempfile
 
     return tempfile.TemporaryFile("r+b", buffering=0)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import msgspec
 
-from flurm.raft import machine, replication, transfer
+from flurm.raft import machine_versions, replication, transfer
 from flurm.raft.effects import RejectReason
 from flurm.raft.events import ChangeMembership
 from flurm.raft.member import Member, PendingChange, PendingProposal
@@ -90,7 +90,7 @@ def _check_machine_versions(me: Member, event: ChangeMembership) -> str:
         (
             detail
             for name in sorted(set(event.voters) - me.voters)
-            if (detail := machine.describe_incompatibility(me, name))
+            if (detail := machine_versions.describe_incompatibility(me, name))
         ),
         "",
     )

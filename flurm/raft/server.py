@@ -17,7 +17,17 @@ time passed to ``handle``, or else at the last tick.
 
 from __future__ import annotations
 
-from flurm.raft import election, following, joining, machine, membership, reads, replication, snapshotting, transfer
+from flurm.raft import (
+    election,
+    following,
+    joining,
+    machine_versions,
+    membership,
+    reads,
+    replication,
+    snapshotting,
+    transfer,
+)
 from flurm.raft.effects import Effect, RejectReason
 from flurm.raft.events import (
     Appended,
@@ -176,7 +186,7 @@ class RaftServer(Member):
             case StateLags(lags):
                 self.state_lags = lags
             case MachineKnown():
-                machine.record_versions(self, event)
+                machine_versions.record_versions(self, event)
             case SnapshotTaken():
                 snapshotting.on_snapshot_taken(self, event)
             case ChunkStored():
@@ -195,7 +205,7 @@ class RaftServer(Member):
                 membership.advance(self)
             if self.reads:
                 reads.complete_ready(self)
-            machine.advance(self)
+            machine_versions.advance(self)
         if self.transfer is not None:
             transfer.advance(self)
         if self.progress:

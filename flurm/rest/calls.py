@@ -11,9 +11,9 @@ from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.net.hosts import ServerCheck
 from flurm.net.persistent import PersistentConnection, connect_to_accounting
 from flurm.rest import versions
-from flurm.rest.kinds import Codec
-from flurm.rest.scene import ApiError, RequestContext
-from flurm.rest.shapes import RecordCodec, Row
+from flurm.rest.codecs import Codec
+from flurm.rest.record_codec import RecordCodec, Row
+from flurm.rest.request_context import ApiError, RequestContext
 from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 
 from flurm import __version__
-from flurm.rest import NAME_HEADER, TOKEN_HEADER, answers, versions
+from flurm.rest import NAME_HEADER, TOKEN_HEADER, responses, versions
 from flurm.rest.calls import Operation
-from flurm.rest.kinds import Schemas
+from flurm.rest.codecs import Schemas
 from flurm.rest.operations import AREAS
 
 __all__ = ["openapi_document"]
@@ -72,7 +72,7 @@ def openapi_document() -> bytes:
 
 def _describe_operation(area: str, operation: Operation, version: int, schemas: Schemas) -> dict[str, Any]:
     """Return the OpenAPI object for an operation, adding the schemas that it uses to `schemas`."""
-    response = answers.response_codec(f"{area}_{operation.name}_answer", operation.response).schema(version, schemas)
+    response = responses.response_codec(f"{area}_{operation.name}_answer", operation.response).schema(version, schemas)
     path_params = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in re.findall(r"{(\w+)}", operation.path)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from flurm.core.places import licenses
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Job
-from flurm.sched.verdict import PendingReason
+from flurm.core.select import licenses
+from flurm.sched.results import PendingReason
 
 T = TypeVar("T")
 

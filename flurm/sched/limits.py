@@ -7,18 +7,18 @@ import msgspec
 from flurm.core.jobs import accounts
 from flurm.core.jobs.defaults import with_default_memory
 from flurm.core.policy import tres
-from flurm.core.policy.limits import Measure
-from flurm.core.policy.tally import JobUsage, LimitViolation
-from flurm.core.policy.terms import NO_RESERVE, EffectiveLimits, effective_limits_of
-from flurm.core.records.case import ascii_lower
+from flurm.core.policy.assoc_qos_limits import Measure
+from flurm.core.policy.effective_limits import NO_RESERVE, EffectiveLimits, effective_limits_of
+from flurm.core.policy.limit_usage import JobUsage, LimitViolation
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import NODE
-from flurm.sched.shapes import JobShape
-from flurm.sched.verdict import PendingReason
+from flurm.sched.job_shapes import JobShape
+from flurm.sched.results import PendingReason
 
 _LIMIT, _SIZES = Reason.LIMIT, (Measure.SIZE, Measure.HELD)
 

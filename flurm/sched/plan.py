@@ -36,21 +36,21 @@ from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.reservations.access import reservation_names
-from flurm.sched import together
+from flurm.sched import hetjob_placement
+from flurm.sched.backfill import BLOCKED_BY_PRIORITY, BackfillState
+from flurm.sched.cache.cycle_cache import CycleCache
+from flurm.sched.cache.job_cache import QueueEntry
+from flurm.sched.cache.queue_chunks import ChainedReasons, QueueChunk
+from flurm.sched.eligibility import EligibilityChecker
+from flurm.sched.hetjob import HetJobScheduler
+from flurm.sched.job_shapes import JobShape
 from flurm.sched.license_choices import choose_licenses
 from flurm.sched.limits import LimitContext
-from flurm.sched.memory import CycleCache
-from flurm.sched.parts import HetJobScheduler
+from flurm.sched.post_select_limits import AllocationLimitChecker
 from flurm.sched.preemption import Preemptor
-from flurm.sched.prospects import AllocationLimitChecker
 from flurm.sched.queue import is_ready, partitions_to_try
-from flurm.sched.roster import QueueEntry
-from flurm.sched.screening import EligibilityChecker
-from flurm.sched.shapes import JobShape
-from flurm.sched.stretches import ChainedReasons, QueueChunk
+from flurm.sched.results import PendingReason, Plan
 from flurm.sched.timeline import YEAR_S, Timeline
-from flurm.sched.verdict import PendingReason, Plan
-from flurm.sched.waiting import BLOCKED_BY_PRIORITY, BackfillState
 
 __all__ = ["Plan", "SchedulingCycle", "plan"]
 
@@ -239,7 +239,7 @@ class SchedulingCycle:
     def _place_components(self, shapes: list[JobShape]) -> list[Allocation] | None:
         """Return an allocation for each component on the currently free resources, or None."""
         free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
-        return together.place_components(shapes, [*map(self._candidate_nodes, shapes)], free, self.now_s)
+        return hetjob_placement.place_components(shapes, [*map(self._candidate_nodes, shapes)], free, self.now_s)
 
     def _remaining_array_slots(self, array: ArrayTask) -> int:
         """Return how many more tasks of the array may start in this cycle."""

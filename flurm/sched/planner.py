@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from operator import attrgetter, is_
 
 from flurm.core.jobs.plans import with_pending_update
-from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
-from flurm.sched.memory import CycleCache, scheduling_config_of
+from flurm.core.records.state_diff import changed_jobs
+from flurm.sched.cache.cycle_cache import CycleCache, scheduling_config_of
 from flurm.sched.plan import Plan, SchedulingCycle
 
 _NON_JOB_TABLES = attrgetter("nodes", "reservations", "priority_state", "usage", "qos_usage", "pools", "buffers")

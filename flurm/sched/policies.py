@@ -13,9 +13,9 @@ import msgspec
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.sched import fairshare
 from flurm.sched.plan import Plan
 from flurm.sched.planner import Planner, scheduling_inputs
+from flurm.sched.priority import per_user_fairshare
 
 MAX_SITE_FACTOR = 0x7FFFFFFD
 
@@ -111,13 +111,13 @@ class Fairshare(Backfill):
 
     name = "fairshare"
 
-    def __init__(self, depth: int = 1, half_life_s: int = fairshare.HALF_LIFE_S) -> None:
+    def __init__(self, depth: int = 1, half_life_s: int = per_user_fairshare.HALF_LIFE_S) -> None:
         super().__init__(depth)
         self.half_life_s = half_life_s
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """Sort the queue by per-user fair share and plan a backfill cycle."""
-        return super().decide(cluster, fairshare.reorder(cluster, order, now_s, self.half_life_s), now_s)
+        return super().decide(cluster, per_user_fairshare.reorder(cluster, order, now_s, self.half_life_s), now_s)
 
 
 BUILT_IN: dict[str, type[Policy]] = {policy.name: policy for policy in (Fifo, Backfill, Fairshare)}

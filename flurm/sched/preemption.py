@@ -13,17 +13,17 @@ from functools import cached_property
 from typing import NamedTuple
 
 from flurm.core.commands import Preemption
-from flurm.core.places import devices
-from flurm.core.places.growing import first_sufficient
-from flurm.core.places.placement import FreeResources
-from flurm.core.places.quotas import held_allocation
-from flurm.core.policy import precedence
-from flurm.core.policy.precedence import CANCEL, OFF, SUSPEND
+from flurm.core.policy import preempt_rules
+from flurm.core.policy.preempt_rules import CANCEL, OFF, SUSPEND
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
-from flurm.sched.releases import is_waiting_to_resume
-from flurm.sched.shapes import JobShape
+from flurm.core.select import gres_select
+from flurm.core.select.exponential_search import first_sufficient
+from flurm.core.select.partition_cpu_limits import held_allocation
+from flurm.core.select.placement import FreeResources
+from flurm.sched.expected_ends import is_waiting_to_resume
+from flurm.sched.job_shapes import JobShape
 from flurm.sched.timeline import Timeline
 
 TERMINATION_TIMEOUT_S = 60
@@ -158,7 +158,7 @@ class Preemptor:
             victim for victim in (preemptable if shape.demand.shared_in else self._useful_victims(preemptable))
             if victim.job.id not in self.decided and victim.nodes & shape.eligible
             and (job.priority > victim.job.priority or victim.has_borrowed
-                 or not precedence.requires_higher_priority(cluster, job, victim.job))
+                 or not preempt_rules.requires_higher_priority(cluster, job, victim.job))
         )  # fmt: skip
         option = self._add_victims_until_fit(candidates, probe)
         if option is None:
@@ -189,8 +189,8 @@ class Preemptor:
         """Return whether `job` may preempt `other` by rank or because `other` borrows its reservation."""
         reservation = self._cluster.reservations.get(shape.reservation or "")
         return other.partition in self._cluster.partitions and (
-            precedence.may_borrow(other.spec, reservation)
-            or precedence.outranks(self._cluster, job, shape.partition, other)
+            preempt_rules.may_borrow(other.spec, reservation)
+            or preempt_rules.outranks(self._cluster, job, shape.partition, other)
         )
 
     def _preemptable_jobs(self, job: Job, shape: JobShape) -> list[Victim]:
@@ -200,15 +200,15 @@ class Preemptor:
             ranked, reservation = [], cluster.reservations.get(shape.reservation or "")
             by_age = cluster.scheduling.preemption.youngest_first
             for group in self._job_groups:
-                outranks = precedence.outranks(cluster, job, shape.partition, group[0])
+                outranks = preempt_rules.outranks(cluster, job, shape.partition, group[0])
                 mode, rank = (
-                    precedence.mode_of(cluster, group[0]) if outranks else OFF,
-                    precedence.rank_of(cluster, group[0]),
+                    preempt_rules.mode_of(cluster, group[0]) if outranks else OFF,
+                    preempt_rules.rank_of(cluster, group[0]),
                 )
-                exempt_s = 0 if mode == SUSPEND else precedence.exempt_s(cluster, group[0])
+                exempt_s = 0 if mode == SUSPEND else preempt_rules.exempt_s(cluster, group[0])
                 for other in group if mode != OFF or (reservation and reservation.max_start_delay_s) else ():
                     assert other.allocation is not None
-                    borrows = reservation is not None and precedence.may_borrow(other.spec, reservation)
+                    borrows = reservation is not None and preempt_rules.may_borrow(other.spec, reservation)
                     is_preemptable = mode != OFF and (
                         not other.het_components or self._outranks_all_components(job, shape, other)
                     )
@@ -222,7 +222,7 @@ class Preemptor:
     def _outranks_all_components(self, job: Job, shape: JobShape, other: Job) -> bool:
         """Return whether `job` outranks every unfinished component of `other`, since they end together."""
         components = (component for component in self._cluster.components_of(other) if not component.state.is_finished)
-        return all(precedence.outranks(self._cluster, job, shape.partition, component) for component in components)
+        return all(preempt_rules.outranks(self._cluster, job, shape.partition, component) for component in components)
 
     def _is_preemptable_now(self, job: Job, mode: str, exempt_s: int) -> bool:
         """Return whether a job is past its exempt time and supports the mode. Schedule a wake-up if exempt."""
@@ -307,11 +307,11 @@ class Preemptor:
             return bool(victim_share.cores & share.cores)
         free = self._timeline.free
         all_devices = free.layout.nodes[share.node].devices
-        lacking = [grant for grant in share.gres if not devices.has_all(free.devices_on(share.node), (grant,))]
+        lacking = [grant for grant in share.gres if not gres_select.has_all(free.devices_on(share.node), (grant,))]
         needed = tuple(
             e.grant(e.count) for e in all_devices if any((e.name, e.index) == (g.name, g.index) for g in lacking)
         )
-        return not devices.has_all(devices.available_devices(all_devices, victim_share.gres), needed)
+        return not gres_select.has_all(gres_select.available_devices(all_devices, victim_share.gres), needed)
 
     def vacated_at_s(self, option: PreemptionOption) -> int:
         """Return the time at which the last terminating victim's grace time or time limit ends."""
@@ -326,7 +326,7 @@ class Preemptor:
         for victim in option.victims:
             job, mode = victim.job, victim.mode
             if mode and not (mode == SUSPEND and option.terminating_ids):
-                grace_s = job.spec.warn_time_s if victim.has_borrowed else precedence.grace_s(self._cluster, job)
+                grace_s = job.spec.warn_time_s if victim.has_borrowed else preempt_rules.grace_s(self._cluster, job)
                 self.decided[job.id] = Preemption(
                     job.id, job.restarts, preempting_job.id, mode, grace_s, victim.has_borrowed
                 )

@@ -12,12 +12,12 @@ from itertools import filterfalse
 
 from flurm.core.jobs.arrays import next_task
 from flurm.core.jobs.budget import excess_work
-from flurm.core.policy.terms import effective_limits_of
-from flurm.core.records.changes import changed_jobs
+from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.state_diff import changed_jobs
 from flurm.sched.budget import find_over_budget
 
 _SortKey = tuple[int, int, int, int, int, int]

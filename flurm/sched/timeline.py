@@ -12,15 +12,15 @@ from functools import reduce
 from operator import or_
 from typing import NamedTuple
 
-from flurm.core.places.all_cores import FreeCoreBitmap, core_bitmap_of
-from flurm.core.places.placement import Demand, FreeResources, fits
-from flurm.core.policy.holders import ActiveJobIndex
+from flurm.core.policy.active_job_index import ActiveJobIndex
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.record import UNLIMITED
-from flurm.sched.releases import ReleaseSchedule, is_waiting_to_resume
-from flurm.sched.reserved import UNCONSTRAINED, ReservationConstraints
+from flurm.core.select.core_bitmap import FreeCoreBitmap, core_bitmap_of
+from flurm.core.select.placement import Demand, FreeResources, fits
+from flurm.sched.expected_ends import ReleaseSchedule, is_waiting_to_resume
+from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
 
 YEAR_S = 365 * 24 * 3600
 """The assumed duration of a job without a time limit."""

@@ -32,16 +32,16 @@ import msgspec
 from flurm import __version__
 from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
-from flurm.core.restoring import hold_all_jobs, prepare_restored_state
+from flurm.core.restore import hold_all_jobs, prepare_restored_state
 from flurm.raft.records import Configuration, Entry, HardState
-from flurm.storage import dump, reading
+from flurm.storage import dump, read_only
 from flurm.storage.blobs import BlobMissingError, BlobStore
 from flurm.storage.errors import CorruptBlobError, CorruptFileError, StorageError, from_os_error
 from flurm.storage.files import atomic_writer, make_directory, write_atomically
 from flurm.storage.hard_state import HardStateFile
+from flurm.storage.install_state import RESTORED_HISTORY, check_empty, find_old_state_dir, staged_install
 from flurm.storage.layout import Store, check_holds_state
 from flurm.storage.lock import StateDirLock
-from flurm.storage.placing import RESTORED_HISTORY, check_empty, find_old_state_dir, staged_install
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state, referenced_blobs, replay
 
@@ -243,7 +243,7 @@ def restore(
 def _read_existing_state(directory: Path) -> Cluster | None:
     """Return as much of the directory's state as is readable, or None, without changing anything."""
     try:
-        latest = reading.newest_snapshot(find_old_state_dir(directory, "snapshots"))
+        latest = read_only.newest_snapshot(find_old_state_dir(directory, "snapshots"))
         state = replay(
             latest, _intact_entries(find_old_state_dir(directory, "raft"), latest.index if latest else 0), len
         )

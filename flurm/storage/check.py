@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from flurm.storage import hard_state, reading
+from flurm.storage import hard_state, read_only
 from flurm.storage.blobs import BlobMissingError, BlobStore
 from flurm.storage.errors import CorruptFileError, StorageError
 from flurm.storage.files import TEMP_SUFFIX
@@ -71,7 +71,7 @@ class _Checker:
         self._directory, self._running = directory, running
         self._report = CheckReport(str(directory), running)
         self._is_log_intact = True
-        self._segments: list[reading.Segment] = []
+        self._segments: list[read_only.Segment] = []
 
     def run(self) -> CheckReport:
         if (self._directory / RESTORE_MARKER).exists():
@@ -92,11 +92,11 @@ class _Checker:
         return self._report
 
     def _check_log(self) -> None:
-        paths = reading.segment_paths(self._directory)
+        paths = read_only.segment_paths(self._directory)
         for path in paths:
             is_last = path == paths[-1]
             try:
-                segment = reading.read_segment(path, is_last)
+                segment = read_only.read_segment(path, is_last)
             except StorageError as error:
                 self._is_log_intact = self._report_read_error(path, error) and self._is_log_intact
                 continue
@@ -129,7 +129,7 @@ class _Checker:
                 "last_term": last.last_term,
             }
 
-    def _check_contiguous(self, segment: reading.Segment) -> None:
+    def _check_contiguous(self, segment: read_only.Segment) -> None:
         expected = self._segments[-1].scan.last_index + 1 if self._segments else segment.scan.first_index
         if segment.scan.first_index != expected and self._is_log_intact:
             problem = f"expected the segment that begins with entry {expected}, found {segment.scan.first_index}"
@@ -143,7 +143,7 @@ class _Checker:
 
     def _check_snapshots(self) -> list[SnapshotInfo]:
         intact = []
-        for path in reading.snapshot_paths(self._directory):
+        for path in read_only.snapshot_paths(self._directory):
             try:
                 intact.append(SnapshotStore.check(path))
             except StorageError as error:
@@ -251,7 +251,7 @@ class _Checker:
         """Rebuild the latest state, or return None if that fails. Adds the digests of logged blobs to `in_log`."""
         if not self._is_log_intact:
             return None
-        newest = reading.newest_snapshot(self._directory)
+        newest = read_only.newest_snapshot(self._directory)
         after = newest.index if newest else 0
         entries = (entry for segment in self._segments for entry in segment.entries() if entry.index > after)
         try:

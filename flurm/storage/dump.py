@@ -10,14 +10,14 @@ import msgspec
 
 from flurm.core import commands, snapshot
 from flurm.core.records import encoding
-from flurm.raft import machine
+from flurm.raft import machine_versions
 from flurm.raft.records import Configuration, Entry, EntryKind
-from flurm.storage import reading
+from flurm.storage import read_only
 
 
 def snapshot_summary(directory: Path) -> dict[str, Any] | None:
     """Summarize the newest intact snapshot, or return None if there is none. Raises StorageError."""
-    newest = reading.newest_snapshot(directory)
+    newest = read_only.newest_snapshot(directory)
     if newest is None:
         return None
     summary = {
@@ -37,7 +37,7 @@ def snapshot_summary(directory: Path) -> dict[str, Any] | None:
 
 def entries(directory: Path, first: int = 1, last: int | None = None) -> Iterator[Entry]:
     """Yield the available log entries from index `first` to `last`. Raises CorruptLogError or StorageError."""
-    for segment in reading.iter_segments(directory):
+    for segment in read_only.iter_segments(directory):
         if segment.scan.last_index < first or (last is not None and segment.scan.first_index > last):
             continue
         for entry in segment.entries():
@@ -48,7 +48,7 @@ def entries(directory: Path, first: int = 1, last: int | None = None) -> Iterato
 def last_index(directory: Path) -> int:
     """Return the index of the last log entry, or 0 if there is none. Raises CorruptLogError or StorageError."""
     index = 0
-    for segment in reading.iter_segments(directory):
+    for segment in read_only.iter_segments(directory):
         index = segment.scan.last_index
     return index
 
@@ -66,7 +66,7 @@ def describe_entry(entry: Entry) -> dict[str, Any]:
             case EntryKind.CONFIGURATION:
                 fields["configuration"] = msgspec.to_builtins(Configuration.decode(entry.payload))
             case EntryKind.MACHINE_VERSION:
-                fields["machine_version"] = machine.decode(entry.payload)
+                fields["machine_version"] = machine_versions.decode(entry.payload)
             case _ if entry.payload:
                 fields["payload"] = entry.payload.hex()
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as error:

@@ -29,8 +29,8 @@ from flurm.storage.files import Device
 from flurm.storage.hard_state import ADVICE, HardStateFile
 from flurm.storage.lock import StateDirLock
 from flurm.storage.segments import SEGMENT_BYTES, SegmentLog
+from flurm.storage.snapshot_transfer import SnapshotChunk, SnapshotReader, SnapshotReceiver
 from flurm.storage.snapshots import LatestSnapshotInfo, SnapshotInfo, SnapshotStore
-from flurm.storage.transfer import SnapshotChunk, SnapshotReader, SnapshotReceiver
 from flurm.storage.writer import EventCallback, LogWriter
 
 log = structlog.get_logger(__name__)

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
-from flurm.core import commands, machine, snapshot
+from flurm.core import commands, snapshot, versions
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.raft import machine as log_machine
+from flurm.raft import machine_versions as log_machine
 from flurm.raft.records import Entry, EntryKind
 from flurm.storage.layout import Store
 from flurm.storage.snapshots import Snapshot
@@ -53,7 +53,7 @@ def replay(
                 on_blobs(blobs)
             cluster = apply(cluster, command).cluster
         elif entry.kind is EntryKind.MACHINE_VERSION:
-            cluster = machine.switch_version(cluster, log_machine.decode(entry.payload))
+            cluster = versions.switch_version(cluster, log_machine.decode(entry.payload))
     return AppliedState(cluster, index, term)
 
 

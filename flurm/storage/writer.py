@@ -25,9 +25,9 @@ from flurm.raft.records import Entry, HardState
 from flurm.storage.errors import LogPoisonedError, StorageError, StorageFullError
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.segments import SegmentLog
+from flurm.storage.snapshot_transfer import SnapshotReceiver
 from flurm.storage.snapshots import SnapshotInfo
-from flurm.storage.transfer import SnapshotReceiver
-from flurm.threads import background_thread
+from flurm.util.threads import background_thread
 
 MAX_QUEUED = 65_536
 MAX_GROUP_BYTES = 4 * 1024 * 1024

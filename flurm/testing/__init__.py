@@ -74,7 +74,7 @@ def run_cluster(**options: Unpack[ClusterOptions]) -> Iterator[Path]:
     """Run a temporary cluster during the block, and yield the path of its flurm.toml."""
     from flurm.api import Error
     from flurm.api.executor import abort_all
-    from flurm.api.numbers import require_int
+    from flurm.api.validation import require_int
 
     if unknown := options.keys() - DEFAULT_OPTIONS.keys():
         raise TypeError(
@@ -86,7 +86,7 @@ def run_cluster(**options: Unpack[ClusterOptions]) -> Iterator[Path]:
         settings["mem"] = require_int("mem", mem, 0)
     if not isinstance(toml := settings["toml"], str):
         raise TypeError(f"toml={toml!r}: expected a string of TOML lines for the [flurm] table")
-    argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(settings)]
+    argv = [sys.executable, "-P", "-m", "flurm.testing.launcher", json.dumps(settings)]
     pid = os.getpid()
     with subprocess.Popen(
         argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=_clean_environment(), start_new_session=True, bufsize=0

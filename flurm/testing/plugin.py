@@ -91,7 +91,7 @@ def flurm_cluster(
         def test_job_succeeds(flurm_cluster, tmp_path):
             assert flurm_cluster.submit("true", chdir=tmp_path).wait() == 0
     """
-    from flurm.testing.keeper import cancel_all_and_wait
+    from flurm.testing.launcher import cancel_all_and_wait
 
     if not isinstance(flurm_cluster_options, Mapping):
         raise TypeError(f'flurm_cluster_options is {flurm_cluster_options!r}, expected a dict such as {{"cpus": 2}}')

@@ -5,7 +5,7 @@ and `files` reads and writes them.
 """
 
 from flurm.tls.files import CertificateBundle, CertificateError, describe, read_authority, write_bundle
-from flurm.tls.making import CertificateAuthority, CertificateInfo, IssuedCertificate, issue, new_authority, renew
+from flurm.tls.issuing import CertificateAuthority, CertificateInfo, IssuedCertificate, issue, new_authority, renew
 from flurm.tls.names import controller_uri, is_same_cluster, parse_uri
 
 __all__ = [

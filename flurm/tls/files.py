@@ -17,9 +17,9 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from flurm.drafts import temp_path_for
-from flurm.tls.making import CertificateAuthority, CertificateInfo, IssuedCertificate
-from flurm.uninterrupted import defer_signals
+from flurm.tls.issuing import CertificateAuthority, CertificateInfo, IssuedCertificate
+from flurm.util.atomic_write import temp_path_for
+from flurm.util.deferred_signals import defer_signals
 
 CA, CA_KEY, CERTIFICATE, KEY = "ca.pem", "ca.key", "cert.pem", "key.pem"
 KEY_FILES = frozenset({CA_KEY, KEY})

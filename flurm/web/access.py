@@ -17,12 +17,12 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from actors.environment import ControllerSystem
-from actors.net.http_servers import PEER
 from flurm.config.addresses import is_loopback
 from flurm.config.records import Config
+from flurm.controller.environment import ControllerSystem
 from flurm.net.hosts import is_ip_address
-from flurm.web.asking import HttpUser
+from flurm.net.server.http_servers import PEER
+from flurm.web.auth import HttpUser
 
 __all__ = ["AccessControl", "is_allowed_host", "may_view"]
 

@@ -17,16 +17,17 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from actors.environment import ControllerSystem
 from actors.tracer import TRACER, GetRecentSpans
 from flurm.config.reconfigure import keys_needing_restart
 from flurm.config.records import bracket_ipv6
+from flurm.controller.environment import ControllerSystem
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.otp import OtpError
-from flurm.web import console, control, page, rest
+from flurm.web import console, control, rest
+from flurm.web import routes as web_routes
 from flurm.web.access import AccessControl, may_view
-from flurm.web.asking import HttpUser
+from flurm.web.auth import HttpUser
 from flurm.web.headers import SecurityHeadersMiddleware
 from flurm.web.metrics import ControllerCollector
 from flurm.web.viewer import ADMIN_UID, ANONYMOUS_UID, Viewer
@@ -36,7 +37,7 @@ from protocol import native
 def create_public_app(system: ControllerSystem) -> Starlette:
     """Create the HTTP application that any user can reach."""
     routes = [
-        *page.web_ui_routes(system),
+        *web_routes.web_ui_routes(system),
         *_monitoring_routes(system, Viewer(system, ANONYMOUS_UID)),
         *rest.routes(system),
     ]
@@ -48,7 +49,7 @@ def create_public_app(system: ControllerSystem) -> Starlette:
 def create_control_app(system: ControllerSystem) -> Starlette:
     """Create the control socket's application, with an administrator's view and the `/control/` routes."""
     read_only = [
-        *page.web_ui_routes(system, fixed_uid=ADMIN_UID),
+        *web_routes.web_ui_routes(system, fixed_uid=ADMIN_UID),
         *_monitoring_routes(system, Viewer(system, ADMIN_UID)),
     ]
     return Starlette(routes=[*read_only, *control.routes(system), *console.routes(system)])

@@ -15,11 +15,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-from actors.environment import ControllerSystem
-from flurm.console import show
+from flurm.console import formatting
+from flurm.console.calls import build_namespace
 from flurm.console.evaluate import DEFAULT_TIMEOUT_S, Evaluator
-from flurm.console.names import build_namespace
 from flurm.console.tracing import trace_process
+from flurm.controller.environment import ControllerSystem
 from flurm.otp import OtpError
 
 DEFAULT_MAX_EVENTS = 1_000_000
@@ -46,9 +46,9 @@ def routes(system: ControllerSystem) -> list[Route]:
 
     def evaluate(body: ConsoleRequest) -> dict[str, Any]:
         result = evaluator.evaluate(body.source, body.session, body.timeout_s)
-        response = {"error": result.error, "printed": result.printed, "text": show.format_value(result.value)}
+        response = {"error": result.error, "printed": result.printed, "text": formatting.format_value(result.value)}
         if body.json:
-            response["value"] = show.to_jsonable(result.value)
+            response["value"] = formatting.to_jsonable(result.value)
         return response
 
     def complete(body: ConsoleRequest) -> list[str]:

@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from actors.environment import ControllerSystem
+from flurm.controller.environment import ControllerSystem
 
 
 def routes(system: ControllerSystem) -> list[Route]:

@@ -10,17 +10,17 @@ from prometheus_client import ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from actors.environment import ControllerEnvironment, ControllerSystem
-from actors.net.munge_service import MungeService
-from actors.published import Published
-from actors.replicas.comparison import Agreement
-from flurm.bridge import rights
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
+from flurm.controller.environment import ControllerEnvironment, ControllerSystem
+from flurm.controller.ha.replica_comparison import Agreement
+from flurm.controller.published import Published
 from flurm.core.jobs.arrays import count_jobs
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import OUT_OF_SERVICE, Node
+from flurm.net.server.munge_service import MungeService
 from flurm.otp import Dispatcher
 from flurm.web.metric_definitions import DEFINITIONS
 from flurm.web.viewer import Viewer
@@ -88,7 +88,7 @@ def _cluster_metrics(viewer: Viewer) -> Iterator[Metric]:
     jobs, context = viewer.count_nodes_and_jobs()["jobs"], viewer.context
     yield _family("flurm_jobs_running", jobs["running"])
     yield _family("flurm_jobs_pending", jobs["pending"])
-    unseen = int(rights.nodes_hidden_from_caller(context) != 0)
+    unseen = int(authorization.nodes_hidden_from_caller(context) != 0)
     yield _family("flurm_unseen_nodes", unseen)
     if viewer.can_see_nodes():
         yield from _node_metrics(nodes := viewer.nodes(context))
@@ -113,11 +113,11 @@ def _job_event_metrics(published: Published) -> Iterator[Metric]:
 
 def _partition_metrics(context: Context) -> Iterator[Metric]:
     """Yield job counts for the partitions visible to the user. A job counts in its first partition."""
-    if rights.is_hidden_from_caller(context, PrivateData.PARTITIONS) or rights.is_hidden_from_caller(
+    if authorization.is_hidden_from_caller(context, PrivateData.PARTITIONS) or authorization.is_hidden_from_caller(
         context, PrivateData.JOBS
     ):
         return
-    cluster, closed = context.cluster, rights.partitions_denied_to_caller(context)
+    cluster, closed = context.cluster, authorization.partitions_denied_to_caller(context)
     counts: Counter[tuple[str, JobState]] = Counter()
     for job in map(cluster.jobs.__getitem__, (*cluster.active, *cluster.pending)):
         counts[job.partition, job.state] += count_jobs(job)

@@ -26,8 +26,8 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from actors.environment import ControllerSystem
-from flurm.web.asking import HttpUser, PersistentRpcError
+from flurm.controller.environment import ControllerSystem
+from flurm.web.auth import HttpUser, PersistentRpcError
 from protocol.auth import CredentialError
 from protocol.errno import Errno, errno_text
 
@@ -212,9 +212,9 @@ class _RestExchange:
     def execute(self) -> bytes:
         """Execute the request and return the first chunk of its response. Raises `PersistentRpcError`."""
         from flurm.net.rpc import UnreachableError
-        from flurm.rest import answers, operations
+        from flurm.rest import operations, responses
         from flurm.rest.calls import ApiCall
-        from flurm.rest.scene import ApiError
+        from flurm.rest.request_context import ApiError
 
         user, request = self._user, self._request
         try:
@@ -227,9 +227,9 @@ class _RestExchange:
         if call.context.errors:
             self.status = _http_status(call.context.errors[0].number, request.method)
         if self.status != 304:
-            meta = answers.ResponseMeta(call, area, "{}:{}".format(*user.peer), user.uid, user.gid)
-            write = answers.stream_yaml if self.media_type == YAML else answers.stream_json
-            self._chunks = write(answers.response_entries(operation.response, result, meta))
+            meta = responses.ResponseMeta(call, area, "{}:{}".format(*user.peer), user.uid, user.gid)
+            write = responses.stream_yaml if self.media_type == YAML else responses.stream_json
+            self._chunks = write(responses.response_entries(operation.response, result, meta))
         try:
             return self.next_chunk()
         except UnreachableError as error:

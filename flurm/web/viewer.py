@@ -1,6 +1,6 @@
 """Filtering of the cluster state to what an HTTP user may see.
 
-A user sees the same data as through squeue, sinfo and scontrol, because `flurm.bridge.rights` decides for both. An
+A user sees the same data as through squeue, sinfo and scontrol, because `flurm.bridge.authorization` decides for both. An
 anonymous user has no privileges. The control socket shows everything.
 """
 
@@ -13,13 +13,13 @@ from typing import Any
 
 import msgspec
 
-from actors.environment import ControllerSystem
 from actors.health_checker import count_nodes_and_jobs
 from actors.tracer import Span
-from flurm.bridge import requests, rights
+from flurm.bridge import authorization, requests
+from flurm.bridge.authorization import ANONYMOUS_UID
 from flurm.bridge.context import Context
-from flurm.bridge.rights import ANONYMOUS_UID
-from flurm.bridge.shown.which_jobs import is_hidden
+from flurm.bridge.info.job_filter import is_hidden
+from flurm.controller.environment import ControllerSystem
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
@@ -49,7 +49,7 @@ _REDACTED_FAILURES = {
 def filter_visible_jobs(context: Context, jobs: Iterable[Job]) -> Iterator[Job]:
     """Yield, in order, the jobs that squeue shows this user, plus the user's own in any partition."""
     jobs = list(jobs)
-    visible_ids = set(map(id, rights.filter_visible_jobs(context, jobs)))
+    visible_ids = set(map(id, authorization.filter_visible_jobs(context, jobs)))
     return (job for job in jobs if id(job) in visible_ids or job.spec.user_id == context.uid)
 
 
@@ -57,7 +57,7 @@ def _has_hidden_partitions(context: Context) -> bool:
     """Return whether any partition is hidden from this user or denies the user access."""
     any_hidden = any(
         partition.hidden for partition in context.cluster.partitions.values()
-    ) or rights.partitions_denied_to_caller(context)
+    ) or authorization.partitions_denied_to_caller(context)
     return bool(any_hidden) and not is_operator(context.cluster, context.uid)
 
 
@@ -84,12 +84,12 @@ class Viewer:
 
     def can_see_nodes(self) -> bool:
         """Return whether PrivateData lets this user see nodes, including their number."""
-        return not rights.is_hidden_from_caller(self.context, PrivateData.NODES)
+        return not authorization.is_hidden_from_caller(self.context, PrivateData.NODES)
 
     def nodes(self, context: Context | None = None) -> list[Node]:
         """Return the nodes that sinfo shows this user."""
         context = context or self.context
-        cluster, unlisted = context.cluster, rights.nodes_hidden_from_caller(context)
+        cluster, unlisted = context.cluster, authorization.nodes_hidden_from_caller(context)
         nodes = map(cluster.nodes.__getitem__, cluster.node_order)
         return [node for node in nodes if not unlisted >> node.index & 1 and node.state is not NodeState.FUTURE]
 
@@ -114,9 +114,9 @@ class Viewer:
         if not _has_hidden_partitions(context):
             return count_nodes_and_jobs(context.cluster)
         is_job_hidden = partial(
-            is_hidden, context.cluster, show_flags=0, denied=rights.partitions_denied_to_caller(context)
+            is_hidden, context.cluster, show_flags=0, denied=authorization.partitions_denied_to_caller(context)
         )
-        return count_nodes_and_jobs(context.cluster, rights.nodes_hidden_from_caller(context), is_job_hidden)
+        return count_nodes_and_jobs(context.cluster, authorization.nodes_hidden_from_caller(context), is_job_hidden)
 
     def filter_health(self, health: dict[str, Any]) -> dict[str, Any]:
         """Return a health report without the nodes, file paths and error details that this user may not see."""

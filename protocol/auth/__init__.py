@@ -7,7 +7,7 @@ determines their sender.
 
 from __future__ import annotations
 
-from protocol.auth.authority import Authenticator, NoneSigner, UnknownUser
+from protocol.auth.authenticator import Authenticator, NoneSigner, UnknownUser
 from protocol.auth.identity import (
     BodyMismatch,
     FrameSigner,
@@ -35,7 +35,7 @@ from protocol.auth.munge import (
     seal,
     unseal,
 )
-from protocol.auth.replays import ReplayCache, TooManyCredentials
+from protocol.auth.replay_cache import ReplayCache, TooManyCredentials
 from protocol.auth.slurm_token import Claims, TokenSigner, make_token, verify_slurm_token
 from protocol.auth.tokens import TokenKey
 

@@ -7,7 +7,7 @@ and a digest of the body: K12, or SHA-3 with HashPlugin=hash/sha3 (since 24.05).
 A credential without a digest could be copied to another message. All supported releases send one, so FLURM always
 behaves like Slurm with CommunicationParameters=block_null_hash.
 
-`protocol.auth.authority` chooses between MUNGE and the other plugins.
+`protocol.auth.authenticator` chooses between MUNGE and the other plugins.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from protocol.auth.munge import (
     seal,
     unseal,
 )
-from protocol.auth.replays import ReplayCache
+from protocol.auth.replay_cache import ReplayCache
 from protocol.constants import AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, HASH_K12, HASH_NONE, HASH_SHA3
 from protocol.frame import AuthSection, Frame
 from protocol.versions import OLDEST

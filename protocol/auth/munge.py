@@ -26,7 +26,7 @@ from struct import error as StructError
 
 import msgspec
 
-from protocol.auth.munge_means import (
+from protocol.auth.munge_algorithms import (
     CIPHERS,
     MACS,
     ZIPS,

@@ -31,10 +31,10 @@ from typing import Protocol
 import msgspec
 
 from protocol.auth import munge
-from protocol.auth.collecting import SingleMessageReader
+from protocol.auth.message_reader import SingleMessageReader
 from protocol.auth.munge import ANY, DEFAULT_TTL_S, MAX_TTL_S, Credential, MungeKey
-from protocol.auth.munge_means import CipherType, MacType, ZipType
-from protocol.auth.replays import ReplayCache, TooManyCredentials
+from protocol.auth.munge_algorithms import CipherType, MacType, ZipType
+from protocol.auth.replay_cache import ReplayCache, TooManyCredentials
 from protocol.errors import DecodeError
 
 __all__ = [

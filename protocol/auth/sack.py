@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from struct import Struct
 
-from protocol.auth.collecting import SingleMessageReader
 from protocol.auth.identity import Identity
+from protocol.auth.message_reader import SingleMessageReader
 from protocol.auth.munge import CredentialError
 from protocol.auth.slurm_token import AUTH_CONTEXTS, MAX_AUTH_TOKEN, TokenSigner, verify_slurm_token
 from protocol.errors import DecodeError

@@ -6,7 +6,7 @@ from typing import Any
 SOURCES: str
 
 class Program:
-    """The table of a record in one version (`protocol.programs`). Raises ValueError for steps that make no sense."""
+    """The table of a record in one version (`protocol.native_compiler`). Raises ValueError for steps that make no sense."""
 
     def __new__(
         cls,

@@ -1,4 +1,4 @@
-/* A program: the table of one record in one version as a flat row of steps, made by `protocol/programs.py`.
+/* A program: the table of one record in one version as a flat row of steps, made by `protocol/native_compiler.py`.
  *
  * The same steps are read (unpack.c) and written (pack.c). A step moves one field, or skips steps; skips only go
  * forward. The step behind that of a list says what its elements are. A program can only name programs that were made

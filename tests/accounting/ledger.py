@@ -2,18 +2,18 @@
 
 import pytest
 
-from flurm.accounting import reports
-from flurm.accounting.books import AccountingStore
-from flurm.accounting.chronicle import events_for_change
-from flurm.accounting.desk import ClientSession
-from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting import event_types
+from flurm.accounting.backend import AccountingBackend
+from flurm.accounting.events import events_for_change
 from flurm.accounting.requests import handle_request
+from flurm.accounting.session import ClientSession
+from flurm.accounting.store import AccountingStore
 from flurm.config import Config
 from flurm.config.accounting import build_accounting_settings
 from flurm.core import commands as c
+from flurm.core.change_set import apply_tracked
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
-from flurm.core.watching import apply_tracked
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.codec import decode_body, encode_body
@@ -50,7 +50,9 @@ class AccountingHarness(World, AccountingBackend):
         return self.cluster.registry
 
     def commit(self, base_version, rows, events):
-        return self.do(c.ChangeRegistry(base_version, rows, reports.encode_events(events), now_s=self.now_s)) == Done()
+        return (
+            self.do(c.ChangeRegistry(base_version, rows, event_types.encode_events(events), now_s=self.now_s)) == Done()
+        )
 
     def client(self, uid=0, full_reply=False, version=NEWEST, cluster=""):
         """Open a session as `uid` and return a function that sends slurmdbd requests on it.
@@ -63,7 +65,7 @@ class AccountingHarness(World, AccountingBackend):
         def request(msg_type=Dbd.DBD_FINI, record=None):
             """Send one request (by default a commit) and return the reply. Raise an exception on an error reply."""
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("flurm.bridge.users.uid_of", UIDS.get)
+                patch.setattr("flurm.bridge.name_service.uid_of", UIDS.get)
                 reply_type, body = handle_request(
                     msg_type, w.DbdFini(commit=1) if msg_type == Dbd.DBD_FINI else record, session
                 )

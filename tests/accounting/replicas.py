@@ -13,12 +13,12 @@ import urllib.request
 import pytest
 from click.testing import CliRunner
 
-from actors.names import STATE_MANAGER
-from actors.net import proposals
-from actors.net.members import Membership
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history.database import Database
 from flurm.cli.main import group
+from flurm.controller.ha import proposals
+from flurm.controller.ha.membership import Membership
+from flurm.controller.names import STATE_MANAGER
 from flurm.core import commands
 from flurm.core.jobs.targets import Target
 from flurm.net.persistent import PersistentRpcError, connect_to_accounting

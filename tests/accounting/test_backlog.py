@@ -5,8 +5,8 @@ Sites monitor this number and wait for it to reach 0 before they remove a contro
 
 import pytest
 
+from flurm.accounting.event_types import FlurmEventType
 from flurm.accounting.outbox import BATCH_SIZE, Outbox
-from flurm.accounting.reports import FlurmEventType
 from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.thorough import thorough_only
 
@@ -27,9 +27,9 @@ def test_sdiag_counts_events_queued_for_dbd():
 
 
 def test_backlog_counts_events_in_memory_and_on_disk_until_delivered(tmp_path, monkeypatch):
-    monkeypatch.setattr("flurm.accounting.reports.encode_events", lambda events: bytes(len(events)))
+    monkeypatch.setattr("flurm.accounting.event_types.encode_events", lambda events: bytes(len(events)))
     monkeypatch.setattr(
-        "flurm.accounting.reports.decode_events", lambda data: [(FlurmEventType.AUDIT, None)] * len(data)
+        "flurm.accounting.event_types.decode_events", lambda data: [(FlurmEventType.AUDIT, None)] * len(data)
     )
     outbox = Outbox(tmp_path)
     for index, count in enumerate((BATCH_SIZE, 3), 1):

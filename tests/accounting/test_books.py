@@ -10,17 +10,17 @@ import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
-from flurm.accounting.books import AccountingStore
-from flurm.accounting.chronicle import full_state_events
 from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.events import full_state_events
 from flurm.accounting.history import pages, purge, rollup, schema
-from flurm.accounting.history.taking import resync_history
+from flurm.accounting.history.log_ingest import resync_history
 from flurm.accounting.periods import DAY, HOUR, MONTH
-from flurm.config.ages import parse_purge_ages
+from flurm.accounting.store import AccountingStore
+from flurm.config.purge_ages import parse_purge_ages
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
-from flurm.storage.placing import RESTORED_HISTORY
+from flurm.storage.install_state import RESTORED_HISTORY
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from tests.accounting.ledger import AccountingHarness
@@ -185,7 +185,7 @@ def test_reader_sees_progress_while_history_is_restored(tmp_path, monkeypatch):
     for name in "12":
         (tmp_path / RESTORED_HISTORY / name).write_bytes(msgspec.msgpack.encode(pages.make_page(schema.jobs, [])))
     store, errors = AccountingStore(tmp_path), []
-    monkeypatch.setattr("flurm.accounting.books.LOCK_TIMEOUT_S", 0)
+    monkeypatch.setattr("flurm.accounting.store.LOCK_TIMEOUT_S", 0)
     monkeypatch.setattr(pages, "load_page", load)
     store.flushed_database()
     assert errors == [

@@ -5,13 +5,14 @@ from typing import get_args
 import pytest
 from msgspec import structs
 
-from flurm.accounting.chronicle import events_for_change
-from flurm.accounting.chronicle.deeds import ACTIONS
+from flurm.accounting.events import events_for_change
+from flurm.accounting.events.audit import ACTIONS
 from flurm.accounting.history.listings import get_audit_records
 from flurm.bridge.context import Context
 from flurm.bridge.shares import share_info
 from flurm.core import commands as c
 from flurm.core import snapshot
+from flurm.core.change_set import apply_tracked
 from flurm.core.effects import JobEnded
 from flurm.core.jobs import accounts
 from flurm.core.jobs.targets import Target, parse_target
@@ -20,12 +21,11 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.reservations import ReservationRequest
+from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.core.records.steps import StepSpec, make_step_id
 from flurm.core.records.tables import put_node
 from flurm.core.records.triggers import Trigger
-from flurm.core.records.used import StepUsage, TresUsage
-from flurm.core.watching import apply_tracked
-from flurm.sched.admission import admit_queue
+from flurm.sched.partition_access import admit_queue
 from protocol import messages as w
 from protocol.constants import NO_VAL, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd

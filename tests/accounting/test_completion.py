@@ -9,23 +9,23 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.accounting import completions
-from actors.failures import FailureTracker
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.config import Config
+from flurm.controller.accounting import jobcomp
+from flurm.controller.failure_tracker import FailureTracker
 from tests.application.controllers import wait_until
 
 
 @pytest.fixture
 def complete_jobs(harness, monkeypatch):
     """Return a function that runs jobs and logs their completion with a jobcomp plugin."""
-    monkeypatch.setattr(completions, "RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr(jobcomp, "RETRY_DELAY_S", 0.01)
     monkeypatch.setenv("no_proxy", "127.0.0.1")
 
     def run_and_log(plugin, location, *names):
         """Run one job for each name and log its completion to `location`."""
         config = Config(slurm={"JobCompType": f"jobcomp/{plugin}", "JobCompLoc": str(location)})
-        writer = completions.JobCompWriter(lambda: config, FailureTracker(time.monotonic))
+        writer = jobcomp.JobCompWriter(lambda: config, FailureTracker(time.monotonic))
         for job in [harness.run(name=name) for name in names]:
             writer.enqueue(harness.cluster, job)
 
@@ -64,7 +64,7 @@ def test_records_are_retried_in_order_while_server_is_unavailable(complete_jobs,
 
 def test_logging_completion_does_not_block_on_group_lookup(complete_jobs, tmp_path, monkeypatch):
     returned, out = threading.Event(), tmp_path / "out"
-    monkeypatch.setattr(users, "_cache", {})
+    monkeypatch.setattr(name_service, "_cache", {})
     monkeypatch.setattr(
         grp, "getgrgid", lambda gid: SimpleNamespace(gr_name="later" if returned.wait(2) else "at once")
     )

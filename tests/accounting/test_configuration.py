@@ -4,10 +4,10 @@ import pytest
 import sqlalchemy as sa
 
 from flurm.accounting.errors import AccountingUnavailableError
-from flurm.accounting.importing.taking_over import import_slurmdbd
+from flurm.accounting.importing.importer import import_slurmdbd
 from flurm.config import Config, ConfigError
 from flurm.config.accounting import accounting_backend
-from flurm.config.ages import parse_purge_ages
+from flurm.config.purge_ages import parse_purge_ages
 from flurm.config.slurmconf import Support
 from flurm.config.slurmdbd import SLURMDBD_CONF, load_slurmdbd_conf
 from tests.accounting.office import REPO

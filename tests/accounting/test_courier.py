@@ -5,14 +5,14 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from actors.accounting.courier import DbdAgent
-from flurm.accounting.chronicle.jobs import make_db_index
-from flurm.accounting.inherited import fetch_db_index_map
+from flurm.accounting.db_index_lookup import fetch_db_index_map
+from flurm.accounting.events.jobs import make_db_index
+from flurm.controller.accounting.dbd_agent import DbdAgent
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, Job, JobSpec
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
-from protocol.nested import NestedMessage, pack_messages, unpack_messages
+from protocol.dbd_nested import NestedMessage, pack_messages, unpack_messages
 from protocol.versions import NEWEST
 from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.thorough import thorough_only

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
 from protocol import messages as wire
@@ -205,7 +205,7 @@ def test_unprivileged_user_cannot_load_or_dump(admin, monkeypatch):
     admin.uid = BEN
     with pytest.raises(ValueError, match="line 1: "):
         admin.load(INVERTED_TREE)
-    monkeypatch.setattr("flurm.client.texts.user_name", lambda _: "ben")
+    monkeypatch.setattr("flurm.client.formatting.user_name", lambda _: "ben")
     with pytest.raises(ValueError, match="only operators"):
         admin.dump()
 

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from flurm.accounting.controllers import _message_events
+from flurm.accounting.controller_rpc import _message_events
 from protocol import messages as w
 from protocol.constants import BATCH_STEP, NO_VAL, JobState, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
-from protocol.nested import NestedMessage
+from protocol.dbd_nested import NestedMessage
 from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only

@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
-from actors.accounting import embedded
-from actors.names import STATE_MANAGER
-from flurm.accounting.books import AccountingStore
 from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.store import AccountingStore
+from flurm.controller.accounting import embedded
+from flurm.controller.names import STATE_MANAGER
 from flurm.otp.debug import replace_state
 from tests.accounting.replicas import TIMEOUT_S, Replicas, database_server, start_flurmdbd
 from tests.application.controllers import wait_until

@@ -3,9 +3,9 @@
 import pytest
 
 from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.event_types import FlurmEventType, JobText
 from flurm.accounting.gaps import DeliveredRange, GapInventory, LostRange, choose_gap_source
 from flurm.accounting.outbox import EventBatch, Outbox
-from flurm.accounting.reports import FlurmEventType, JobText
 
 ADJACENT, LATER = EventBatch("c", 10, 12), EventBatch("c", 15, 20)
 RECORDS = [(FlurmEventType.TEXT, JobText("digest", bytes(100), True))]

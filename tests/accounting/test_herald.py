@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from actors.accounting import herald
 from flurm.core.records.registry import INITIAL_REGISTRY, with_cluster
+from flurm.dbd import update_sender
 from flurm.net import rpc
 from protocol.messages import ReturnCode
 
@@ -15,9 +15,9 @@ def test_update_eventually_reaches_slow_controller(monkeypatch):
         return rpc.RpcResponse(None, 0, ReturnCode())
 
     monkeypatch.setattr(rpc, "call", call)
-    monkeypatch.setattr(herald, "build_registry_updates", lambda *_: ["news"])
-    monkeypatch.setattr(herald, "background_thread", lambda *_: SimpleNamespace(start=lambda: None))
-    sender, newest = herald.UpdateSender("test", INITIAL_REGISTRY, None), with_cluster(INITIAL_REGISTRY, "test")
+    monkeypatch.setattr(update_sender, "build_registry_updates", lambda *_: ["news"])
+    monkeypatch.setattr(update_sender, "background_thread", lambda *_: SimpleNamespace(start=lambda: None))
+    sender, newest = update_sender.UpdateSender("test", INITIAL_REGISTRY, None), with_cluster(INITIAL_REGISTRY, "test")
     sender.push(newest)
     for _ in range(5):
         sender._run_attempt()

@@ -5,7 +5,7 @@ import os
 import pytest
 from click.testing import CliRunner
 
-from flurm.accounting.books import AccountingStore
+from flurm.accounting.store import AccountingStore
 from flurm.cli.main import group
 from flurm.storage.layout import Store
 from tests.accounting.replicas import corrupt_table

@@ -5,14 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.accounting.chronicle import events_for_change
+from flurm.accounting.event_types import FlurmEventType
+from flurm.accounting.events import events_for_change
 from flurm.accounting.importing.registry import read_registry
-from flurm.accounting.reports import FlurmEventType
-from flurm.bridge.importing.reservations import FIRST_ID
 from flurm.core import commands as c
+from flurm.core.change_set import apply_tracked
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
-from flurm.core.watching import apply_tracked
+from flurm.migrate.convert.reservations import FIRST_ID
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocFlag
 from protocol.messages import DbdJobStart, DbReservation, ReservationInfo

@@ -10,21 +10,21 @@ import sqlalchemy as sa
 
 from flurm.accounting.history import listings
 from flurm.accounting.history import schema as t
-from flurm.accounting.registry.draft import RegistryTransaction
-from flurm.accounting.registry.shown import RegistryView
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge.context import Context
+from flurm.bridge.info.jobs import job_info
 from flurm.bridge.shares import share_info
-from flurm.bridge.shown.jobs import job_info
 from flurm.cli.backup import CREATE_TIMEOUT_S
-from flurm.client.sreport.question import ReportQuery
+from flurm.client.sreport.query import ReportQuery
 from flurm.client.sreport.usage import UsageReports
 from flurm.console import evaluate
 from flurm.core import commands as c
 from flurm.core.records.registry import Account, Association, User
 from flurm.core.records.scheduling import PriorityState
-from flurm.rest.operations.accounts import JOBS
-from flurm.rest.scene import RequestContext
-from flurm.sched.shares import ShareTree
+from flurm.rest.operations.accounting_queries import JOBS
+from flurm.rest.request_context import RequestContext
+from flurm.sched.priority.fair_tree import ShareTree
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.versions import NEWEST

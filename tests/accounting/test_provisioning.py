@@ -8,10 +8,10 @@ import pytest
 
 from flurm.accounting import tres
 from flurm.accounting.periods import day_start
-from flurm.client.accounting.asking import AccountingClient
-from flurm.client.sacctmgr import command, values
+from flurm.client.accounting.connection import AccountingClient
+from flurm.client.sacctmgr import command, fields
 from flurm.client.sacctmgr.changes import request_change
-from flurm.client.sreport.question import ReportQuery
+from flurm.client.sreport.query import ReportQuery
 from flurm.config.records import Config
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
@@ -209,7 +209,7 @@ def test_conflicting_or_invalid_values_are_rejected(sacctmgr, line, message):
 def test_cleared_tres_limit_is_sent_unsigned():
     """slurmdbd would subtract a signed value from the limit."""
     client = SimpleNamespace(resolve_id=lambda *_: 1, tres={1: "cpu"})
-    assert values.TRES.parse("cpu=-1", client) == tres.format_amounts({1: -1}) == f"1={INFINITE64}"
+    assert fields.TRES.parse("cpu=-1", client) == tres.format_amounts({1: -1}) == f"1={INFINITE64}"
 
 
 def test_client_rejects_default_account_that_user_is_not_in():

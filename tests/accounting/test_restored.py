@@ -2,14 +2,14 @@
 
 import pytest
 
-from flurm.accounting.books import AccountingStore
-from flurm.accounting.chronicle import full_state_events
+from flurm.accounting.events import full_state_events
 from flurm.accounting.history import schema
-from flurm.accounting.history.taking import resync_history
-from flurm.config.ages import parse_purge_ages
+from flurm.accounting.history.log_ingest import resync_history
+from flurm.accounting.store import AccountingStore
+from flurm.config.purge_ages import parse_purge_ages
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
-from flurm.storage.placing import RESTORED_HISTORY
+from flurm.storage.install_state import RESTORED_HISTORY
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 

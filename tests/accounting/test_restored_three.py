@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from actors.net.members import Membership
+from flurm.controller.ha.membership import Membership
 from tests.accounting.replicas import start_flurmdbd, unfinished_job_ids
 from tests.application.controllers import wait_until
 from tests.application.test_newcomer import flurm

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from actors.accounting import session
-from actors.accounting.embedded import EmbeddedBackend
+from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.net.persistent import PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
 from protocol import messages as w

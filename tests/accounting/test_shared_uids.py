@@ -6,7 +6,7 @@ The UID maps to the user whose name the host returns for it.
 import pytest
 
 from flurm.accounting import uids
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.core.records.registry import Registry, User
 
 JOE, ALIAS = User("joe", 2003, admin_level=2), User("joe@dom", 2003)
@@ -14,9 +14,9 @@ JOE, ALIAS = User("joe", 2003, admin_level=2), User("joe@dom", 2003)
 
 @pytest.mark.parametrize("later_rows", [[ALIAS], [ALIAS, ALIAS.with_(deleted=True)], [User("JOE", 2003)]])
 def test_alias_does_not_displace_login_with_same_uid(monkeypatch, later_rows):
-    monkeypatch.setattr(users, "user_name", lambda uid: "joe")
-    monkeypatch.setattr(users, "user_exists", lambda name: True)
-    monkeypatch.setattr(users, "uid_ignoring_case", lambda name: 2003)
+    monkeypatch.setattr(name_service, "user_name", lambda uid: "joe")
+    monkeypatch.setattr(name_service, "user_exists", lambda name: True)
+    monkeypatch.setattr(name_service, "uid_ignoring_case", lambda name: 2003)
     registry, resolver, written = Registry().with_rows([JOE, *later_rows]), uids.UidResolver(), []
     for _ in range(5):
         resolver._due_s[uids.URGENT_SCAN_INTERVAL_S] = 0

@@ -129,7 +129,7 @@ def test_without_a_healthy_store_queries_fail_and_repair_changes_nothing(cluster
 def test_forwarded_queries_have_the_results_and_permissions_of_local_ones(cluster, monkeypatch):
     cluster.store("c3").unlink()
     assert cluster.sacct("c3", OTHER_UID) == []
-    monkeypatch.setattr("actors.accounting.query_failover.CHUNK_BYTES", 200)
+    monkeypatch.setattr("flurm.controller.accounting.query_failover.CHUNK_BYTES", 200)
     comment = w.DbdModifyJob(job_filter(cluster.ids[:1]), w.DbJob(derived_es="checked"))
     with cluster.connect("c3", OTHER_UID) as other_user, pytest.raises(PersistentRpcError) as error:
         other_user.ask(Dbd.DBD_MODIFY_JOB, comment)

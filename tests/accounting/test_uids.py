@@ -7,15 +7,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.accounting.courier import DbdAgent
-from flurm.accounting import keeper, uids
-from flurm.accounting.chronicle.reservations import _reservation_record
-from flurm.accounting.keeper import AccountingBackend
-from flurm.bridge import users
+from flurm.accounting import backend, uids
+from flurm.accounting.backend import AccountingBackend
+from flurm.accounting.events.reservations import _reservation_record
+from flurm.bridge import name_service
 from flurm.bridge.context import Context
+from flurm.bridge.info.stats import Counters
 from flurm.bridge.shares import share_info
-from flurm.bridge.shown.stats import Counters
 from flurm.config import Config
+from flurm.controller.accounting.dbd_agent import DbdAgent
 from flurm.core.records.registry import Association, Registry, User
 from flurm.core.records.reservations import Reservation
 from protocol import messages as w
@@ -84,12 +84,12 @@ class FakeAgent(DbdAgent):
 def agent(monkeypatch, tmp_path):
     clock = SimpleNamespace(monotonic=lambda: FakeAgent.ahead_s, time=time.time)
     monkeypatch.setattr(FakeAgent, "ahead_s", 0)
-    for module in (keeper, uids, users):
+    for module in (backend, uids, name_service):
         monkeypatch.setattr(module, "time", clock)
     instance = FakeAgent()
-    monkeypatch.setattr(users, "_cache", {})
-    monkeypatch.setattr(users, "_case_variants", {})
-    monkeypatch.setattr(users, "PASSWD", tmp_path / "passwd")
+    monkeypatch.setattr(name_service, "_cache", {})
+    monkeypatch.setattr(name_service, "_case_variants", {})
+    monkeypatch.setattr(name_service, "PASSWD", tmp_path / "passwd")
     monkeypatch.setattr(pwd, "getpwnam", instance.lookup_passwd)
     monkeypatch.setattr(pwd, "getpwuid", instance.lookup_passwd)
     instance.logins = {"ann": 5001, "op": 5002}
@@ -101,14 +101,14 @@ def agent(monkeypatch, tmp_path):
 
 def test_users_keep_uids_while_name_service_is_down(agent):
     agent.logins = {}
-    users.clear_cache()
+    name_service.clear_cache()
     agent.sync_users()
     assert agent.uids_after(0) == agent.uids_after(61) == {"ann": 5001, "op": 5002}
 
 
 def test_operator_loses_reassigned_uid_within_seconds(agent):
     agent.logins = {}
-    users.clear_cache()
+    name_service.clear_cache()
     agent.uids_after(61)
     agent.logins = {"eve": 5002, "bob": 5001}
     assert agent.uids_after(6)["op"] is None
@@ -137,14 +137,14 @@ def test_operator_unresolvable_for_long_loses_uid(agent):
 def test_readded_user_does_not_get_old_uid(agent):
     agent.dbd_users, agent.logins = {}, {}
     agent.sync_users()
-    users.clear_cache()
+    name_service.clear_cache()
     agent.sync_users(op=OPERATOR)
     assert agent.uids_after(0)["op"] is None
 
 
 def test_agent_does_not_block_on_unresponsive_name_service(agent, monkeypatch):
-    monkeypatch.setattr("actors.accounting.courier.NEW_USER_LOOKUP_TIMEOUT_S", 0)
-    users.clear_cache()
+    monkeypatch.setattr("flurm.controller.accounting.dbd_agent.NEW_USER_LOOKUP_TIMEOUT_S", 0)
+    name_service.clear_cache()
     agent.responsive.clear()
     FakeAgent.ahead_s, agent.logins["bob"] = 61, 5003
     AccountingBackend.run_maintenance(agent)
@@ -163,7 +163,7 @@ def test_new_user_gets_uid_immediately(agent):
 
 def test_mixed_case_login_in_passwd_file_matches_registry_user(agent):
     agent.logins |= {"Upper": 5003, "Ann": 5004, "Joe": 5005, "JOE": 5006}
-    users.PASSWD.write_text("".join(f"{name}:x:{uid}:1::/:/bin/sh\n" for name, uid in agent.logins.items()))
+    name_service.PASSWD.write_text("".join(f"{name}:x:{uid}:1::/:/bin/sh\n" for name, uid in agent.logins.items()))
     agent.sync_users(upper=1, joe=1)
     assert agent.uids_after(0) == agent.uids_after(61) == {"ann": 5001, "op": 5002, "upper": 5003, "joe": None}
 
@@ -200,8 +200,8 @@ def test_large_registry_lookups_are_cached_without_evicting_others(agent, monkey
     agent.local_registry = agent.local_registry.with_rows(
         [User(name, uid=uid) for name, uid in uid_by_name.items() if name not in agent.logins]
     )
-    users.identity_of(5001, 5001)
+    name_service.identity_of(5001, 5001)
     agent.uids_after(61)
     lookups.clear()
     agent.uids_after(61)
-    assert (len(lookups), users.is_identity_cached(5001)) == (0, True)
+    assert (len(lookups), name_service.is_identity_cached(5001)) == (0, True)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr import command
 from flurm.config.records import Config
 from flurm.core import commands as c

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.bridge.administration import handle_accounting_update
-from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr import command
 from protocol import messages as wire
 from protocol.codec import decode_body, encode_body

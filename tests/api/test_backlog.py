@@ -6,13 +6,13 @@ import threading
 
 import pytest
 
-from flurm.api import backlog
+from flurm.api import call_queue
 
 
 @pytest.mark.parametrize("timeout", [None, 100])
 def test_sigint_delivered_to_other_thread_interrupts_result(monkeypatch, timeout):
-    monkeypatch.setattr(backlog, "WAKE_INTERVAL_S", 0.005)
-    future = backlog.RemoteCall(b"", b"").future
+    monkeypatch.setattr(call_queue, "WAKE_INTERVAL_S", 0.005)
+    future = call_queue.RemoteCall(b"", b"").future
     watchdog = threading.Timer(5, future.cancel)
     interrupter = threading.Timer(0.03, lambda: signal.pthread_kill(threading.get_ident(), signal.SIGINT))
     try:
@@ -24,7 +24,7 @@ def test_sigint_delivered_to_other_thread_interrupts_result(monkeypatch, timeout
 
 
 def test_result_distinguishes_its_timeout_from_one_raised_by_call():
-    future = backlog.RemoteCall(b"", b"").future
+    future = call_queue.RemoteCall(b"", b"").future
     with pytest.raises(TimeoutError):
         future.result(0.001)
     future.set_exception(TimeoutError("the call's own"))
@@ -37,13 +37,13 @@ def test_falsy_exception_is_raised():
         def __len__(self):
             return 0
 
-    future = backlog.RemoteCall(b"", b"").future
+    future = call_queue.RemoteCall(b"", b"").future
     future.set_exception(FalsyError())
     with pytest.raises(FalsyError):
         future.result()
 
 
-@pytest.mark.parametrize("lock", [backlog.CallQueue()._changed, backlog.RemoteCall(b"", b"").future._condition])
+@pytest.mark.parametrize("lock", [call_queue.CallQueue()._changed, call_queue.RemoteCall(b"", b"").future._condition])
 def test_lock_runs_no_python_code_that_sigint_could_interrupt(lock):
     events = []
     sys.setprofile(lambda _, event, __: events.append(event))

@@ -46,7 +46,7 @@ def test_forked_child_can_submit_while_parent_thread_is_submitting(monkeypatch):
             entered.set()
             resume.wait()
 
-    monkeypatch.setattr("flurm.client.clusters.first_remote_name", block_first_call)
+    monkeypatch.setattr("flurm.client.cluster_selection.first_remote_name", block_first_call)
     (thread := threading.Thread(target=describe_job, args=("true",))).start()
     entered.wait()
     if not (child := os.fork()):

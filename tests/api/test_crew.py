@@ -12,10 +12,10 @@ import pytest
 
 import flurm
 from flurm.api import executor
-from flurm.api.backlog import RemoteCall
-from flurm.api.crew import WorkerPool
+from flurm.api.call_queue import RemoteCall
 from flurm.api.options import _build_script
 from flurm.api.records import job_infos
+from flurm.api.worker_pool import WorkerPool
 from flurm.client.connection import ControllerClient
 from protocol import messages as wire
 from protocol.auth import NoneSigner
@@ -102,7 +102,7 @@ def test_unsatisfiable_limit_is_logged(reason, is_logged, caplog):
 
 @pytest.mark.parametrize("state", ["CANCELLED", "FAILED"])
 def test_cancelled_or_failed_job_is_not_replaced(state, monkeypatch):
-    monkeypatch.setattr("flurm.api.crew.format_output_tail", lambda _: "")
+    monkeypatch.setattr("flurm.api.worker_pool.format_output_tail", lambda _: "")
     cluster = FakeCluster(max_jobs=64)
     cluster.update_job(0, state=state, exit_code=1)
     assert [job.id for job in cluster.pool.jobs] == [1]

@@ -6,7 +6,7 @@ import sys
 from tests.thorough import thorough_only
 
 CONFTEST = """
-import contextlib, pathlib, pytest, flurm.testing, flurm.testing.keeper
+import contextlib, pathlib, pytest, flurm.testing, flurm.testing.launcher
 
 @contextlib.contextmanager
 def started(cpus=4):
@@ -16,7 +16,7 @@ def started(cpus=4):
     yield pathlib.Path(f"{cpus}.toml")
     print(f"{cpus}>")
 
-flurm.testing.run_cluster, flurm.testing.keeper.cancel_all_and_wait = started, lambda _: True
+flurm.testing.run_cluster, flurm.testing.launcher.cancel_all_and_wait = started, lambda _: True
 """
 MODULE = """
 import pytest

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.api.records import job_infos
-from flurm.client import following, written
+from flurm.client import job_monitor, job_output
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from protocol import messages as wire
@@ -35,41 +35,43 @@ def scripted_controller(monkeypatch):
             return [response]
 
         remaining = iter(responses)
-        monkeypatch.setattr(following, "fetch_with_history", next_response)
+        monkeypatch.setattr(job_monitor, "fetch_with_history", next_response)
         return ControllerClient([], NoneSigner(0, 0, "here"))
 
-    monkeypatch.setattr(following, "PENDING_NOTICE_DELAY_S", -1)
-    monkeypatch.setattr(following, "INITIAL_POLL_DELAY_S", 0)
+    monkeypatch.setattr(job_monitor, "PENDING_NOTICE_DELAY_S", -1)
+    monkeypatch.setattr(job_monitor, "INITIAL_POLL_DELAY_S", 0)
     return make_controller
 
 
 def test_wait_reports_unreachable_controller_once_and_continues(scripted_controller):
     messages = []
     assert (
-        list(following.wait_for_jobs(["7"], scripted_controller(UNREACHABLE, UNREACHABLE, COMPLETED), messages.append)),
+        list(
+            job_monitor.wait_for_jobs(["7"], scripted_controller(UNREACHABLE, UNREACHABLE, COMPLETED), messages.append)
+        ),
         len(messages),
     ) == ([COMPLETED], 1)
 
 
 def test_logs_retries_unreachable_controller_only_when_following(scripted_controller):
-    assert following.show_output("7", scripted_controller(UNREACHABLE, COMPLETED), print, follow=True) == COMPLETED
+    assert job_monitor.show_output("7", scripted_controller(UNREACHABLE, COMPLETED), print, follow=True) == COMPLETED
     with pytest.raises(RpcError):
-        following.show_output("7", scripted_controller(UNREACHABLE, COMPLETED), print, follow=False)
+        job_monitor.show_output("7", scripted_controller(UNREACHABLE, COMPLETED), print, follow=False)
 
 
 def test_pending_reason_none_is_not_printed(scripted_controller):
     messages = []
-    following.show_output(
+    job_monitor.show_output(
         "7", scripted_controller(pending_job(0), pending_job(JobReason(1)), COMPLETED), messages.append, follow=True
     )
-    following.show_output("7", scripted_controller(pending_job(0)), messages.append, follow=False)
+    job_monitor.show_output("7", scripted_controller(pending_job(0)), messages.append, follow=False)
     assert messages == ["job 7 is pending: Priority", "job 7 is pending"]
 
 
 def test_wait_warns_once_about_job_that_will_never_start(scripted_controller):
     messages, stuck = [], pending_job(JobReason.DEP_INVALID)
     list(
-        following.wait_for_jobs(
+        job_monitor.wait_for_jobs(
             ["7"], scripted_controller(pending_job(JobReason(1)), stuck, stuck, COMPLETED), messages.append
         )
     )
@@ -78,7 +80,7 @@ def test_wait_warns_once_about_job_that_will_never_start(scripted_controller):
 
 def test_run_warns_once_about_job_that_will_never_start(scripted_controller):
     messages, too_large = [], pending_job(JobReason.PART_CONFIG)
-    following.show_output(
+    job_monitor.show_output(
         "7",
         scripted_controller(pending_job(JobReason(1)), too_large, too_large, COMPLETED),
         messages.append,
@@ -89,22 +91,22 @@ def test_run_warns_once_about_job_that_will_never_start(scripted_controller):
 
 def test_hold_reason_matches_squeue(scripted_controller):
     messages, held = [], replace(pending_job(JobReason.HELD_USER), state_desc="launch failed requeued held")
-    list(following.wait_for_jobs(["7"], scripted_controller(held, COMPLETED), messages.append))
+    list(job_monitor.wait_for_jobs(["7"], scripted_controller(held, COMPLETED), messages.append))
     assert messages == ["job 7 will not start without intervention: launch failed requeued held"]
 
 
 def test_configuring_job_has_no_output_yet(scripted_controller):
     messages, booting = [], replace(RUNNING, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
-    following.show_output("7", scripted_controller(booting), messages.append, follow=False)
+    job_monitor.show_output("7", scripted_controller(booting), messages.append, follow=False)
     assert messages == ["job 7 is pending: its nodes are being prepared"]
 
 
 def test_error_explains_that_slurmd_cannot_serve_output(scripted_controller, monkeypatch, tmp_path):
-    monkeypatch.setattr(written.NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
+    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
     with pytest.raises(
         CommandError, match=r"from node n1 \(Slurm's slurmd cannot serve job output\) or locally \(No such file"
     ):
-        following.show_output("7", scripted_controller(replace(RUNNING, work_dir=str(tmp_path))), print, follow=False)
+        job_monitor.show_output("7", scripted_controller(replace(RUNNING, work_dir=str(tmp_path))), print, follow=False)
 
 
 @pytest.mark.parametrize(
@@ -115,18 +117,18 @@ def test_unreadable_output_of_other_user_is_an_error(scripted_controller, monkey
     def raise_permission_error(*_):
         raise PermissionError(errno.EACCES, "Permission denied")
 
-    output, foreign_job = written.OutputReader(scripted_controller()), replace(RUNNING, user_id=os.getuid() + 1)
+    output, foreign_job = job_output.OutputReader(scripted_controller()), replace(RUNNING, user_id=os.getuid() + 1)
     with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{message}.*Permission denied"):
-        patched.setattr(written.NodeClient, "request", lambda *_: RpcError(code))
-        patched.setattr(written, "_read_locally", raise_permission_error)
+        patched.setattr(job_output.NodeClient, "request", lambda *_: RpcError(code))
+        patched.setattr(job_output, "_read_locally", raise_permission_error)
         list(output.read_new(foreign_job, "stdout", must_exist=False))
 
 
 def test_requeued_job_reports_path_of_previous_output(scripted_controller, tmp_path):
     messages, requeued = [], replace(pending_job(JobReason(1)), restart_cnt=1, work_dir=str(tmp_path), std_out="out")
-    following.show_output("7", scripted_controller(requeued), messages.append, follow=False)
+    job_monitor.show_output("7", scripted_controller(requeued), messages.append, follow=False)
     (tmp_path / "out").touch()
-    following.show_output("7", scripted_controller(requeued), messages.append, follow=False)
+    job_monitor.show_output("7", scripted_controller(requeued), messages.append, follow=False)
     assert messages == [
         *["job 7 is pending: Priority"] * 2,
         f"the job was requeued; the output of its previous run is in {tmp_path}/out",
@@ -149,14 +151,14 @@ def test_requeued_job_reports_path_of_previous_output(scripted_controller, tmp_p
 )
 def test_wait_warns_about_other_permanent_reasons(scripted_controller, reason):
     messages, (code,) = [], (member for member in JobReason if member.text == reason)
-    list(following.wait_for_jobs(["7"], scripted_controller(pending_job(code), COMPLETED), messages.append))
+    list(job_monitor.wait_for_jobs(["7"], scripted_controller(pending_job(code), COMPLETED), messages.append))
     assert messages == [f"job 7 will not start without intervention: {reason}"]
 
 
 def test_wait_reports_incomplete_stage_out(scripted_controller):
     messages, state = [], JobState.COMPLETE | JobStateFlag.STAGE_OUT
     list(
-        following.wait_for_jobs(
+        job_monitor.wait_for_jobs(
             ["7"], scripted_controller(replace(RUNNING, job_state=state, state_desc="full")), messages.append
         )
     )
@@ -165,14 +167,14 @@ def test_wait_reports_incomplete_stage_out(scripted_controller):
 
 def test_follow_reports_configuring_nodes_once(scripted_controller):
     messages, booting = [], replace(RUNNING, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
-    following.show_output("7", scripted_controller(booting, booting, COMPLETED), messages.append, follow=True)
+    job_monitor.show_output("7", scripted_controller(booting, booting, COMPLETED), messages.append, follow=True)
     assert messages == ["job 7 is pending: its nodes are being prepared"]
 
 
 def test_job_in_prolog_may_have_no_output_yet(scripted_controller, monkeypatch, tmp_path):
-    monkeypatch.setattr(written.NodeClient, "request", lambda *_: RpcError(Errno.ESLURM_INVALID_JOB_ID))
+    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(Errno.ESLURM_INVALID_JOB_ID))
     messages, in_prolog = [], replace(RUNNING, state_reason=JobReason.PROLOG, work_dir=str(tmp_path))
-    following.show_output("7", scripted_controller(in_prolog), messages.append, follow=False)
+    job_monitor.show_output("7", scripted_controller(in_prolog), messages.append, follow=False)
     assert messages == ["job 7 is pending: its nodes are being prepared"]
 
 
@@ -182,7 +184,7 @@ def test_job_in_prolog_may_have_no_output_yet(scripted_controller, monkeypatch, 
 def test_job_ended_while_pending_reports_outcome_and_previous_output(scripted_controller, tmp_path, state, outcome):
     messages, ended = [], replace(pending_job(0), job_state=state, restart_cnt=1, work_dir=str(tmp_path), std_out="out")
     (tmp_path / "out").touch()
-    following.show_outputs("7", scripted_controller(ended), messages.append, follow=False)
+    job_monitor.show_outputs("7", scripted_controller(ended), messages.append, follow=False)
     assert messages == [
         f"job 7 {outcome} while pending",
         f"the job was requeued; the output of its previous run is in {tmp_path}/out",
@@ -199,12 +201,12 @@ def test_death_by_signal_is_not_reported_as_launch_failure(status, reason):
 
 @pytest.mark.parametrize("code", [errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID, errno.ENOTDIR])
 def test_missing_output_of_job_cancelled_in_prolog_is_explained(scripted_controller, monkeypatch, tmp_path, code):
-    monkeypatch.setattr(written.NodeClient, "request", lambda *_: RpcError(code))
+    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(code))
     ended = replace(RUNNING, job_state=JobState.CANCELLED, work_dir=str(tmp_path))
     with pytest.raises(
-        written.OutputMissingError, match=r"^job 7 was cancelled, possibly before its script started: .*slurm-7"
+        job_output.OutputMissingError, match=r"^job 7 was cancelled, possibly before its script started: .*slurm-7"
     ):
-        following.show_outputs("7", scripted_controller(ended), print, follow=False)
+        job_monitor.show_outputs("7", scripted_controller(ended), print, follow=False)
 
 
 def test_appended_output_is_returned_exactly_once(scripted_controller, monkeypatch, tmp_path):
@@ -212,14 +214,14 @@ def test_appended_output_is_returned_exactly_once(scripted_controller, monkeypat
         """Return the new output, given the file's contents on the node and the job's restart count."""
 
         def fake_request(nodes, node, kind, request):
-            return wire.ForwardData(data=contents[written.JobOutputRequest.from_address(request.address).offset :])
+            return wire.ForwardData(data=contents[job_output.JobOutputRequest.from_address(request.address).offset :])
 
-        monkeypatch.setattr(written.NodeClient, "request", fake_request)
+        monkeypatch.setattr(job_output.NodeClient, "request", fake_request)
         return b"".join(output.read_new(replace(RUNNING, restart_cnt=run, **files), "stdout", must_exist=False))
 
     controller, files = scripted_controller(), {"work_dir": str(tmp_path), "std_out": "out"}
     controller.config = replace(controller.config, job_file_append=True)
     (tmp_path / "out").write_bytes(old := b"old\n" * 100)
-    output = written.OutputReader(controller, wire.JobDescription(**files))
+    output = job_output.OutputReader(controller, wire.JobDescription(**files))
     polls = (b"", 0), (old + b"a", 0), (b"", 1), (old + b"ab", 1), (b"another disk", 2)
     assert [poll_output(*poll) for poll in polls] == [b"", b"a", b"", b"b", b"another disk"]

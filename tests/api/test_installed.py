@@ -31,11 +31,11 @@ python -c 'import flurm; print(flurm.map(lambda word: word.upper(), ["hello"]))'
 DOCUMENTED_IMPORTS = """
 from protocol.codec import decode_body, encode_body
 from protocol.messages.job_info import JobIdRequest
-import actors.net.peers.wire as wire, supervisors.flurm_sup
-import flurm.protocol.messages, flurm.actors.net.peers.wire, flurm.actors.tracer, flurm.otp.specs
-assert JobIdRequest is flurm.protocol.messages.JobIdRequest and wire is flurm.actors.net.peers.wire
+import flurm.controller.peers.wire as wire, supervisors.flurm_sup
+import flurm.protocol.messages, flurm.controller.peers.wire, flurm.actors.tracer, flurm.otp.specs
+assert JobIdRequest is flurm.protocol.messages.JobIdRequest and wire is flurm.controller.peers.wire
 assert flurm.otp.specs.resolve_start("actors.tracer:Tracer") is flurm.actors.tracer.Tracer
-assert wire.__spec__.name == "flurm.actors.net.peers.wire" and supervisors.flurm_sup.SPEC
+assert wire.__spec__.name == "flurm.controller.peers.wire" and supervisors.flurm_sup.SPEC
 """
 
 
@@ -224,7 +224,7 @@ def test_installed_controller_upgrades_to_checkout_and_rolls_back(installed, tmp
         flurm upgrade --rollback > /dev/null
         flurm eval 'scheduler.debug_job(77)'; flurm run echo back
         flurm reload actors.tracer
-        flurm eval 'log.set_module_level("actors.net", "debug")'
+        flurm eval 'log.set_module_level("flurm.controller", "debug")'
     """
     output = installed.run_script(script, tmp_path / "work")
     expected = ["No job has the number 77", "upgraded", "There is no job 77", "back", "tracer has not changed"]
@@ -246,12 +246,12 @@ def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
         tmp_path,
         distributions["wheel"],
     )
-    explain = Path(tmp_path, "flurm/sched/explain.py")
+    explain = Path(tmp_path, "flurm/sched/diagnostics/explain.py")
     explain.write_text(explain.read_text().replace("There is no job", "Nobody has"))
     with Daemons() as cluster:
         assert cluster.run("release", "make", "--version", "9", str(tmp_path)).returncode == 0
         steps = cluster.evaluate(f"releases.plan({str(tmp_path)!r})", RELEASE_TIMEOUT_S)
-        assert [step["module"] for step in steps if step["do"] != "add"] == ["flurm.sched.explain"]
+        assert [step["module"] for step in steps if step["do"] != "add"] == ["flurm.sched.diagnostics.explain"]
         cluster.evaluate(f"releases.upgrade({str(tmp_path)!r})", RELEASE_TIMEOUT_S)
         assert test_upgrade.explain_missing_job(cluster).startswith("Nobody has")
 

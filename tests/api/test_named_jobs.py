@@ -8,8 +8,8 @@ from click.testing import CliRunner
 
 import flurm
 from flurm.api.options import build_job_description
-from flurm.cli import everyday, logs, run, show, wait, why
-from flurm.client import following, remembered, written
+from flurm.cli import job_commands, logs, run, show, wait, why
+from flurm.client import job_monitor, job_output, purged_jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from protocol import messages as wire
@@ -47,11 +47,11 @@ def failing_with(code):
 def controller(monkeypatch):
     """Return a stubbed controller client that knows LIVE_JOBS and has PURGED_JOBS in its history."""
     controller = ControllerClient([], NoneSigner(0, 0, "here"))
-    monkeypatch.setattr(everyday, "connect", lambda _: contextlib.nullcontext(controller))
-    monkeypatch.setattr(following, "_fetch_from_controller", lambda job_id, _: LIVE_JOBS.get(job_id, []))
-    monkeypatch.setattr(remembered, "_query_accounting", lambda job_id, _: PURGED_JOBS.get(job_id, []))
+    monkeypatch.setattr(job_commands, "connect", lambda _: contextlib.nullcontext(controller))
+    monkeypatch.setattr(job_monitor, "_fetch_from_controller", lambda job_id, _: LIVE_JOBS.get(job_id, []))
+    monkeypatch.setattr(purged_jobs, "_query_accounting", lambda job_id, _: PURGED_JOBS.get(job_id, []))
     monkeypatch.setattr(
-        written.OutputReader, "read_new", lambda _, job, stream, must: [b"%d\n" % job.job_id] * (stream == "stdout")
+        job_output.OutputReader, "read_new", lambda _, job, stream, must: [b"%d\n" % job.job_id] * (stream == "stdout")
     )
     monkeypatch.setattr(
         controller, "fetch", lambda _, __, job: wire.WillRunResponse(job_submit_user_msg=f"of {job.job_id}")
@@ -79,7 +79,7 @@ def test_wait_covers_exactly_the_selected_jobs(controller, name, lines):
 @pytest.mark.parametrize("name", ["12_[70-77]", "12+0", "20+2", "20_[0-1]", "12_[1,3,..."])
 def test_selector_matching_no_job_is_rejected(controller, name):
     with pytest.raises(RpcError):
-        following.fetch_with_history(name, controller)
+        job_monitor.fetch_with_history(name, controller)
 
 
 def test_logs_shows_first_component_and_each_task_in_range(controller):
@@ -109,7 +109,7 @@ def test_controller_loss_between_queries_is_not_reported_as_unknown_job(controll
     def fail_to_connect(*_):
         raise CommandError("Connection refused")
 
-    monkeypatch.setattr(remembered, "_query_accounting", fail_to_connect)
+    monkeypatch.setattr(purged_jobs, "_query_accounting", fail_to_connect)
     monkeypatch.setattr(controller, "request", failing_with(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
     with pytest.raises(flurm.Unreachable):
         flurm.Job(controller, 7).info()
@@ -157,9 +157,9 @@ def test_missing_task_output_does_not_hide_later_tasks(controller, monkeypatch, 
             raise CommandError("gone")
         return [b"there"]
 
-    monkeypatch.setattr(written.OutputReader, "read_new", fake_read_output)
+    monkeypatch.setattr(job_output.OutputReader, "read_new", fake_read_output)
     with pytest.raises(CommandError, match=r"30_\[1\]"):
-        following.show_outputs("30_[1-2]", controller, print, follow=False)
+        job_monitor.show_outputs("30_[1-2]", controller, print, follow=False)
     assert "gone\njob 30_2:\nthere" in capsys.readouterr().out
 
 
@@ -169,8 +169,12 @@ def test_logs_reports_job_cancelled_while_pending(controller):
 
 @pytest.mark.parametrize(("option", "example"), [("--time=2x", "2:00:00"), ("--mem=1.5G", "1500M")])
 def test_invalid_time_or_size_error_gives_example(controller, option, example):
-    with pytest.raises(click.ClickException, match=example), click.Context(run.command), everyday._as_click_errors():
-        everyday.build_job_description([option, "true"], controller, allow_array=False)
+    with (
+        pytest.raises(click.ClickException, match=example),
+        click.Context(run.command),
+        job_commands._as_click_errors(),
+    ):
+        job_commands.build_job_description([option, "true"], controller, allow_array=False)
 
 
 def test_why_lists_requeued_task_in_task_order(controller, monkeypatch):

@@ -8,7 +8,7 @@ import pytest
 from flurm import nesting, nesting_aliases
 from flurm.otp.code import CodeError
 from flurm.otp.release import Instruction, build_release, read_release, read_relup
-from flurm.otp.reshaping import convert_layout
+from flurm.otp.release_layout import convert_layout
 
 TREE = Path(nesting.__file__).parents[1]
 SHORT_NAMES = "|".join(nesting.SIBLING_PACKAGES)
@@ -18,8 +18,8 @@ SHORT_NAMES = "|".join(nesting.SIBLING_PACKAGES)
     ("in_tree", "installed"),
     [
         ("from protocol import messages as wire", "from flurm.protocol import messages as wire"),
-        ("    from actors.net.agent import (", "    from flurm.actors.net.agent import ("),
-        ("import actors.net.peers.wire as wire", "import flurm.actors.net.peers.wire as wire"),
+        ("    from flurm.controller.agent.node_rpcs import (", "    from flurm.controller.agent.node_rpcs import ("),
+        ("import flurm.controller.peers.wire as wire", "import flurm.controller.peers.wire as wire"),
         ('Child("a", "actors.tracer:Tracer")', 'Child("a", "flurm.actors.tracer:Tracer")'),
         ('f"supervisors.{ROOT}:SPEC"', 'f"flurm.supervisors.{ROOT}:SPEC"'),
         ("from protocols import x", None),

@@ -21,8 +21,8 @@ import psutil
 import pytest
 
 import flurm
-from flurm.api import crew
-from flurm.client.texts import user_name
+from flurm.api import worker_pool
+from flurm.client.formatting import user_name
 from tests.api import manual
 from tests.api.waiting import TIMEOUT_S, wait_until
 from tests.thorough import thorough_only
@@ -293,7 +293,7 @@ def test_worker_imports_from_sys_path_and_its_stdout_is_kept(cluster, tmp_path, 
 
 @thorough_only
 def test_idle_workers_exit_and_next_call_starts_new_ones(cluster, monkeypatch):
-    monkeypatch.setattr(crew, "IDLE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(worker_pool, "IDLE_TIMEOUT_S", 0.2)
     with flurm.Executor(1) as executor:
         first = executor.submit(os.getenv, "SLURM_JOB_ID").result()
         assert flurm.job(first).wait() == 0

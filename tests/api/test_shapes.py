@@ -4,11 +4,11 @@ import pytest
 
 import flurm
 from flurm.config import load
-from flurm.testing import DEFAULT_OPTIONS, keeper
+from flurm.testing import DEFAULT_OPTIONS, launcher
 
 
 def load_generated_config(home, toml):
-    return load(keeper._write_config(home, **DEFAULT_OPTIONS | {"toml": toml}))
+    return load(launcher._write_config(home, **DEFAULT_OPTIONS | {"toml": toml}))
 
 
 def test_cluster_name_can_be_overridden(tmp_path):

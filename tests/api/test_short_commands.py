@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import everyday, job_hints, main, run, stats, submit
-from flurm.client import following, submitting
+from flurm.cli import job_commands, job_hints, main, run, stats, submit
+from flurm.client import batch_submit, job_monitor
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from protocol import messages as wire
@@ -24,17 +24,17 @@ def raise_interrupt(*_, **__):
 def fake_cluster(monkeypatch):
     """Make every submission return job 7 and every wait end with Ctrl-C."""
     controller = ControllerClient([], NoneSigner(0, 0, "here"))
-    monkeypatch.setattr(everyday, "connect", lambda _: contextlib.nullcontext(controller))
-    monkeypatch.setattr(submitting, "submit", lambda *_: (7, []))
+    monkeypatch.setattr(job_commands, "connect", lambda _: contextlib.nullcontext(controller))
+    monkeypatch.setattr(batch_submit, "submit", lambda *_: (7, []))
     monkeypatch.setattr(job_hints, "after_submission", lambda *_: ())
-    monkeypatch.setattr(following, "show_output", raise_interrupt)
-    monkeypatch.setattr(following, "wait_for_jobs", raise_interrupt)
+    monkeypatch.setattr(job_monitor, "show_output", raise_interrupt)
+    monkeypatch.setattr(job_monitor, "wait_for_jobs", raise_interrupt)
 
 
 def test_second_ctrl_c_does_not_prevent_cancellation(monkeypatch):
     killed = []
     monkeypatch.setattr(
-        following, "kill_job", lambda name, _: signal.raise_signal(signal.SIGINT) or killed.append(name)
+        job_monitor, "kill_job", lambda name, _: signal.raise_signal(signal.SIGINT) or killed.append(name)
     )
     assert (CliRunner().invoke(run.command, ["true"], standalone_mode=False).return_value, killed) == (130, ["7"])
 
@@ -43,7 +43,7 @@ def test_failed_cancellation_is_reported(monkeypatch):
     def raise_standby(*_):
         raise RpcError(Errno.ESLURM_IN_STANDBY_MODE)
 
-    monkeypatch.setattr(following, "kill_job", raise_standby)
+    monkeypatch.setattr(job_monitor, "kill_job", raise_standby)
     assert "job 7 could not be cancelled" in CliRunner().invoke(run.command, ["true"]).output
 
 
@@ -64,8 +64,8 @@ def test_warns_that_sbatch_directives_are_ignored(args, warns, tmp_path, monkeyp
 
 
 def test_config_and_help_work_after_job_options(monkeypatch):
-    paths, cluster = [], everyday.connect
-    monkeypatch.setattr(everyday, "connect", lambda path: paths.append(str(path)) or cluster(path))
+    paths, cluster = [], job_commands.connect
+    monkeypatch.setattr(job_commands, "connect", lambda path: paths.append(str(path)) or cluster(path))
     result = CliRunner().invoke(submit.command, ["-J", "a", "--config", "b.toml", "train", "--config", "c.yaml"])
     assert (result.output, paths) == ("Submitted job 7\n", ["b.toml"])
     assert "Run COMMAND" in CliRunner().invoke(run.command, ["-J", "a", "--help"]).output
@@ -86,7 +86,7 @@ def test_accounting_error_has_single_error_prefix(monkeypatch):
         raise CommandError(f"{program}: error: Invalid user id: x")
 
     monkeypatch.undo()
-    monkeypatch.setattr(everyday, "client_from_config", lambda: ControllerClient([], NoneSigner(0, 0, "here")))
-    monkeypatch.setattr(everyday, "NegotiatingClient", lambda controller: controller)
+    monkeypatch.setattr(job_commands, "client_from_config", lambda: ControllerClient([], NoneSigner(0, 0, "here")))
+    monkeypatch.setattr(job_commands, "NegotiatingClient", lambda controller: controller)
     monkeypatch.setattr(stats, "open_accounting", raise_invalid_user)
     assert CliRunner().invoke(stats.command, ["--user", "x"]).output == "Error: Invalid user id: x\n"

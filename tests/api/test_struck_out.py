@@ -5,7 +5,7 @@ import pytest
 import flurm
 from flurm.api.handle import submit_description
 from flurm.bridge.context import Context
-from flurm.client import following, remembered
+from flurm.client import job_monitor, purged_jobs
 from flurm.client.errors import RpcError
 from flurm.config import Config
 from protocol import messages as wire
@@ -52,7 +52,7 @@ class FakeController:
 @pytest.fixture(params=[False, True], ids=["flurm", "slurm"])
 def controller(request, monkeypatch):
     fake = FakeController(is_slurm=request.param)
-    monkeypatch.setattr(remembered, "fetch_job_history", lambda *_: fake.history)
+    monkeypatch.setattr(purged_jobs, "fetch_job_history", lambda *_: fake.history)
     return fake
 
 
@@ -90,9 +90,9 @@ def test_private_data_hides_cancelled_task_from_other_users(uid, is_visible):
 
 def test_task_cancelled_during_wait_is_reported_under_its_own_id(controller, monkeypatch):
     targets = iter([f"{controller.id}_2", controller.id])
-    monkeypatch.setattr(following.time, "sleep", lambda _: controller.world.kill(next(targets)))
-    ended = following.wait_for_jobs([f"{controller.id}_2", f"{controller.id}_3"], controller, print)
-    assert [*map(following.format_job_summary, ended)] == [
+    monkeypatch.setattr(job_monitor.time, "sleep", lambda _: controller.world.kill(next(targets)))
+    ended = job_monitor.wait_for_jobs([f"{controller.id}_2", f"{controller.id}_3"], controller, print)
+    assert [*map(job_monitor.format_job_summary, ended)] == [
         f"{controller.id}_2 CANCELLED 1",
         f"{controller.id}_3 CANCELLED 1",
     ]

@@ -21,10 +21,10 @@ from flurm.api.handle import submit_description
 from flurm.api.options import _build_script, build_job_description, to_sbatch_options
 from flurm.api.records import job_infos, node_info
 from flurm.bridge.times import parse_timestamp
-from flurm.calls.line import ChannelError, WorkerChannel
+from flurm.calls.channel import ChannelError, WorkerChannel
 from flurm.client.connection import ControllerClient
-from flurm.client.steps.nodes import NodeClient
-from flurm.client.written import OutputReader
+from flurm.client.job_output import OutputReader
+from flurm.client.steps.node_client import NodeClient
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState
@@ -205,7 +205,7 @@ def test_closed_worker_connection_raises_no_sigpipe():
 
 def test_unnamed_signal_number_is_sent(monkeypatch):
     sent = []
-    monkeypatch.setattr("flurm.client.following.kill_job", lambda _, __, number, ___: sent.append(number))
+    monkeypatch.setattr("flurm.client.job_monitor.kill_job", lambda _, __, number, ___: sent.append(number))
     monkeypatch.setattr(signal, "NSIG", 65)
     flurm.Job(ControllerClient([], NoneSigner(0, 0, "here")), 7).signal(36)
     assert sent == [36]
@@ -258,7 +258,7 @@ def test_task_query_does_not_fetch_whole_array():
 def test_jobs_can_be_filtered_by_several_names_or_partitions(monkeypatch):
     records = [wire.JobInfo(job_id=n, name=f"j{n}", partition=item) for n, item in enumerate(["a", "b,c", "d"])]
     monkeypatch.setattr("flurm.api.cluster.connected", lambda _: None)
-    monkeypatch.setattr("flurm.client.following.fetch_all_jobs", lambda *_: records)
+    monkeypatch.setattr("flurm.client.job_monitor.fetch_all_jobs", lambda *_: records)
     for filters in ({"partition": ["a", "c"]}, {"partition": "a,b"}, {"name": ["j0", "j1"]}):
         assert [item.id for item in flurm.jobs(**filters)] == [0, 1]
 
@@ -267,7 +267,7 @@ def test_follow_joins_many_chunks_in_linear_time(monkeypatch):
     job, chunks = flurm.Job(None, 7), [b"a\nb", *[b"x" * 1000] * 20_000, b"\xc3", b"\xa4\n\nc"]
     monkeypatch.setattr(job, "_fetch_batch_record", lambda: wire.JobInfo(job_state=JobState.COMPLETE))
     monkeypatch.setattr(job, "_read_new_output", lambda *_: chunks)
-    monkeypatch.setattr("flurm.client.written.OutputReader", lambda _: None)
+    monkeypatch.setattr("flurm.client.job_output.OutputReader", lambda _: None)
     start_s = time.process_time()
     assert [(len(line), line[-2:]) for line in job.follow()] == [(2, "a\n"), (20_000_003, "ä\n"), (1, "\n"), (1, "c")]
     assert time.process_time() - start_s < 2
@@ -278,7 +278,7 @@ def test_output_file_is_found_by_host_or_node_name(name, tmp_path, monkeypatch):
     (tmp_path / name).write_text("here")
     monkeypatch.setattr(NodeClient, "request", lambda *_: None)
     monkeypatch.setattr(
-        "flurm.client.steps.nodes.fetch_node", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org")
+        "flurm.client.steps.node_client.fetch_node", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org")
     )
     job = wire.JobInfo(job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log")
     assert list(OutputReader(None).read_new(job, "stdout", must_exist=True)) == [b"here"]

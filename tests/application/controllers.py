@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.config import load
 from tests.ports import free_ports
 

@@ -2,12 +2,12 @@
 
 from types import SimpleNamespace
 
-from actors.accounting import courier
-from actors.accounting.completions import JobCompWriter
-from actors.net import agent
 from actors.node_manager import NodeManager
-from flurm.bridge.orders import Reconfigure
+from flurm.bridge.admin_requests import Reconfigure
 from flurm.config import diff_configs, effective_config
+from flurm.controller.accounting import dbd_agent
+from flurm.controller.accounting.jobcomp import JobCompWriter
+from flurm.controller.agent import node_rpcs
 from flurm.core.effects import Done
 from flurm.core.records.cluster import AccountingSettings
 from tests.application.controllers import running_controller, wait_until
@@ -63,13 +63,13 @@ def test_empty_config_file_rejects_reconfigure(tmp_path):
 def test_shorter_interval_takes_effect_immediately(tmp_path, monkeypatch):
     sent = set()
     monkeypatch.setattr("actors.node_manager.HEALTH_TICK_S", 3600.0)
-    monkeypatch.setattr(NodeManager, "_run_heartbeat", lambda *_: sent.add(agent.TaskKind.PING))
-    monkeypatch.setattr(NodeManager, "_run_health_checks", lambda *_: sent.add(agent.TaskKind.HEALTH) or 3600.0)
+    monkeypatch.setattr(NodeManager, "_run_heartbeat", lambda *_: sent.add(node_rpcs.TaskKind.PING))
+    monkeypatch.setattr(NodeManager, "_run_health_checks", lambda *_: sent.add(node_rpcs.TaskKind.HEALTH) or 3600.0)
     with running_controller(tmp_path, schedule_interval=HOUR_MS, heartbeat_interval=HOUR_MS) as application:
         monkeypatch.setattr("actors.node_manager.HEALTH_TICK_S", 0.05)
         edit_and_reconfigure(application, str(HOUR_MS), "50")
         wait_until(lambda: application.system.call("flurm_scheduler_engine", "status")["interval_s"] == 0.05, 5)
-        wait_until(lambda: sent == {agent.TaskKind.PING, agent.TaskKind.HEALTH}, 5)
+        wait_until(lambda: sent == {node_rpcs.TaskKind.PING, node_rpcs.TaskKind.HEALTH}, 5)
 
 
 def test_slurmd_timeout_change_needs_no_restart():
@@ -88,12 +88,12 @@ def test_dbd_agent_reconnects_to_new_accounting_host(monkeypatch, tmp_path):
     def register(self):
         self._connection, self._next_sync_s = self._connect(), float("inf")
 
-    monkeypatch.setattr(courier, "connect_to_accounting", connect)
-    monkeypatch.setattr(courier.DbdAgent, "_register", register)
-    monkeypatch.setattr(courier.DbdAgent, "is_leader", True)
+    monkeypatch.setattr(dbd_agent, "connect_to_accounting", connect)
+    monkeypatch.setattr(dbd_agent.DbdAgent, "_register", register)
+    monkeypatch.setattr(dbd_agent.DbdAgent, "is_leader", True)
     cluster = SimpleNamespace(accounting=AccountingSettings("daemon"))
     env = SimpleNamespace(published=SimpleNamespace(cluster=cluster), authority=SimpleNamespace(signer=None))
-    sender = object.__new__(courier.DbdAgent)
+    sender = object.__new__(dbd_agent.DbdAgent)
     vars(sender).update(
         _env=env,
         own_cluster="here",

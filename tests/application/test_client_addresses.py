@@ -12,11 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.net.forwarding import ForwardedRequest
-from actors.net.serving import RpcService
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.config import Config
 from flurm.config.records import ControllerAddress
+from flurm.controller.rpc.dispatch import RpcService
+from flurm.controller.rpc.forwarding import ForwardedRequest
 from flurm.core.effects import Rejected
 from flurm.net import rpc
 from protocol.auth import Authenticator, MungeKey, Signer
@@ -73,7 +73,7 @@ def test_alloc_nodes_matches_controller_host_by_name_or_localhost(allowed, clien
         raise socket.herror
 
     monkeypatch.setattr(socket, "gethostbyaddr", fail_lookup)
-    monkeypatch.setattr(users, "_cache", {})
+    monkeypatch.setattr(name_service, "_cache", {})
     state, _ = make_restricted_cluster({"allow_alloc_nodes": allowed})
     request_context = replace(
         make_request_context(ALICE, state=state), config=last_controller_config(("ctl1", "ctl2")), peer=(client, 4000)
@@ -96,8 +96,8 @@ def blocked_dns(monkeypatch):
         return "login1.example", [], [address]
 
     monkeypatch.setattr(socket, "gethostbyaddr", gethostbyaddr)
-    monkeypatch.setattr(users, "_cache", {})
-    monkeypatch.setattr(users, "HOST_LOOKUP_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(name_service, "_cache", {})
+    monkeypatch.setattr(name_service, "HOST_LOOKUP_TIMEOUT_S", 0.05)
     yield lookups, release
     release.set()
 

@@ -5,18 +5,18 @@ import time
 import msgspec
 import pytest
 
-from actors.net.members import Membership
-from actors.published import ClockSkew
-from flurm import application
+from flurm.app import application
 from flurm.cli.doctor import clocks as doctor
-from flurm.cli.doctor.place import DoctorContext
+from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.status import list_problems
 from flurm.config import load
-from flurm.console.clocks import ClockSkewMonitor, assess_clock_skew
+from flurm.console.calls import build_namespace
+from flurm.console.clock_skew import ClockSkewMonitor, assess_clock_skew
 from flurm.console.fleet import ControllerInfo
-from flurm.console.names import build_namespace
+from flurm.controller.build_environment import attach_environment
+from flurm.controller.ha.membership import Membership
+from flurm.controller.published import ClockSkew
 from flurm.core.records.enums import JobState
-from flurm.environment import attach_environment
 from tests.application.controllers import wait_until
 from tests.application.three import KEY, ThreeControllers
 from tests.thorough import thorough_only

@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from flurm.application import Application
+from flurm.app.application import Application
+from flurm.app.startup import StartupError, make_directories
 from flurm.cli.common import NotRunningError, control_request
 from flurm.cli.start import _child_environment
 from flurm.cli.start import command as start_command
 from flurm.config import Config, load
-from flurm.config.nearby import CONTROL_SOCKET
-from flurm.preparing import StartupError, make_directories
+from flurm.config.discovery import CONTROL_SOCKET
 from tests.application.controllers import wait_until, write_config
 from tests.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.auth.munge import inspect_credential

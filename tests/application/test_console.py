@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from actors.net import agent
 from flurm.accounting.errors import AccountingUnavailableError
-from flurm.console import names
+from flurm.console import calls
 from flurm.console.backups import Backups
+from flurm.controller.agent import node_rpcs
 from tests.application.controllers import running_controller, wait_until, write_config
 from tests.application.test_commands import flurm
 from tests.core.world import World
@@ -84,18 +84,18 @@ def test_register_test_succeeds_and_suggests_name_for_unknown_node(config):
 @thorough_only
 def test_register_test_reports_node_that_responds_without_registering(tmp_path, monkeypatch):
     def fake_successful_rpc(task, attempt, cluster, env, on_result):
-        on_result(agent.TaskResult(task, attempt, reached=True, done=True))
+        on_result(node_rpcs.TaskResult(task, attempt, reached=True, done=True))
 
-    monkeypatch.setattr(agent, "run_task", fake_successful_rpc)
+    monkeypatch.setattr(node_rpcs, "run_task", fake_successful_rpc)
     monkeypatch.setattr("flurm.console.nodes.REGISTRATION_TIMEOUT_S", 0.05)
     with running_controller(tmp_path) as controller:
-        monkeypatch.setattr(names.NodeManagerCalls, "_cluster", World(nodes=1).cluster)
-        assert "No registration arrived" in names.NodeManagerCalls(controller.system).register_test("n1")
+        monkeypatch.setattr(calls.NodeManagerCalls, "_cluster", World(nodes=1).cluster)
+        assert "No registration arrived" in calls.NodeManagerCalls(controller.system).register_test("n1")
 
 
 def test_register_test_reports_powered_down_node(monkeypatch):
-    monkeypatch.setattr(names.NodeManagerCalls, "_cluster", CloudSite().cluster)
-    assert "powered down" in names.NodeManagerCalls(None).register_test("c1")
+    monkeypatch.setattr(calls.NodeManagerCalls, "_cluster", CloudSite().cluster)
+    assert "powered down" in calls.NodeManagerCalls(None).register_test("c1")
 
 
 @thorough_only
@@ -107,7 +107,7 @@ def test_backup_error_names_busy_accounting_database(tmp_path, monkeypatch):
         running_controller(tmp_path) as controller,
         pytest.raises(Exception, match=r"no backup .* accounting database .* it is busy"),
     ):
-        monkeypatch.setattr("flurm.accounting.books.AccountingStore.flushed_database", raise_busy)
+        monkeypatch.setattr("flurm.accounting.store.AccountingStore.flushed_database", raise_busy)
         Backups(controller.system).create(str(tmp_path / "backup"))
 
 

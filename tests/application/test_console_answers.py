@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.failures import FailureTracker
 from actors.health_checker import count_nodes_and_jobs
-from actors.net import agent
-from actors.published import Published
-from flurm.console import names
+from flurm.console import calls
 from flurm.console.refused import CallRefusedError
+from flurm.controller.agent import node_rpcs
+from flurm.controller.failure_tracker import FailureTracker
+from flurm.controller.published import Published
 from flurm.core.commands import RegisterNode, SubmitJob, SuspendJob, UpdateNode, UpdatePartition
 from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records.enums import NodeFlag
@@ -30,14 +30,14 @@ def console(calls_class, site):
 
 
 def free_resources(site):
-    resources = console(names.NodeManagerCalls, site).available_resources()
+    resources = console(calls.NodeManagerCalls, site).available_resources()
     return [resources[name] for name in ("usable_nodes", "free_cpus", "free_memory_mib", "free_gpus")]
 
 
 def test_array_task_id_is_not_parsed_as_plain_job_id():
     site = SchedulingSite()
     site.run(array=parse_array("1-6%1"))
-    scheduler, jobs = console(names.Scheduler, site), console(names.JobManagerCalls, site)
+    scheduler, jobs = console(calls.Scheduler, site), console(calls.JobManagerCalls, site)
     assert "1_[2-6%1] is pending because its job array is limited to 1 task" in scheduler.debug_job("1_5")
     assert scheduler.debug_job("1_1") == "Job 1_1 is not pending: it is RUNNING."
     assert scheduler.debug_job("1_9") == "There is no job 1_9."
@@ -66,7 +66,7 @@ def test_reserved_resources_are_unavailable_once_reservation_starts():
     assert free_resources(site) == [3, 6, 3000, 0]
     site.wait(610)
     assert free_resources(site) == [2, 3, 2000, 0]
-    rows = console(names.NodeManagerCalls, site).list_nodes()
+    rows = console(calls.NodeManagerCalls, site).list_nodes()
     assert [row["state"] for row in rows] == ["IDLE+MAINT", "IDLE+RESERVED", "IDLE"]
 
 
@@ -74,26 +74,26 @@ def test_node_reserved_by_backfill_is_listed_as_planned():
     site = SchedulingSite()
     job = site.job(site.submit()).with_(planned_nodes=1)
     site.cluster = site.cluster.with_(jobs={job.id: job}, planned={job.id})
-    assert [row["state"] for row in console(names.NodeManagerCalls, site).list_nodes()] == ["IDLE+PLANNED", "IDLE"]
+    assert [row["state"] for row in console(calls.NodeManagerCalls, site).list_nodes()] == ["IDLE+PLANNED", "IDLE"]
 
 
 def test_unresponsive_rebooting_node_is_reported_as_booting(monkeypatch):
     site, silent = SchedulingSite(), SimpleNamespace(done=False, error="refused")
     site.cluster = put_node(site.cluster, site.cluster.nodes["n1"].with_(flags=NodeFlag.REBOOT_ISSUED))
-    monkeypatch.setattr(agent, "run_task", lambda *args: args[-1](silent))
-    nodes = console(names.NodeManagerCalls, site)
+    monkeypatch.setattr(node_rpcs, "run_task", lambda *args: args[-1](silent))
+    nodes = console(calls.NodeManagerCalls, site)
     assert ["booting" in nodes.register_test(name) for name in ("n1", "n2")] == [True, False]
 
 
 def test_non_member_reports_error_instead_of_waiting_for_leader():
     with pytest.raises(CallRefusedError, match="is not a member of the cluster"):
-        console(names.ClusterCalls, SchedulingSite()).resume()
+        console(calls.ClusterCalls, SchedulingSite()).resume()
 
 
 def test_future_nodes_are_neither_down_nor_asked_to_register():
     site = SchedulingSite("NodeName=f1 State=FUTURE")
     site.execute(UpdateNode(0, "f1", "future", now_s=site.now_s))
-    nodes = console(names.NodeManagerCalls, site)
+    nodes = console(calls.NodeManagerCalls, site)
     assert count_nodes_and_jobs(site.cluster)["nodes"] == {"total": 2, "up": 2, "down": 0}
     assert nodes.available_resources()["nodes"] == 2
     assert nodes.register_test("f1").startswith("f1 is a FUTURE node")
@@ -106,14 +106,14 @@ def test_elapsed_time_excludes_suspension():
         site.wait(0 if resumes else 30)
         site.execute(SuspendJob(0, Target(job_id), resumes, now_s=site.now_s))
         site.wait(30)
-        assert console(names.JobManagerCalls, site).queue()[0]["time_s"] == time_s
+        assert console(calls.JobManagerCalls, site).queue()[0]["time_s"] == time_s
 
 
 def test_job_waiting_for_power_up_is_shown_as_configuring():
     site = CloudSite()
     job_id = site.allocate("c1")
-    assert console(names.JobManagerCalls, site).queue()[0]["state"] == "CONFIGURING"
-    assert "is waiting for its allocated nodes to be powered up" in console(names.Scheduler, site).debug_job(job_id)
+    assert console(calls.JobManagerCalls, site).queue()[0]["state"] == "CONFIGURING"
+    assert "is waiting for its allocated nodes to be powered up" in console(calls.Scheduler, site).debug_job(job_id)
 
 
 def test_array_tasks_and_het_components_are_listed_with_scancel_ids():
@@ -121,23 +121,23 @@ def test_array_tasks_and_het_components_are_listed_with_scancel_ids():
     site.run(array=parse_array("1-6%1"))
     component = SubmitJob(make_spec(), now_s=site.now_s)
     site.execute(component.with_(other_components=(component,)))
-    assert [row["id"] for row in console(names.JobManagerCalls, site).list_jobs()] == ["3+1", "3", "1_1", "1_[2-6]"]
+    assert [row["id"] for row in console(calls.JobManagerCalls, site).list_jobs()] == ["3+1", "3", "1_1", "1_[2-6]"]
 
 
 def test_debug_job_reports_partition_closed_to_user():
     site = SchedulingSite()
     job_id = site.submit()
     site.execute(UpdatePartition(0, "debug", changes={"root_only": True}, now_s=site.now_s))
-    assert "does not allow its user" in console(names.Scheduler, site).debug_job(job_id)
+    assert "does not allow its user" in console(calls.Scheduler, site).debug_job(job_id)
 
 
 def test_unlimited_time_limit_is_not_shown_as_a_year():
     site = SchedulingSite()
     job_id = site.submit(minutes=UNLIMITED)
-    assert "1 node, without a time limit." in console(names.Scheduler, site).debug_job(job_id)
+    assert "1 node, without a time limit." in console(calls.Scheduler, site).debug_job(job_id)
 
 
 def test_pending_job_lists_all_its_partitions():
     site = SchedulingSite("PartitionName=long Nodes=ALL")
     site.submit(partitions=("debug", "long"))
-    assert console(names.JobManagerCalls, site).queue()[0]["partition"] == "debug,long"
+    assert console(calls.JobManagerCalls, site).queue()[0]["partition"] == "debug,long"

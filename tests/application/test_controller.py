@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from flurm.application import Application, StartupError
-from flurm.bridge.orders import Reconfigure
+from flurm.app.application import Application, StartupError
+from flurm.bridge.admin_requests import Reconfigure
 from flurm.cli.common import control_request
 from flurm.config import load
 from flurm.core.effects import Done, Rejected
-from flurm.log_levels import LEVELS
 from flurm.net import rpc
 from flurm.raft.effects import TakeSnapshot
 from flurm.storage.errors import StateDirLockedError
+from flurm.util.log_levels import LEVELS
 from protocol.constants import MessageType
 from protocol.versions import Version
 from tests.application.controllers import running_controller, wait_until, write_config

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.net.members import Membership
+from flurm.controller.ha.membership import Membership
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import NodeInfoRequest, PartitionInfoRequest

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.replicas.comparison import Agreement, Comparison, Sampler, compare
+from flurm.controller.ha.replica_comparison import Agreement, Comparison, Sampler, compare
 from flurm.raft.records import Configuration
 
 THREE = Configuration(("a", "b", "c"), learners=("d",))

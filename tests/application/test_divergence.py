@@ -6,9 +6,10 @@ import json
 
 import pytest
 
-from actors.net.peers import PeerRemoteError
-from actors.replicas import checker, comparison, repair, verifier
-from actors.replicas.comparison import Agreement
+from actors import replica_checker
+from flurm.controller.ha import replica_comparison, replica_repair, replica_verifier
+from flurm.controller.ha.replica_comparison import Agreement
+from flurm.controller.peers import PeerRemoteError
 from flurm.storage import backup, diverged
 from flurm.storage.layout import Store
 from flurm.storage.state import load_latest_state
@@ -21,10 +22,10 @@ TIMEOUT_S = 60
 
 @pytest.fixture
 def three(tmp_path, monkeypatch):
-    monkeypatch.setattr(checker, "INTERVAL_S", 0.1)
-    monkeypatch.setattr(comparison, "SAMPLE_PERIOD_S", 1)
-    monkeypatch.setattr(verifier, "MIN_REPAIR_DELAY_S", 0.1)
-    monkeypatch.setattr(repair, "CHUNK_BYTES", 300)
+    monkeypatch.setattr(replica_checker, "INTERVAL_S", 0.1)
+    monkeypatch.setattr(replica_comparison, "SAMPLE_PERIOD_S", 1)
+    monkeypatch.setattr(replica_verifier, "MIN_REPAIR_DELAY_S", 0.1)
+    monkeypatch.setattr(replica_repair, "CHUNK_BYTES", 300)
     with ThreeControllers(tmp_path, raft_snapshot_interval=10, **RELAXED_TIMINGS) as cluster:
         yield cluster
 
@@ -90,7 +91,7 @@ def test_diverged_controller_is_out_of_service_until_a_repair_succeeds(three):
     assert "flurm_state_diverged 1.0" in http_get(three, "c3", "/metrics")[1]
     assert http_get(three, "c3", "/")[0] == 503
     with pytest.raises(PeerRemoteError, match="diverged too"):
-        repair.replace_state(env(three, "c2"), env(three, "c2").peers, "c3")
+        replica_repair.replace_state(env(three, "c2"), env(three, "c2").peers, "c3")
 
     obstacle.unlink()
     wait_for_repair(three, "c3")

@@ -32,7 +32,7 @@ assert obeyed.acquire(timeout=20)
 """
 CONTROLLER_SCRIPT = """
 import signal, sys, threading
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.cli.main import main
 
 def send(number):
@@ -164,7 +164,9 @@ def test_stop_waits_for_controller_that_is_still_importing(tmp_path, command):
     path, gate = str(write_config(tmp_path)), tmp_path / "gate"
     os.mkfifo(gate)
     (tmp_path / "sitecustomize.py").write_text(
-        BLOCK_IMPORT_SCRIPT.format(gate=str(gate), module="flurm.application" if command == "foreground" else "click")
+        BLOCK_IMPORT_SCRIPT.format(
+            gate=str(gate), module="flurm.app.application" if command == "foreground" else "click"
+        )
     )
     flurm = [sys.executable, "-m", "flurm.cli.main"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}

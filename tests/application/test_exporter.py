@@ -10,7 +10,7 @@ import threading
 import pytest
 
 from actors.prometheus_exporter import PrometheusExporter, RestartServers
-from flurm import application
+from flurm.app import application
 from flurm.cli.common import NotRunningError, control_request
 from flurm.otp import ProcessDown
 from tests.application.controllers import running_controller, wait_until

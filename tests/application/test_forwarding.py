@@ -8,8 +8,20 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from actors.net import proposals
-from actors.net.forwarding import (
+from flurm.app.application import Application
+from flurm.cli.doctor import cluster as doctor
+from flurm.cli.doctor.check_context import DoctorContext
+from flurm.client.connection import ControllerClient
+from flurm.config import Config, load
+from flurm.console.calls import build_namespace
+from flurm.console.refused import CallRefusedError as ConsoleRefused
+from flurm.controller.ha import proposals
+from flurm.controller.ha.key_mismatch import majority_with_other_key
+from flurm.controller.ha.membership import Membership
+from flurm.controller.peers import FrameError, PeerTimeoutError
+from flurm.controller.published import Published
+from flurm.controller.rpc.dispatch import RpcService
+from flurm.controller.rpc.forwarding import (
     LIVENESS_CALL,
     ForwardedRequest,
     ForwardedResponse,
@@ -18,18 +30,6 @@ from actors.net.forwarding import (
     RequestTooLargeError,
     decode_request,
 )
-from actors.net.members import Membership
-from actors.net.odd_key import majority_with_other_key
-from actors.net.peers import FrameError, PeerTimeoutError
-from actors.net.serving import RpcService
-from actors.published import Published
-from flurm.application import Application
-from flurm.cli.doctor import cluster as doctor
-from flurm.cli.doctor.place import DoctorContext
-from flurm.client.connection import ControllerClient
-from flurm.config import Config, load
-from flurm.console.names import build_namespace
-from flurm.console.refused import CallRefusedError as ConsoleRefused
 from flurm.net import rpc
 from flurm.otp import Overloaded
 from flurm.raft.records import Configuration

@@ -5,12 +5,12 @@ import time
 
 import pytest
 
-from actors.net import founding
-from actors.net.members import Membership, MembershipChangeError
 from flurm import tls
 from flurm.cli import start
-from flurm.cli.waiting import describe_wait
+from flurm.cli.startup_advice import describe_wait
 from flurm.config import load
+from flurm.controller.ha import bootstrap
+from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft import membership
 from flurm.raft.effects import RejectReason
 from tests.application.controllers import wait_until
@@ -41,7 +41,7 @@ def test_initial_member_stays_member_when_its_file_lists_only_itself(tmp_path):
 
 @thorough_only
 def test_wrong_initial_address_can_be_fixed_in_config_files(tmp_path, monkeypatch):
-    monkeypatch.setattr(founding, "RETRY_DELAY_S", 0.1)
+    monkeypatch.setattr(bootstrap, "RETRY_DELAY_S", 0.1)
     three = ThreeControllers(tmp_path, **RELAXED_TIMINGS)
     paths = [member.config_path for member in three.controllers.values()]
     originals = [path.read_text() for path in paths]
@@ -108,7 +108,7 @@ def test_adding_initial_member_reports_notification_only_when_sent(tmp_path, mon
             Membership(three.controllers["c1"].system).add("c2", three.raft_address("c2"))
         return str(excinfo.value).partition("added, ")[2]
 
-    monkeypatch.setattr(founding.MembershipBootstrap, "tick", lambda _: None)
+    monkeypatch.setattr(bootstrap.MembershipBootstrap, "tick", lambda _: None)
     three = ThreeControllers(tmp_path, **RELAXED_TIMINGS)
     try:
         for name in NAMES:

@@ -5,15 +5,15 @@ import threading
 
 import pytest
 
-from actors.names import CONSENSUS
-from actors.net.foreign_log import LogTail, logs_conflict
-from actors.net.members import Membership, MembershipChangeError
 from flurm.accounting.history import schema
-from flurm.application import Application, StartupError
+from flurm.app.application import Application, StartupError
 from flurm.cli.common import single_member_configuration as cluster_of_one
 from flurm.config import load
 from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
+from flurm.controller.ha.foreign_log import LogTail, logs_conflict
+from flurm.controller.ha.membership import Membership, MembershipChangeError
+from flurm.controller.names import CONSENSUS
 from flurm.otp import CallTimeout
 from flurm.raft.events import ChangeMembership
 from flurm.storage import backup
@@ -117,7 +117,7 @@ def test_remove_fails_while_interrupted_addition_is_pending(tmp_path, monkeypatc
         with pytest.raises(CallTimeout):
             system.call(CONSENSUS, addition, 0.1)
         wait_until(lambda: "c4" in published.members.members)
-        monkeypatch.setattr("actors.net.members.TIMEOUT_S", 0.5)
+        monkeypatch.setattr("flurm.controller.ha.membership.TIMEOUT_S", 0.5)
         with pytest.raises(MembershipChangeError, match="another membership change"):
             Membership(system).remove("c4")
 

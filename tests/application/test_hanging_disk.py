@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from actors.handing_over import DISK_STALL_THRESHOLD_S, DiskStallDetector
+from flurm.controller.ha.step_down import DISK_STALL_THRESHOLD_S, DiskStallDetector
 from flurm.raft.records import MemberStatus, Role, Status
 from tests.application.controllers import wait_until
 from tests.application.three import ThreeControllers

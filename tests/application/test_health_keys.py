@@ -4,7 +4,7 @@ from pathlib import Path
 
 import actors
 from flurm.cli.status import list_problems
-from flurm.health_keys import KEY_BY_TASK
+from flurm.util.health_keys import KEY_BY_TASK
 from tests.application.controllers import running_controller
 
 

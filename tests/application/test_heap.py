@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from actors import protocol_encoder
-from actors.failures import FailureTracker
-from flurm.bridge.shown.kept import ResponseCache
+from flurm.bridge.info.response_cache import ResponseCache
+from flurm.controller.failure_tracker import FailureTracker
 from flurm.portable import kernel
 
 

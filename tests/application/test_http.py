@@ -17,7 +17,7 @@ import pytest
 from starlette.routing import Route
 
 from actors import prometheus_exporter
-from flurm.web import app, page, rest
+from flurm.web import app, rest, routes
 from tests.application.controllers import running_controller
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
@@ -67,8 +67,8 @@ def test_public_routes_are_read_only_except_web_forms(tmp_path):
         ]
         assert {"/", "/metrics", "/health"} <= {route.path for route in public_routes}
         for route in public_routes:
-            assert route.methods == READ_METHODS or route.path in page.FORMS, route.path
-            refusals = [403 if route.path in page.FORMS else 405, 405, 405, 405]
+            assert route.methods == READ_METHODS or route.path in routes.FORMS, route.path
+            refusals = [403 if route.path in routes.FORMS else 405, 405, 405, 405]
             assert [http_status(port, method, route.path) for method in WRITE_METHODS] == refusals, route.path
 
         control_routes: list[Route] = app.create_control_app(system).routes

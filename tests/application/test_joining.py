@@ -18,18 +18,19 @@ from unittest import mock
 import msgspec
 import pytest
 
-from actors.net.joining import door, messages, tokens
-from actors.net.joining.asking import JoinError, fetch_key
-from actors.net.joining.door import MAX_CONNECTIONS
-from actors.net.joining.tokens import decode_unverified
-from actors.net.members import Membership
-from flurm import preparing, tls
-from flurm.application import Application, StartupError
+from flurm import tls
+from flurm.app import startup
+from flurm.app.application import Application, StartupError
 from flurm.cli.flurmd import _make_config_loader
 from flurm.cli.join import ensure_key
 from flurm.config import load, munge_key_path
 from flurm.console.join_tokens import JoinTokens
 from flurm.console.refused import CallRefusedError
+from flurm.controller.ha.membership import Membership
+from flurm.controller.join import messages, server, tokens
+from flurm.controller.join.client import JoinError, fetch_key
+from flurm.controller.join.server import MAX_CONNECTIONS
+from flurm.controller.join.tokens import decode_unverified
 from flurm.tls.files import CA, CERTIFICATE, KEY
 from protocol.auth.tokens import TokenKey
 from tests.application.controllers import free_ports, running_controller, wait_until, write_config
@@ -195,7 +196,7 @@ def test_token_uses_controller_name_when_listening_on_all_addresses(controller, 
 
 
 def test_node_reports_once_why_it_is_waiting_for_key(controller, monkeypatch):
-    monkeypatch.setattr("actors.net.joining.asking.RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr("flurm.controller.join.client.RETRY_DELAY_S", 0.01)
     token, notices = JoinTokens(controller.system).create(), []
     claims = msgspec.structs.replace(decode_unverified(token), join_addresses=(f"127.0.0.1:{free_ports(1)[0]}",))
     with pytest.raises(JoinError):
@@ -293,7 +294,7 @@ def test_node_joining_during_startup_is_asked_to_retry(tmp_path, monkeypatch):
     (port,) = free_ports(1)
     with running_controller(tmp_path, join_port=port) as first:
         token = JoinTokens(first.system).create(uses=1)
-    open_listener, replies = preparing.create_join_server, []
+    open_listener, replies = startup.create_join_server, []
 
     def open_and_join_immediately(*args):
         listener = open_listener(*args)
@@ -302,7 +303,7 @@ def test_node_joining_during_startup_is_asked_to_retry(tmp_path, monkeypatch):
             replies.append(messages.receive(node, time.monotonic() + 30))
         return listener
 
-    monkeypatch.setattr(preparing, "create_join_server", open_and_join_immediately)
+    monkeypatch.setattr(startup, "create_join_server", open_and_join_immediately)
     with running_controller(tmp_path, join_port=port) as restarted:
         reply = msgspec.json.decode(replies[0], type=messages.JoinResponse)
         assert reply.retry and not reply.munge_key
@@ -373,11 +374,11 @@ def test_idle_connections_do_not_block_joining(controller):
             stack.enter_context(connect_tls(address) if number < 4 else socket.create_connection(address))
         start_s = time.monotonic()
         assert fetch_key(decode_unverified(token), token, "n1") == Path(munge_key_path(controller.config)).read_bytes()
-        assert time.monotonic() - start_s < door.TIMEOUT_S / 2
+        assert time.monotonic() - start_s < server.TIMEOUT_S / 2
 
 
 def test_slow_sender_is_disconnected_at_timeout(controller, monkeypatch):
-    monkeypatch.setattr(door, "TIMEOUT_S", 0.3)
+    monkeypatch.setattr(server, "TIMEOUT_S", 0.3)
 
     def is_disconnected():
         try:

@@ -4,8 +4,8 @@ import contextlib
 
 import pytest
 
-from actors import messages as m
 from flurm.console.releases import Releases
+from flurm.controller import messages as m
 from flurm.core.commands import CloseQueue
 from flurm.otp.upgrade import UpgradeError
 from flurm.storage.errors import StorageFullError

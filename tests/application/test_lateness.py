@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.net.lateness import StalenessTracker
-from actors.net.routing import route_for
-from actors.published import Published
 from flurm.bridge.requests import ServedBy
+from flurm.controller.ha.staleness import StalenessTracker
+from flurm.controller.published import Published
+from flurm.controller.rpc.routing import route_for
 from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.exchange import make_request

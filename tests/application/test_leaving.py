@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from actors.net.listener import Listener
+from flurm.net.server.listener import Listener
 from flurm.raft import election
 from tests.application.controllers import is_connection_refused, wait_until
 from tests.application.three import NAMES, Submitters, ThreeControllers

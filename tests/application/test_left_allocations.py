@@ -4,13 +4,13 @@ import socket
 
 import pytest
 
-from actors.net import agent
 from flurm.config import Config
+from flurm.controller.agent import node_rpcs
 from flurm.core import commands as c
-from flurm.core.jobs import deadlines
-from flurm.core.jobs.allocators import RELEASE_GRACE_S
-from flurm.core.jobs.steps import LOST_AFTER_S
+from flurm.core.jobs import timers
+from flurm.core.jobs.interactive import RELEASE_GRACE_S
 from flurm.core.records.steps import StepSpec
+from flurm.core.steps.lifecycle import LOST_AFTER_S
 from flurm.net import rpc
 from tests.core.world import ALICE, World
 from tests.sim.test_found import RecordingAgents, start_node_manager
@@ -31,10 +31,10 @@ class AllocationWorld(World):
     def end_step(self, status=0):
         self.do(c.StepEnded(now_s=self.now_s, job_id=self.id, step_id=0, exit_status=status))
 
-    def ping_client(self, outcome, kind=agent.TaskKind.PING_CLIENT, attempt=0, controller="c1"):
+    def ping_client(self, outcome, kind=node_rpcs.TaskKind.PING_CLIENT, attempt=0, controller="c1"):
         """Simulate a ping of srun or salloc, apply the resulting commands, and return whether the task is done."""
         sent, env = [], make_controller_env(config=Config(controller_name=controller))
-        exchange = agent.TaskRun(agent.AgentTask(kind, "", self.id), attempt, self.cluster, env, sent.append)
+        exchange = node_rpcs.TaskRun(node_rpcs.AgentTask(kind, "", self.id), attempt, self.cluster, env, sent.append)
         assert exchange.advance().address == ("10.0.0.9", 4002)
         assert exchange.advance(outcome) is None
         for command in sent[0].commands:
@@ -44,7 +44,7 @@ class AllocationWorld(World):
     def state_after(self, seconds):
         """Advance the clock, apply the commands that are due, and return the name of the job's state."""
         self.now_s += seconds
-        for command in deadlines.find_due_work(self.cluster, self.now_s).commands(self.now_s):
+        for command in timers.find_due_work(self.cluster, self.now_s).commands(self.now_s):
             self.do(command)
         return self.state(self.id).name
 
@@ -62,7 +62,7 @@ def test_live_srun_keeps_job_and_exited_srun_keeps_step_result():
     world.ping_client(ALIVE)
     world.end_step()
     assert world.state_after(600) == "RUNNING"
-    world.ping_client(GONE, agent.TaskKind.PING_CLIENT_AFTER_OUTAGE)
+    world.ping_client(GONE, node_rpcs.TaskKind.PING_CLIENT_AFTER_OUTAGE)
     assert world.state_after(0) == "COMPLETED"
 
 
@@ -95,7 +95,7 @@ def test_salloc_job_is_cancelled_only_if_salloc_exited_during_outage(before, aft
     world.end_step()
     for outcome in before:
         world.ping_client(outcome)
-    assert world.ping_client(afterwards, agent.TaskKind.PING_CLIENT_AFTER_OUTAGE)
+    assert world.ping_client(afterwards, node_rpcs.TaskKind.PING_CLIENT_AFTER_OUTAGE)
     assert world.state_after(600) == state
 
 
@@ -107,7 +107,7 @@ def test_refusal_is_ignored_by_controller_that_never_reached_client(name, host, 
     world.ping_client(ALIVE)
     monkeypatch.setattr(socket, "gethostname", lambda: host)
     for _ in range(2):
-        assert world.ping_client(GONE, agent.TaskKind.PING_CLIENT_AFTER_OUTAGE, controller=name)
+        assert world.ping_client(GONE, node_rpcs.TaskKind.PING_CLIENT_AFTER_OUTAGE, controller=name)
     assert world.state_after(600) == "RUNNING"
 
 
@@ -115,11 +115,11 @@ def test_refusal_is_ignored_by_controller_that_never_reached_client(name, host, 
 def test_cancellation_waits_for_steps_to_report(step_ended, attempt, state):
     world = AllocationWorld(SALLOC)
     world.ping_client(ALIVE)
-    assert not world.ping_client(GONE, agent.TaskKind.PING_CLIENT_AFTER_OUTAGE)
+    assert not world.ping_client(GONE, node_rpcs.TaskKind.PING_CLIENT_AFTER_OUTAGE)
     world.ping_client(GONE)
     if step_ended:
         world.end_step()
-    assert world.ping_client(GONE, agent.TaskKind.PING_CLIENT_AFTER_OUTAGE, attempt)
+    assert world.ping_client(GONE, node_rpcs.TaskKind.PING_CLIENT_AFTER_OUTAGE, attempt)
     assert world.state_after(0) == state
 
 
@@ -128,7 +128,8 @@ def test_new_leader_pings_clients_and_keeps_pinging_live_ones():
     world.ping_client(ALIVE)
     start_node_manager(world.cluster, agents).sleep(15)
     assert [
-        agents.kinds.count(kind) for kind in (agent.TaskKind.PING_CLIENT_AFTER_OUTAGE, agent.TaskKind.PING_CLIENT)
+        agents.kinds.count(kind)
+        for kind in (node_rpcs.TaskKind.PING_CLIENT_AFTER_OUTAGE, node_rpcs.TaskKind.PING_CLIENT)
     ] == [1, 2]
 
 
@@ -138,7 +139,7 @@ class UnansweredAgents(RecordingAgents):
     def start(self, task, attempt, cluster, on_done):
         if not task.node:
             self.kinds.append(task.kind)
-            exchange = agent.TaskRun(task, attempt, cluster, make_controller_env(config=Config()), on_done)
+            exchange = node_rpcs.TaskRun(task, attempt, cluster, make_controller_env(config=Config()), on_done)
             exchange.advance()
             exchange.advance(SILENT)
 
@@ -147,7 +148,7 @@ def test_stopped_salloc_is_pinged_rarely():
     world, agents = AllocationWorld(SALLOC), UnansweredAgents()
     world.ping_client(ALIVE)
     start_node_manager(world.cluster, agents).sleep(900)
-    assert agents.kinds.count(agent.TaskKind.PING_CLIENT) == 3
+    assert agents.kinds.count(node_rpcs.TaskKind.PING_CLIENT) == 3
 
 
 class SlowTimeoutAgents:
@@ -157,10 +158,12 @@ class SlowTimeoutAgents:
         self.waiting, self.sent = [], []
 
     def start(self, task, attempt, cluster, on_done):
-        if task.kind is agent.TaskKind.CHECK_INACTIVE:
+        if task.kind is node_rpcs.TaskKind.CHECK_INACTIVE:
             env = make_controller_env(config=Config(inactive_limit=30))
             self.waiting.append(
-                agent.TaskRun(task, attempt, cluster, env, lambda result: (self.sent.append(result), on_done(result)))
+                node_rpcs.TaskRun(
+                    task, attempt, cluster, env, lambda result: (self.sent.append(result), on_done(result))
+                )
             )
             self.waiting[-1].advance()
 

@@ -3,7 +3,7 @@
 import pytest
 import structlog
 
-from flurm.cli.daemons.log_limit import MAX_REPEATS, WINDOW_S, LogRateLimiter
+from flurm.cli.daemons.log_rate_limit import MAX_REPEATS, WINDOW_S, LogRateLimiter
 
 
 def test_repeated_warnings_are_rate_limited_and_counted():

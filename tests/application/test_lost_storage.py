@@ -2,7 +2,7 @@
 
 import shutil
 
-from actors.net.members import Membership
+from flurm.controller.ha.membership import Membership
 from flurm.raft.records import Configuration
 from flurm.storage import backup
 from flurm.storage.clear import clear

@@ -19,7 +19,8 @@ from pathlib import Path
 import pytest
 import structlog
 
-from actors.net.credential_socket import (
+from flurm.net import munge_client
+from flurm.net.server.credential_socket import (
     DISPLACED,
     MALFORMED,
     MAX_CONNECTIONS,
@@ -29,11 +30,10 @@ from actors.net.credential_socket import (
     SocketInUseError,
     UnsafeSocketPathError,
 )
-from actors.net.munge_service import MungeService
-from actors.net.munge_socket import MungeSocket
-from flurm.net import munge_client
+from flurm.net.server.munge_service import MungeService
+from flurm.net.server.munge_socket import MungeSocket
 from protocol.auth.munge import MungeKey
-from protocol.auth.munge_means import CipherType, MacType, ZipType
+from protocol.auth.munge_algorithms import CipherType, MacType, ZipType
 from protocol.auth.munged import (
     DecodeRequest,
     DecodeResponse,

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from actors.net.members import Membership, MembershipChangeError
 from flurm import tls
 from flurm.cli import start
 from flurm.cli.main import group
 from flurm.console import backups
+from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft.events import ChangeMembership
 from tests.application.controllers import is_connection_refused, wait_until
 from tests.application.three import ThreeControllers
@@ -70,7 +70,7 @@ def test_new_member_can_be_added_through_any_known_member(cluster):
 
 @thorough_only
 def test_follower_explains_failed_add_when_new_member_knows_no_member(cluster, monkeypatch):
-    monkeypatch.setattr("actors.net.foreign_log.STARTUP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("flurm.controller.ha.foreign_log.STARTUP_TIMEOUT_S", 0.5)
     cluster.hosts["c9"] = "127.0.0.9"
     cluster.make_new_member("c4", "127.0.0.4", members=["c9"]).start()
     with pytest.raises(MembershipChangeError, match=r"its `controllers` setting lists a running member \(c1, c2, c3\)"):
@@ -189,7 +189,9 @@ def test_non_member_reports_unhealthy_and_rejects_backup(cluster, tmp_path):
 @thorough_only
 def test_lone_survivor_rejects_backup_that_would_miss_logged_jobs(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(backups, "CATCH_UP_TIMEOUT_S", 0.1)
-    monkeypatch.setattr("flurm.application.snapshot_now", lambda *_, **__: None)  # They stop as if they had crashed.
+    monkeypatch.setattr(
+        "flurm.app.application.snapshot_now", lambda *_, **__: None
+    )  # They stop as if they had crashed.
     cluster.client("c1").submit("true", priority=0)
     for controller in cluster.controllers.values():
         controller.stop()

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from actors.net import node_probes
-from actors.net.peers import PeerError, PeerRemoteError
+from flurm.controller.agent import node_probes
+from flurm.controller.peers import PeerError, PeerRemoteError
 from flurm.core.nodes.reachability import MAX_TRANSFERS, SAMPLE_SIZE, ReachabilitySurvey, TransferBudget
 from tests.application.three import ThreeControllers
 

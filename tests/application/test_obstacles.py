@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.failures import FailureTracker
-from actors.net import agent
-from actors.net.blob_exchange import BlobSync
 from actors.node_manager import NodeManager
+from flurm.controller.agent import node_rpcs
+from flurm.controller.failure_tracker import FailureTracker
+from flurm.controller.ha.blob_sync import BlobSync
 from flurm.storage.blobs import BlobStore
 from tests.core.world import World
 
@@ -25,7 +25,9 @@ def failures_after(sent, cluster, **env):
 
 
 def test_node_stuck_launching_is_reported():
-    sent = agent.TaskResult(agent.AgentTask(agent.TaskKind.LAUNCH, "n1", 7), 0, reached=True, done=False, is_stuck=True)
+    sent = node_rpcs.TaskResult(
+        node_rpcs.AgentTask(node_rpcs.TaskKind.LAUNCH, "n1", 7), 0, reached=True, done=False, is_stuck=True
+    )
     assert failures_after(sent, World().cluster) == {
         "launching jobs": "node n1 is stuck launching job 7: its spool directory may be unresponsive"
     }
@@ -47,8 +49,8 @@ def test_corrupt_script_is_fetched_from_another_controller(tmp_path, monkeypatch
     published = SimpleNamespace(leader="c1", members=SimpleNamespace(members=set(stores)))
     exchange = BlobSync("c1", SimpleNamespace(call=call), stores["c1"], published)
     monkeypatch.setattr("actors.node_manager.job_blob_digests", lambda job: {digest})
-    sent = agent.TaskResult(
-        agent.AgentTask(agent.TaskKind.LAUNCH, "n1", 7), 0, True, False, error="damaged", lacks_blobs=True
+    sent = node_rpcs.TaskResult(
+        node_rpcs.AgentTask(node_rpcs.TaskKind.LAUNCH, "n1", 7), 0, True, False, error="damaged", lacks_blobs=True
     )
     failing = failures_after(
         sent, SimpleNamespace(jobs={7: None}), store=SimpleNamespace(blobs=stores["c1"]), blob_exchange=exchange

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from flurm.cli.common import NotRunningError, control_request
-from flurm.cli.mistakes import format_internal_error
+from flurm.cli.error_messages import format_internal_error
 from flurm.config import Config, load, render_slurm_conf
-from flurm.node.identity import set_supplementary_groups
+from flurm.node.process_setup import set_supplementary_groups
 from flurm.storage.layout import Store
 from tests.application.controllers import running_controller, write_config
 from tests.thorough import thorough_only

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.net import output_folder
+from flurm.controller.agent import output_directory
 from flurm.core.records.jobs import UserIdentity
 from flurm.core.records.nodes import NodeFacts
 from protocol.versions import Version
@@ -18,7 +18,7 @@ OLD_SLURMD = NodeFacts(protocol_version=Version.V22_05)
 def launch_waits_for_directory(facts, output):
     world = World()
     job = world.job(world.start(user=os.getuid(), group_id=os.getgid(), std_out=str(output)))
-    return output_folder.should_wait_for_directory(job, world.node("n1").with_(facts=facts), world.now_s)
+    return output_directory.should_wait_for_directory(job, world.node("n1").with_(facts=facts), world.now_s)
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ def test_launch_waits_only_if_node_cannot_create_directory(tmp_path, facts, wait
 
 
 def test_dev_null_output_is_not_checked(monkeypatch):
-    monkeypatch.setattr(output_folder, "_is_missing", lambda *_: pytest.fail("looked"))
+    monkeypatch.setattr(output_directory, "_is_missing", lambda *_: pytest.fail("looked"))
     assert not launch_waits_for_directory(OLD_SLURMD, "/dev/null")
 
 
@@ -43,4 +43,6 @@ def test_existing_directory_is_found_through_supplementary_group():
         world = World()
         job = world.job(world.start(user=47001, group_id=47001, std_out=f"{shared}/logs/out"))
         job = job.with_(spec=job.spec.with_(login=UserIdentity("", "", "", (("project", 47002),))))
-        assert not output_folder.should_wait_for_directory(job, world.node("n1").with_(facts=OLD_SLURMD), world.now_s)
+        assert not output_directory.should_wait_for_directory(
+            job, world.node("n1").with_(facts=OLD_SLURMD), world.now_s
+        )

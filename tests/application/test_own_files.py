@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.net.configurations import ConfigSync
+from flurm.controller.ha.config_sync import ConfigSync
 from flurm.core.effects import Done
 from tests.application.controllers import wait_until
 from tests.application.three import NAMES, ThreeControllers

@@ -4,10 +4,10 @@ import time
 
 import pytest
 
-from actors.failures import FailureTracker
-from actors.net.members import Membership
-from actors.programs import primary
 from flurm.config import Config
+from flurm.controller.failure_tracker import FailureTracker
+from flurm.controller.ha.membership import Membership
+from flurm.controller.scripts import primary
 from tests.application.controllers import wait_until
 from tests.application.three import NAMES, ThreeControllers
 from tests.thorough import thorough_only

@@ -11,9 +11,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from actors.messages import SnapshotStats
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.cli.common import control_request
+from flurm.controller.messages import SnapshotStats
 from flurm.web import app
 from protocol.auth import Signer
 from protocol.versions import Version

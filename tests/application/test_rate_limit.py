@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from actors.net.serving import RpcService
 from flurm.client import connection
+from flurm.controller.rpc.dispatch import RpcService
 from flurm.core.records.cluster import Cluster, Settings
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType as M

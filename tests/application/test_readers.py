@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from actors.net import agent
 from flurm.config.records import Config
+from flurm.controller.agent import node_rpcs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
@@ -51,8 +51,8 @@ def test_daemon_running_as_slurm_user_is_detected_once_and_remembered(uid, expec
     config = Config(slurm_user=str(SLURM), slurmd_user="root")
     authority = Authenticator(Signer(KEY, SLURM, SLURM))
     env = make_controller_env(config=config, authority=authority, call_node=daemon, node_uids={})
-    sent: list[agent.TaskResult] = []
+    sent: list[node_rpcs.TaskResult] = []
     for _ in range(2):
-        agent.run_task(agent.AgentTask(agent.TaskKind.HEALTH, "n1"), 1, cluster, env, sent.append)
+        node_rpcs.run_task(node_rpcs.AgentTask(node_rpcs.TaskKind.HEALTH, "n1"), 1, cluster, env, sent.append)
     assert [result.done for result in sent] == [True, True]
     assert daemon.restricted_uids == expected_uids

@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from actors.net import reception
-from actors.net.reception import SERVE, Acceptor
-from flurm.otp.runtime.turns import RunQueue
+from flurm.controller.rpc import acceptor
+from flurm.controller.rpc.acceptor import SERVE, Acceptor
+from flurm.otp.runtime.run_queue import RunQueue
 
 FRAME = b"\0\0\0\4ping"
 
@@ -53,7 +53,7 @@ def test_complete_frame_wakes_one_handler_then_next_if_it_exits(listener):
 
 
 def test_accepting_pauses_at_queue_limit_and_resumes(listener, monkeypatch):
-    monkeypatch.setattr(reception, "MAX_READY_REQUESTS", 2)
+    monkeypatch.setattr(acceptor, "MAX_READY_REQUESTS", 2)
     with contextlib.ExitStack() as stack:
         for count in range(1, 6):
             stack.enter_context(socket.create_connection(listener.address)).sendall(FRAME)

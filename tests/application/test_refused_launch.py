@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.net import agent
 from flurm.config.records import Config
+from flurm.controller.agent import node_rpcs
 from flurm.net import rpc
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
@@ -19,7 +19,7 @@ def reply_credential_revoked(*_, **__):
     return rpc.RpcResponse(None, MessageType.RESPONSE_SLURM_RC, ReturnCode(int(Errno.ESLURMD_CREDENTIAL_REVOKED)))
 
 
-@pytest.mark.parametrize(("attempt", "state"), [(0, "RUNNING"), (agent.MAX_REVOKED_RETRIES, "PENDING")])
+@pytest.mark.parametrize(("attempt", "state"), [(0, "RUNNING"), (node_rpcs.MAX_REVOKED_RETRIES, "PENDING")])
 def test_revoked_launch_is_retried_then_job_is_requeued(attempt, state):
     world, sent = World(), []
     job = world.submit(user=0, digest="script", group_proven=True)
@@ -31,7 +31,9 @@ def test_revoked_launch_is_retried_then_job_is_requeued(attempt, state):
         node_uids={},
         store=SimpleNamespace(blobs={"script": b"#!/bin/sh\n"}),
     )
-    agent.run_task(agent.AgentTask(agent.TaskKind.LAUNCH, "n1", job), attempt, world.cluster, env, sent.append)
+    node_rpcs.run_task(
+        node_rpcs.AgentTask(node_rpcs.TaskKind.LAUNCH, "n1", job), attempt, world.cluster, env, sent.append
+    )
     for command in sent[0].commands:
         world.do(command)
     assert (world.state(job).name, sent[0].done) == (state, state == "PENDING")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.net.members import Membership, MembershipChangeError, check_remaining_quorum
+from flurm.controller.ha.membership import Membership, MembershipChangeError, check_remaining_quorum
 from flurm.raft.records import MemberStatus, Role, Status
 from tests.application.controllers import wait_until
 from tests.application.three import ThreeControllers

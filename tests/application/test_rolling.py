@@ -9,7 +9,7 @@ import pytest
 
 from flurm.cli import upgrade
 from flurm.cli.common import NoResponseError
-from flurm.cli.rolling import MemberError, RollingUpgrade, RollingUpgradeError
+from flurm.cli.rolling_upgrade import MemberError, RollingUpgrade, RollingUpgradeError
 
 
 class FakeCluster:

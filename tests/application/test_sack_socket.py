@@ -12,11 +12,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from actors.net import sack_socket
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.client.errors import NotConfiguredError
 from flurm.client.sack_socket import SackSigner
 from flurm.config import Config
+from flurm.controller import sack_socket
 from flurm.net.munge_client import exchange
 from protocol.auth import Authenticator, CredentialError, TokenKey, TokenSigner, sack
 from protocol.constants import MessageType
@@ -85,7 +85,7 @@ def test_slow_group_lookup_blocks_no_other_client_and_completes(path, monkeypatc
     monkeypatch.setattr(
         os, "getgrouplist", lambda *args: lookup_started.set() or (lookup_done.wait(20) and real_getgrouplist(*args))
     )
-    monkeypatch.setattr(users, "_cache", {})
+    monkeypatch.setattr(name_service, "_cache", {})
     server = sack_socket.start_sack_socket(
         path, SITE, DAEMON, lambda: not lookup_started.is_set() or lookup_done.is_set()
     )
@@ -105,7 +105,7 @@ def test_slow_group_lookup_blocks_no_other_client_and_completes(path, monkeypatc
 
 
 def test_name_service_failure_affects_only_that_request(user_signer, path, monkeypatch):
-    monkeypatch.setattr(users, "_cache", {})
+    monkeypatch.setattr(name_service, "_cache", {})
     with monkeypatch.context() as patch:
         patch.setattr(os, "getgrouplist", Mock(side_effect=OSError("away")))
         assert exchange(path, sack.encode_create_request(b"", 0, NEWEST)) == b""

@@ -1,6 +1,6 @@
 """Completion of a job without steps, and load reports in heartbeats, on a controller with its node."""
 
-from flurm.bridge.shown.nodes import NodeLoad
+from flurm.bridge.info.nodes import NodeLoad
 from flurm.core.records.enums import JobState
 from tests.application.controllers import running_controller, wait_until
 from tests.deploy.test_traces import TIMEOUT_S, client_of
@@ -17,7 +17,7 @@ def test_job_ends_with_its_script_and_heartbeat_reports_load(tmp_path, monkeypat
         wait_until(lambda: not list((tmp_path / "spool").glob("*/job*")), TIMEOUT_S)
 
         # ignore the load in registrations
-        monkeypatch.setattr("actors.net.serving.NodeLoad", lambda *_: NodeLoad(0, 0))
+        monkeypatch.setattr("flurm.controller.rpc.dispatch.NodeLoad", lambda *_: NodeLoad(0, 0))
         (name,) = published.loads
         published.loads[name] = NodeLoad(0, 0)
         wait_until(lambda: published.loads[name].free_memory_mib, TIMEOUT_S)

@@ -1,6 +1,6 @@
 """Counting of missed heartbeats and unanswered requests for each node."""
 
-from actors.net.silences import HeartbeatTracker, MissedResponses
+from flurm.controller.agent.heartbeat_timeouts import HeartbeatTracker, MissedResponses
 
 
 def test_heartbeat_counts_once_regardless_of_unanswered_requests():

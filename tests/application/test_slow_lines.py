@@ -3,8 +3,8 @@
 import hashlib
 from types import SimpleNamespace
 
-from actors.net import blob_exchange
-from flurm.storage.copying import read_blob_chunks
+from flurm.controller.ha import blob_sync
+from flurm.storage.blob_transfer import read_blob_chunks
 
 
 def test_script_fetch_continues_while_making_progress(monkeypatch):
@@ -14,12 +14,12 @@ def test_script_fetch_continues_while_making_progress(monkeypatch):
 
     def call(_peer, _kind, payload, _timeout_s):
         clock.now_s += 5
-        return blob_exchange._encoder.encode(
-            read_blob_chunks(remote, blob_exchange._request_decoder.decode(payload), max_bytes=3)
+        return blob_sync._encoder.encode(
+            read_blob_chunks(remote, blob_sync._request_decoder.decode(payload), max_bytes=3)
         )
 
-    monkeypatch.setattr(blob_exchange, "referenced_blobs", lambda _: set(remote))
+    monkeypatch.setattr(blob_sync, "referenced_blobs", lambda _: set(remote))
     blobs = SimpleNamespace(missing=set, stage=local.update, sync=lambda: None)
     published = SimpleNamespace(cluster=None, leader="b", members=SimpleNamespace(members={"a", "b"}))
-    blob_exchange.BlobSync("a", SimpleNamespace(call=call), blobs, published, clock).fetch_missing()
+    blob_sync.BlobSync("a", SimpleNamespace(call=call), blobs, published, clock).fetch_missing()
     assert local == remote

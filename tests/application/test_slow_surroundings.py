@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from actors.net.job_submit.chain import MAX_QUEUED
-from flurm.bridge import users
+from flurm.bridge import name_service
+from flurm.controller.job_submit.chain import MAX_QUEUED
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
@@ -53,7 +53,7 @@ def test_slow_user_lookup_does_not_block_other_users(application, monkeypatch):
         return real_getpwuid(uid)
 
     monkeypatch.setattr(pwd, "getpwuid", slow_getpwuid)
-    users.clear_cache()
+    name_service.clear_cache()
     with ThreadPoolExecutor(12) as threads:
         try:
             jobs = [threads.submit(alice.submit, "true", priority=0, user_id=ALICE, group_id=ALICE) for _ in range(12)]
@@ -82,14 +82,14 @@ def test_clients_that_do_not_read_responses_do_not_block_others(application):
 
 
 def test_reconfigure_clears_group_cache(application, monkeypatch):
-    assert not users.has_group(os.getuid(), 4321)
+    assert not name_service.has_group(os.getuid(), 4321)
     monkeypatch.setattr(os, "getgrouplist", lambda _name, gid: [gid, 4321])
     try:
-        assert not users.has_group(os.getuid(), 4321)
+        assert not name_service.has_group(os.getuid(), 4321)
         client_of(application).request(MessageType.REQUEST_RECONFIGURE)
-        assert users.has_group(os.getuid(), 4321)
+        assert name_service.has_group(os.getuid(), 4321)
     finally:
-        users.clear_cache()
+        name_service.clear_cache()
 
 
 @thorough_only

@@ -12,8 +12,8 @@ import pytest
 import structlog
 
 from flurm.cli.daemons import logs
-from flurm.console.show import format_value
-from flurm.console.visible import sanitize_text
+from flurm.console.formatting import format_value
+from flurm.console.sanitize import sanitize_text
 from flurm.observer.application import _text_cell
 from tests.faults.daemons import Daemons
 

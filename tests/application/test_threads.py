@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 
 import flurm
-from flurm.threads import ProcessThread, count_threads_by_owner
+from flurm.util.threads import ProcessThread, count_threads_by_owner
 from tests.application.three import ThreeControllers
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
@@ -65,7 +65,7 @@ def test_daemons_start_no_unnamed_threads():
 
     The allowed files create threads directly, for example because a library requires it, and name them explicitly.
     """
-    allowed = {"flurm/threads.py", "flurm/api/crew.py", "actors/net/job_submit/chain.py"}
+    allowed = {"flurm/util/threads.py", "flurm/api/worker_pool.py", "flurm/controller/job_submit/chain.py"}
     paths = set()
     for package in ("actors", "flurm", "supervisors"):
         for path in (SOURCE / package).rglob("*.py"):

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.net.agent import AgentTask, TaskKind, TaskRun
 from flurm.config import Config
+from flurm.controller.agent.node_rpcs import AgentTask, TaskKind, TaskRun
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.gres import parse_node_gres
 from flurm.core.records.nodes import NodeFacts

@@ -2,8 +2,8 @@
 
 import pytest
 
-from actors.net import agent
 from flurm.config.records import Config
+from flurm.controller.agent import node_rpcs
 from flurm.core import commands as c
 from flurm.core.effects import NotifySruns
 from flurm.core.records.enums import JobState
@@ -28,7 +28,7 @@ def test_allocation_is_kept_without_launch_or_callback(fields, waited_s):
     world, sent = World(), []
     job = allocate(world, waited_s, **fields)
     env = make_controller_env(config=Config(), call_node=pytest.fail)
-    agent.run_task(agent.AgentTask(agent.TaskKind.LAUNCH, "n1", job), 0, world.cluster, env, sent.append)
+    node_rpcs.run_task(node_rpcs.AgentTask(node_rpcs.TaskKind.LAUNCH, "n1", job), 0, world.cluster, env, sent.append)
     assert (sent[0].done, [type(command) for command in sent[0].commands]) == (True, [c.LaunchDone])
 
 

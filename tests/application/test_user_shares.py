@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from actors.names import CONSENSUS
+from flurm.controller.names import CONSENSUS
 from flurm.net import rpc
 from flurm.otp import debug
 from protocol.constants import MessageType

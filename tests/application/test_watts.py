@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.net.agent import AgentTask, TaskKind, TaskRun
-from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.info.nodes import node_info
 from flurm.config import load
+from flurm.controller.agent.node_rpcs import AgentTask, TaskKind, TaskRun
 from flurm.core.records.enums import NodeState
 from flurm.core.records.nodes import NodeFacts
 from flurm.net import rpc

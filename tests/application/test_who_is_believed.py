@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.config import ConfigError, load, munge_key_path
 from flurm.net import rpc
 from protocol.auth import MungeKey, NoneSigner, Signer, seal

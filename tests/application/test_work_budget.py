@@ -2,8 +2,8 @@
 
 import pytest
 
-from actors import messages as m
-from actors.names import STATE_MANAGER
+from flurm.controller import messages as m
+from flurm.controller.names import STATE_MANAGER
 from flurm.core.commands import UpdateJob
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target

@@ -10,10 +10,10 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from actors.net.members import Membership
 from flurm import tls
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.config import load
+from flurm.controller.ha.membership import Membership
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from tests.application.controllers import free_ports, wait_until

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from flurm.application import Application
-from flurm.core import machine
+from flurm.app.application import Application
+from flurm.core import versions
 from protocol.auth import MungeKey, Signer
 from protocol.versions import Version
 from tests.application.controllers import wait_until
@@ -25,7 +25,7 @@ def shared_controller(directory: Path, extra_config: str = "", **settings: Any) 
     key.chmod(0o600)
     with RestServer.running(directory, extra_config, munge_key=key, **settings) as served:
         wait_until(
-            lambda: served.application.system.env.published.cluster.machine_version == machine.supported_range()[1]
+            lambda: served.application.system.env.published.cluster.machine_version == versions.supported_range()[1]
         )
         yield served.application
 

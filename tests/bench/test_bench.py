@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench import __main__ as bench
-from bench import clib, hyperqueue, load, measures, profile, wire
+from bench import c_encoder, hyperqueue, load, measures, profile, wire
 from bench.checkout import THIS_CHECKOUT
 from bench.differences import MetricComparison, RegressionReport
 from bench.report import ABOVE_SLURM, AT_MOST_HALF_SLURM, AT_MOST_SLURM, BenchReport, ReportRow, at_least_times, at_most
@@ -104,11 +104,11 @@ def test_quick_wire_benchmark_measures_every_message_and_listing(capsys):
     assert len(rows) == 2 * ((2 * 4 + 2) * (1 if native.core is None else 2) + 3)
     assert all(row["flurm"] > 0 for row in rows)
     cold = [row for row in rows if row["what"].endswith("cold")]
-    assert all((row[wire.BASELINE_LABEL] is not None) == clib.is_available() for row in cold)
+    assert all((row[wire.BASELINE_LABEL] is not None) == c_encoder.is_available() for row in cold)
 
 
 def test_record_is_flattened_to_list_of_values():
-    kinds, values = clib.flatten_record(
+    kinds, values = c_encoder.flatten_record(
         JobResources(nhosts=1, nodes="n1", cpus=[2], core_bitmap=Bits(4, 3)), Version.V22_05
     )
     assert kinds[:6] == ("u32", "u32", "u32", "string", "u8", "u16")

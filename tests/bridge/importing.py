@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from flurm.bridge.importing.answers import SlurmSnapshot
-from flurm.bridge.importing.cluster import ImportResult, convert_cluster
-from flurm.bridge.importing.jobs import job_id_of
-from flurm.bridge.shown.nodes import node_info
-from flurm.bridge.shown.partitions import partition_info
+from flurm.bridge.info.nodes import node_info
+from flurm.bridge.info.partitions import partition_info
 from flurm.core.commands import Configure
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
 from flurm.core.records.resources import NO_RESOURCES
+from flurm.migrate.convert.cluster import ImportResult, convert_cluster
+from flurm.migrate.convert.jobs import job_id_of
+from flurm.migrate.convert.snapshot import SlurmSnapshot
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, JobFlag
 from protocol.messages import JobInfo, JobResources, NodeInfo, PartitionInfo, StepId, StepInfo
 from protocol.versions import Version

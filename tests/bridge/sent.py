@@ -16,8 +16,8 @@ import json
 from typing import Any
 
 from flurm.bridge import configure, requests
-from flurm.bridge.calls import ManagerCall
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import ManagerCall
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.core.apply import apply
 from flurm.core.effects import Submitted

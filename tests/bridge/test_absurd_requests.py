@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from flurm.bridge.calls import ManagerCall
-from flurm.bridge.readable import sanitize_record
+from flurm.bridge.handler_results import ManagerCall
+from flurm.bridge.sanitize import sanitize_record
 from flurm.core.apply import apply
 from flurm.core.commands import CreatePartition, SubmitJob, UpdatePartition, decode, encode
 from flurm.core.effects import RuleFailed
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import validation
 from flurm.core.nodes.partitions import resolve_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.sched.plan import plan
@@ -83,7 +83,7 @@ def apply_request(state: Cluster, msg_type: int, record: Any, uid: int) -> Clust
     if not isinstance(call, ManagerCall):
         return state
     command = call.command
-    if isinstance(command, SubmitJob) and acceptance.validate_submission(state, command) is not None:
+    if isinstance(command, SubmitJob) and validation.validate_submission(state, command) is not None:
         return state
     if isinstance(command, CreatePartition | UpdatePartition):
         resolve_nodes(state, str(getattr(command, "changes", {}).get("nodes", "")))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from flurm.bridge.nodes import orders
-from flurm.bridge.shown.stats import Counters, RpcStats, stats_response
+from flurm.bridge.info.stats import Counters, RpcStats, stats_response
+from flurm.bridge.nodes import control_messages
 from flurm.core.records.cluster import Cluster
 from protocol.codec import decode_body, encode_body
 from protocol.constants import MessageType
@@ -34,7 +34,7 @@ def test_restart_count_wraps_at_16_bits_in_credentials():
     restart_counts = []
     for restarts in (65_535, 65_536, 65_537):
         restarted_job = job.with_(restarts=restarts)
-        request = orders.build_termination(
+        request = control_messages.build_termination(
             job.id, restarted_job, world.node("n1"), version=NEWEST, now_s=1, cluster=world.cluster
         )
         restart_counts.append(round_trip(*request, NEWEST).slurm_cred.credential.job_restart_cnt)

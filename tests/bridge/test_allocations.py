@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.calls import ManagerCall
+from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs import allocations
 from flurm.core import commands as c
 from flurm.core.effects import Rejected

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.shown.resources import job_resources
+from flurm.bridge.info.resources import job_resources
 from flurm.core.records.cluster import Settings
 from protocol.hostlist import count
 from tests.core.world import World

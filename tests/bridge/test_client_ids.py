@@ -7,7 +7,7 @@ import pytest
 
 from flurm.bridge.nodes.identities import identity_for_nodes, job_user_identity
 from protocol.auth import Authenticator, TokenKey, TokenSigner, body_digest
-from protocol.auth.authority import get_forwarded_identity
+from protocol.auth.authenticator import get_forwarded_identity
 from protocol.auth.identity import TokenIdentity
 from protocol.constants import AUTH_PLUGIN_SLURM, HASH_K12, MessageType
 from protocol.frame import AuthSection, Frame

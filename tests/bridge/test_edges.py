@@ -2,11 +2,11 @@
 
 import pytest
 
-from flurm.accounting import completion
-from flurm.accounting.chronicle import full_state_events
+from flurm.accounting import jobcomp
+from flurm.accounting.events import full_state_events
 from flurm.api.records import job_infos
-from flurm.bridge.shown.resources import format_tres_memory
-from flurm.client import texts
+from flurm.bridge.info.resources import format_tres_memory
+from flurm.client import formatting
 from flurm.core.effects import Done, Submitted
 from flurm.core.records.enums import Refusal
 from flurm.core.records.tables import put_job
@@ -41,8 +41,8 @@ def assert_jobs_reportable(site):
             assert b"cannot be shown" not in (body if isinstance(body, bytes) else encode_body(msg_type, body, version))
     for job_id in site.cluster.jobs:
         site.cancel(job_id)
-        completion.format_filetxt_line(
-            completion.with_owner_names(completion.collect_jobcomp_fields(site.cluster, site.job(job_id)))
+        jobcomp.format_filetxt_line(
+            jobcomp.with_owner_names(jobcomp.collect_jobcomp_fields(site.cluster, site.job(job_id)))
         )
 
 
@@ -87,7 +87,7 @@ def test_job_updated_to_extreme_value_is_reportable(fields):
 
 
 def test_out_of_range_timestamp_is_shown_as_unknown():
-    assert texts.format_time(MAX_64) == texts.format_time(-MAX_64) == "Unknown"
+    assert formatting.format_time(MAX_64) == formatting.format_time(-MAX_64) == "Unknown"
 
 
 def test_jobs_with_huge_billing_are_reportable():

@@ -1,6 +1,6 @@
 """Tests of a job's eligible time, from which its queue wait is counted."""
 
-from flurm.bridge.shown.jobs import has_unknown_eligible_time
+from flurm.bridge.info.jobs import has_unknown_eligible_time
 from protocol import messages as wire
 from protocol.constants import MessageType
 from tests.scheduling.site import SchedulingSite

@@ -2,12 +2,12 @@
 
 import pytest
 
-from actors.node_daemon import messages as m
-from actors.node_daemon import reports
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.steps import StepSpec
-from flurm.node.spec import MeasuredUsage, StepEnded, StepKey
+from flurm.flurmd import messages as m
+from flurm.flurmd import reports
+from flurm.node.launch.spec import MeasuredUsage, StepEnded, StepKey
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType
 from protocol.messages import StepComplete

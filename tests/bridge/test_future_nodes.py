@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from flurm.bridge.info.nodes import node_alias_list, node_info
 from flurm.bridge.replies import ResponseForm, to_wire
-from flurm.bridge.shown.nodes import node_alias_list, node_info
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected

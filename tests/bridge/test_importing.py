@@ -5,21 +5,21 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from flurm.accounting.chronicle import full_state_events
+from flurm.accounting.events import full_state_events
 from flurm.bridge.context import Context
-from flurm.bridge.importing.cluster import login_environment
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.nodes import NodeLoad, node_info
 from flurm.bridge.nodes import reports as node_reports
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.nodes import NodeLoad, node_info
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.apply import apply
 from flurm.core.effects import LaunchBatch, Rejected, TerminateJob
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.enums import JobState, NodeFlag, PartitionState, Reason, Refusal
 from flurm.core.records.jobs import HIGHEST_PRIORITY
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding_effects
+from flurm.migrate.convert.cluster import login_environment
 from protocol.constants import NICE_OFFSET, NO_VAL, JobReason
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import JobFlag as BitFlag

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from flurm.bridge.importing.states import convert_node
+from flurm.bridge.info.nodes import node_info
+from flurm.bridge.info.partitions import partition_info
 from flurm.bridge.jobs.fields import spec_to_info
 from flurm.bridge.nodes.credentials import sluid_of
-from flurm.bridge.shown.nodes import node_info
-from flurm.bridge.shown.partitions import partition_info
 from flurm.core.records.nodes import CREATED, Switch
+from flurm.migrate.convert.nodes_partitions import convert_node
 from protocol.constants import (
     INFINITE16,
     MEM_PER_CPU,

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.info.nodes import node_info
 from flurm.core.apply import apply
 from flurm.core.records.enums import NodeFlag
 from tests.bridge.importing import make_idle_cluster, run_import

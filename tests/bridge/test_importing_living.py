@@ -8,22 +8,22 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from flurm.bridge.importing import states
-from flurm.bridge.importing.answers import SlurmSnapshot
-from flurm.bridge.importing.cluster import convert_cluster
-from flurm.bridge.importing.terms import with_one_qos
-from flurm.bridge.shown.nodes import node_info
-from flurm.bridge.shown.partitions import partition_info
+from flurm.bridge.info.nodes import node_info
+from flurm.bridge.info.partitions import partition_info
 from flurm.core import commands as c
 from flurm.core.apply import apply
-from flurm.core.jobs import warning
-from flurm.core.places.wanted import tasks_scale_with_nodes
+from flurm.core.jobs import warning_signal
 from flurm.core.policy.tres import WALL
 from flurm.core.policy.usage import raw_usage
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import BILLING, CPU
+from flurm.core.select.request import tasks_scale_with_nodes
+from flurm.migrate.convert import nodes_partitions
+from flurm.migrate.convert.cluster import convert_cluster
+from flurm.migrate.convert.limits import with_one_qos
+from flurm.migrate.convert.snapshot import SlurmSnapshot
 from protocol import messages as wire
 from protocol.constants import NO_VAL, WARN_SENT, JobFlag, JobReason, JobStateFlag, PartitionFlag
 from protocol.messages.stepmgr import AcctPolicyLimit
@@ -246,7 +246,7 @@ def test_warning_signal_is_not_sent_twice():
         cluster = run_import(
             [running_job_info(70000)], saved=make_saved_jobs(warn_signal=10, warn_time=550, warn_flags=flags)
         ).cluster
-        return warning.is_due(cluster, cluster.jobs[70000], NOW_S)
+        return warning_signal.is_due(cluster, cluster.jobs[70000], NOW_S)
 
     assert (is_due(1), is_due(1 | WARN_SENT)) == (True, False)
 
@@ -359,7 +359,7 @@ def test_gres_counts_changed_by_admin_are_imported(gres, flags, expected):
     cluster = importing.make_idle_cluster()
     node = cluster.nodes["n1"].with_(gres="gpu:2,scratch:1024")
     info = replace(node_info(node.with_(flags=NodeFlag(flags)), None), gres=gres)
-    assert states.convert_node(info, node, cluster).gres == expected
+    assert nodes_partitions.convert_node(info, node, cluster).gres == expected
 
 
 def test_partition_nodeset_admits_dynamic_nodes_with_its_feature():

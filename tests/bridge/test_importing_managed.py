@@ -1,6 +1,6 @@
 """Tests of imported jobs whose steps are managed by Slurm's stepmgr on their first node."""
 
-from flurm.bridge.jobs.managed import reroute_to_stepmgr, stepmgr_to_forward_to
+from flurm.bridge.jobs.stepmgr import reroute_to_stepmgr, stepmgr_to_forward_to
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.jobs.targets import Target

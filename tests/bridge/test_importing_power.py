@@ -6,15 +6,15 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.bridge import configure
-from flurm.bridge.importing.answers import SlurmSnapshot
-from flurm.bridge.importing.cluster import convert_cluster
-from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.info.nodes import node_info
 from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.power import SuspendExclusions
 from flurm.core.recovery import outstanding_effects
+from flurm.migrate.convert.cluster import convert_cluster
+from flurm.migrate.convert.snapshot import SlurmSnapshot
 from protocol.constants import NO_VAL, NodeStateFlag
 from protocol.versions import Version
 from tests.bridge.importing import ENVIRONMENT, NOW_S, SCRIPT, running_job_info

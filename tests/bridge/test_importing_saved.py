@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.bridge.importing import saved
+from flurm.migrate.convert import job_state_file
 from tests.bridge.importing import pending_job_info, run_import, running_job_info
 from tests.bridge.recorded import DATA_DIR
 
 JOB_STATE = (DATA_DIR / "job_state-24.11").read_bytes()
-SAVED_JOBS = saved.parse_job_state_file(JOB_STATE)
+SAVED_JOBS = job_state_file.parse_job_state_file(JOB_STATE)
 SUBMITTED_S = SAVED_JOBS[70000].job_details.details_submit_time
 SCRIPT = b"#!/bin/sh\n./run $1\n"
 
@@ -61,4 +61,4 @@ def test_fields_missing_from_job_info_are_read_from_job_state():
     "data", [b"", JOB_STATE[:40], JOB_STATE[:-1], JOB_STATE.replace(b"\x2a\x00", b"\x26\x00", 1), b"x" + JOB_STATE]
 )
 def test_truncated_or_unsupported_file_yields_no_jobs(data):
-    assert saved.parse_job_state_file(data) == {}
+    assert job_state_file.parse_job_state_file(data) == {}

@@ -4,19 +4,19 @@ import itertools
 
 import pytest
 
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.bridge.context import Context
+from flurm.bridge.info.steps import step_layout
 from flurm.bridge.jobs import steps
-from flurm.bridge.nodes import answers, launch, orders
-from flurm.bridge.readable import sanitize_record
-from flurm.bridge.shown.steps import step_layout
+from flurm.bridge.nodes import control_messages, launch, return_codes
+from flurm.bridge.sanitize import sanitize_record
 from flurm.config.records import Config
 from flurm.core.effects import SignalJob
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeShare, Script
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.resources import Resources
-from flurm.node.from_wire import launch_spec
+from flurm.node.launch.from_wire import launch_spec
 from protocol.codec import decode_body, encode_body
 from protocol.constants import EXTERN_STEP, NO_VAL, MessageType
 from protocol.errno import Errno
@@ -59,7 +59,7 @@ def fake_alice_identity(monkeypatch):
     identity = UserIdentity(
         uid=ALICE, gid=ALICE, pw_name="alice", pw_gecos="", pw_dir="/home/alice", pw_shell="/bin/sh", gids=[ALICE]
     )
-    monkeypatch.setattr(users, "identity_of", lambda uid, gid: identity)
+    monkeypatch.setattr(name_service, "identity_of", lambda uid, gid: identity)
 
 
 def rebuild_recorded_job(release, step, credential, blobs, array=None) -> Job:
@@ -150,7 +150,7 @@ def test_termination_matches_slurmctld(release, step):
         job = rebuild_recorded_job(release, step, reference.slurm_cred.credential, FakeBlobStore())
         job = job.with_(state=JobState.COMPLETED, start_s=reference.start_time, end_s=reference.time)
         version = VERSIONS[release]
-        msg_type, record = orders.build_termination(
+        msg_type, record = control_messages.build_termination(
             job.id, job, state.nodes[node], version=version, now_s=reference.time, cluster=state
         )
         assert msg_type == MessageType.REQUEST_TERMINATE_JOB
@@ -169,7 +169,7 @@ def test_launch_and_termination_encode_for_every_version(version):
     assert (actual.script, actual.nodes, actual.cred_version) == (reference.script, "n[1-2]", version)
     assert actual.cred.credential.job_core_bitmap == reference.cred.credential.job_core_bitmap
     for known_job in (job, None):
-        msg_type, record = orders.build_termination(
+        msg_type, record = control_messages.build_termination(
             7, known_job, state.nodes["n1"], version=version, now_s=1, cluster=state
         )
         assert decode_body(msg_type, encode_body(msg_type, record, version), version).step_id.job_id == 7
@@ -284,7 +284,9 @@ def test_launch_exports_tasks_per_node_for_newer_slurmd(inherited):
 
 
 def test_unknown_job_is_aborted():
-    msg_type, record = orders.build_termination(9, None, make_recorded_cluster().nodes["n2"], version=0x2600, now_s=5)
+    msg_type, record = control_messages.build_termination(
+        9, None, make_recorded_cluster().nodes["n2"], version=0x2600, now_s=5
+    )
     assert (msg_type, record.step_id.job_id, record.nodes) == (MessageType.REQUEST_ABORT_JOB, 9, "n2")
 
 
@@ -299,7 +301,7 @@ def test_unknown_job_is_aborted():
 def test_termination_carries_final_job_state(state, msg_type, sent_state):
     reference = recorded_message("22.05", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH")
     job = rebuild_recorded_job("22.05", "sbatch-plain", reference.cred.credential, FakeBlobStore()).with_(state=state)
-    actual_type, record = orders.build_termination(
+    actual_type, record = control_messages.build_termination(
         job.id, job, make_recorded_cluster().nodes["n1"], version=0x2600, now_s=5
     )
     assert (actual_type, record.job_state) == (msg_type, sent_state)
@@ -319,30 +321,33 @@ def test_termination_carries_final_job_state(state, msg_type, sent_state):
     ],
 )
 def test_launch_response_is_classified_by_return_code(code, error, retry, drains):
-    outcome = answers.parse_launch_response(MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
+    outcome = return_codes.parse_launch_response(MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
     assert (outcome.error is not None, outcome.retry, outcome.drains) == (error, retry, drains)
-    assert answers.parse_launch_response(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(return_code=code)) == outcome
+    assert (
+        return_codes.parse_launch_response(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(return_code=code))
+        == outcome
+    )
 
 
 def test_unexpected_launch_response_is_retried():
-    assert answers.parse_launch_response(MessageType.RESPONSE_PING_SLURMD, None).retry
+    assert return_codes.parse_launch_response(MessageType.RESPONSE_PING_SLURMD, None).retry
 
 
 def test_already_complete_response_is_recognized():
     rc = MessageType.RESPONSE_SLURM_RC
-    assert answers.is_already_complete(rc, ReturnCode(return_code=Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE))
-    assert not answers.is_already_complete(rc, ReturnCode())
-    assert not answers.is_already_complete(rc, None)
+    assert return_codes.is_already_complete(rc, ReturnCode(return_code=Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE))
+    assert not return_codes.is_already_complete(rc, ReturnCode())
+    assert not return_codes.is_already_complete(rc, None)
 
 
 def test_signal_requests_match_slurmctld():
     reference = recorded_message("22.05", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH")
     job = rebuild_recorded_job("22.05", "sbatch-plain", reference.cred.credential, FakeBlobStore()).with_(id=18)
-    to_steps = orders.build_signal(job, SignalJob(18, ("n1",), 18), version=0x2600)
-    to_batch = orders.build_signal(job, SignalJob(18, ("n1",), 18, batch_only=True), version=0x2600)
+    to_steps = control_messages.build_signal(job, SignalJob(18, ("n1",), 18), version=0x2600)
+    to_batch = control_messages.build_signal(job, SignalJob(18, ("n1",), 18, batch_only=True), version=0x2600)
     assert to_steps == recorded_message("22.05", "scancel-signal", "REQUEST_SIGNAL_TASKS")
     assert to_batch == recorded_message("22.05", "scancel-batch-signal", "REQUEST_SIGNAL_TASKS")
-    assert orders.build_signal(job, SignalJob(18, ("n1",), 15, whole_job=True), version=0x2600).flags == 8
+    assert control_messages.build_signal(job, SignalJob(18, ("n1",), 15, whole_job=True), version=0x2600).flags == 8
 
 
 def test_current_job_size_overrides_variables_from_sbatch():

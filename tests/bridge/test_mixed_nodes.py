@@ -2,8 +2,8 @@
 
 import pytest
 
+from flurm.bridge.info.steps import build_allocation_record
 from flurm.bridge.nodes import launch
-from flurm.bridge.shown.steps import build_allocation_record
 from flurm.config import Config
 from flurm.config.records import ControllerAddress
 from flurm.core.records.jobs import X11

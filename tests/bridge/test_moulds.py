@@ -11,18 +11,19 @@ from dataclasses import replace
 import pytest
 from immutables import Map
 
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.bridge.context import Context
-from flurm.bridge.readable import sanitize_record
-from flurm.bridge.shown import kept as kept_forms
-from flurm.bridge.shown import moulds
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.kept import ListingFilter, ResponseCache
-from flurm.bridge.shown.which_jobs import in_listing_order, is_hidden
+from flurm.bridge.info import job_templates
+from flurm.bridge.info import response_cache as kept_forms
+from flurm.bridge.info.job_filter import in_listing_order, is_hidden
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.response_cache import ListingFilter, ResponseCache
+from flurm.bridge.sanitize import sanitize_record
 from flurm.config.records import Config
-from flurm.core.records.buffers import BufferStage, BurstBuffer
+from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.federation import JobFederationState
 from flurm.core.records.gres import Grant
 from flurm.core.records.jobs import (
     Allocation,
@@ -37,7 +38,6 @@ from flurm.core.records.jobs import (
 )
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_new_jobs
-from flurm.core.records.ties import JobFederationState
 from protocol.auth.k12 import body_digest
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType, ShowFlag
@@ -152,11 +152,13 @@ def test_every_field_of_a_job_is_varied():
 @pytest.mark.parametrize("version", Version, ids=lambda version: version.name)
 def test_template_encoding_matches_direct_encoding(version, seed, monkeypatch):
     rng = random.Random(f"{version} {seed}")
-    monkeypatch.setattr(moulds.JobEncoder, "_encode_directly", None)  # Disable the fallback, which would hide failures.
+    monkeypatch.setattr(
+        job_templates.JobEncoder, "_encode_directly", None
+    )  # Disable the fallback, which would hide failures.
     for flags in (0, int(ShowFlag.DETAIL)):
         jobs = random_jobs(rng, 4)
         cluster = put_new_jobs(random_cluster(rng), jobs)
-        encoded = moulds.JobEncoder(version, flags).encode(cluster, LOOKUP_USER_NAME, jobs)
+        encoded = job_templates.JobEncoder(version, flags).encode(cluster, LOOKUP_USER_NAME, jobs)
         for job, actual, expected in zip(jobs, encoded, encode_directly(cluster, jobs, version, flags), strict=True):
             assert actual == expected, job
 
@@ -164,7 +166,7 @@ def test_template_encoding_matches_direct_encoding(version, seed, monkeypatch):
 @pytest.mark.parametrize("version", [Version.V22_05, NEWEST])
 def test_unencodable_job_is_flagged_and_others_are_listed(version):
     bad_job, good_job = Job(1, twin.SPEC, Script(name="odd"), priority=1 << 40), Job(2, twin.SPEC, priority=5)
-    first, second = moulds.JobEncoder(version, 0).encode(
+    first, second = job_templates.JobEncoder(version, 0).encode(
         sent.make_recorded_cluster(), LOOKUP_USER_NAME, [bad_job, good_job]
     )
     info = unpack(JobInfo, first, version)
@@ -195,7 +197,7 @@ def expected_listing(context: Context, flags: int, user_id: int | None) -> bytes
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("version", Version, ids=lambda version: version.name)
 def test_cached_listing_matches_direct_encoding_as_jobs_change(version, seed, monkeypatch):
-    monkeypatch.setattr(users, "groups_of", lambda uid: frozenset(["staff"] if uid == ALICE else []))
+    monkeypatch.setattr(name_service, "groups_of", lambda uid: frozenset(["staff"] if uid == ALICE else []))
     rng, cache = random.Random(f"{version} {seed}"), ResponseCache()
     empty, arrivals = random_cluster(rng), rng.sample(random_jobs(rng, 4)[3:], 60)
     arrivals[::3] = [job.with_(spec=job.spec.with_(user_id=BOB)) for job in arrivals[::3]]
@@ -220,13 +222,13 @@ def test_cached_listing_matches_direct_encoding_as_jobs_change(version, seed, mo
 @pytest.fixture
 def encoded_job_ids(monkeypatch):
     """Return a list that collects the ID of every job that is encoded."""
-    ids, original = [], moulds.JobEncoder.encode
+    ids, original = [], job_templates.JobEncoder.encode
 
     def record_and_encode(self, cluster, names, jobs):
         ids.extend(job.id for job in jobs)
         return original(self, cluster, names, jobs)
 
-    monkeypatch.setattr(moulds.JobEncoder, "encode", record_and_encode)
+    monkeypatch.setattr(job_templates.JobEncoder, "encode", record_and_encode)
     return ids
 
 
@@ -249,7 +251,7 @@ def test_only_changed_jobs_are_encoded_again(encoded_job_ids):
 
 
 def test_concurrent_request_waits_for_same_listing_and_blocks_no_other(encoded_job_ids, monkeypatch):
-    cluster, cache, bodies, original = make_cluster_with_jobs(5), ResponseCache(), [], moulds.JobEncoder.encode
+    cluster, cache, bodies, original = make_cluster_with_jobs(5), ResponseCache(), [], job_templates.JobEncoder.encode
 
     def list_all():
         bodies.append(cache.encode_all_jobs(cluster, NEWEST, 0, 5, 0, LOOKUP_USER_NAME))
@@ -262,7 +264,7 @@ def test_concurrent_request_waits_for_same_listing_and_blocks_no_other(encoded_j
         return original(*args)
 
     second = threading.Thread(target=list_all)
-    monkeypatch.setattr(moulds.JobEncoder, "encode", encode_with_concurrent_requests)
+    monkeypatch.setattr(job_templates.JobEncoder, "encode", encode_with_concurrent_requests)
     list_all()
     second.join()
     assert (len(encoded_job_ids), bodies[0]) == (5, bodies[1])
@@ -313,5 +315,5 @@ def test_change_dated_before_listing_but_committed_after_is_reported():
 def test_non_utf8_name_and_work_dir_are_listed_unchanged():
     sanitize_record(record := JobDescription(name="caf\udce9", work_dir="/gr\udcfcn"))
     job = Job(1, twin.SPEC, Script(name=record.name, work_dir=record.work_dir))
-    (encoded,) = moulds.JobEncoder(NEWEST, 0).encode(sent.make_recorded_cluster(), LOOKUP_USER_NAME, [job])
+    (encoded,) = job_templates.JobEncoder(NEWEST, 0).encode(sent.make_recorded_cluster(), LOOKUP_USER_NAME, [job])
     assert b"caf\xe9\0" in encoded and b"/gr\xfcn\0" in encoded

@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from flurm.bridge.calls import ManagerCall
+from flurm.bridge.handler_results import ManagerCall
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.steps import build_allocation_record, job_states
 from flurm.bridge.jobs import steps
 from flurm.bridge.nodes import launch
 from flurm.bridge.nodes.credentials import sluid_of
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.steps import build_allocation_record, job_states
 from flurm.core.effects import StepCreated
-from flurm.core.jobs.step_tasks import ARBITRARY
 from flurm.core.records.enums import Refusal
+from flurm.core.steps.distribution import ARBITRARY
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL
 from protocol.constants import MessageType as M

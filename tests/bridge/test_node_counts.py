@@ -2,8 +2,8 @@
 
 import pytest
 
+from flurm.bridge.info.jobs import job_info
 from flurm.bridge.nodes.credentials import task_count
-from flurm.bridge.shown.jobs import job_info
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from protocol.constants import JobFlag

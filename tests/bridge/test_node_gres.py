@@ -5,17 +5,17 @@ The GRES reports were recorded from slurmd 22.05 and 24.11 with `NodeName=n1 Gre
 
 import pytest
 
-from actors.node_daemon import registration
-from actors.node_daemon.settings import build_flurmd_settings
 from flurm.bridge.nodes import gres as node_gres
 from flurm.config import Config, SlurmdConfig
-from flurm.core.nodes import equipment
+from flurm.core.nodes import gres_validation
 from flurm.core.records.gres import parse_node_gres
 from flurm.core.records.nodes import Node
+from flurm.flurmd import registration
+from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node import inventory
-from flurm.node.cards.card import build_gres_report
-from flurm.node.cards.conf import load_gres_devices
-from flurm.node.cards.detect import GpuHost
+from flurm.node.gres.conf import load_gres_devices
+from flurm.node.gres.detect import GpuHost
+from flurm.node.gres.device import build_gres_report
 from protocol.codec import pack
 from protocol.versions import Version
 
@@ -26,7 +26,7 @@ GRES = "gpu:a100:2,craynic:3"
 
 def drain_reason(gres, report, version):
     """Return the drain reason for a node configured with `gres` that sends `report`, or None if valid."""
-    return equipment.validate(Node("n1", 0, gres=gres), node_gres.parse_registered_devices(report, version))
+    return gres_validation.validate(Node("n1", 0, gres=gres), node_gres.parse_registered_devices(report, version))
 
 
 def encode_gres_report(version: int, *records: str) -> bytes:

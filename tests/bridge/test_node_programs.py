@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.nodes.programs import health_check_schedule, launches_prologs
+from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, launches_prologs
 from flurm.config import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState

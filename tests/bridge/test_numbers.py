@@ -2,12 +2,15 @@
 
 import pytest
 
-from flurm.config import show_fields
-from flurm.core.jobs import lifecycle, step_ends
-from flurm.core.places import wanted
-from flurm.core.policy import terms
+from flurm.config import option_codes
+from flurm.core.jobs import lifecycle
+from flurm.core.policy import effective_limits
 from flurm.core.records import enums, record, steps, triggers
-from flurm.node import error_numbers, spec, stepd
+from flurm.core.select import request
+from flurm.core.steps import completion
+from flurm.node import error_numbers
+from flurm.node.launch import spec
+from flurm.node.stepd import manager
 from protocol import constants, field_constants
 from protocol.dbd_constants import QosFlag
 from protocol.errno import Errno
@@ -40,11 +43,11 @@ def test_job_states_match_wire_values():
     [
         (error_numbers, Errno, [name for name in vars(error_numbers) if name.isupper()]),
         (spec, constants, ["BATCH_STEP", "EXTERN_STEP", "NO_VAL", "MEM_PER_CPU"]),
-        (show_fields, constants, ["NO_VAL16", "NO_VAL", "INFINITE", "MEM_PER_CPU"]),
-        (step_ends, constants, ["EXTERN_STEP"]),
-        (wanted, constants.JobFlag, ["SPREAD_JOB", "USE_MIN_NODES"]),
-        (terms, QosFlag, ["DENY_LIMIT", "OVER_PART_QOS", "NO_DECAY", "USAGE_FACTOR_SAFE", "RELATIVE"]),
-        (stepd, lifecycle, ["OUT_OF_MEMORY"]),
+        (option_codes, constants, ["NO_VAL16", "NO_VAL", "INFINITE", "MEM_PER_CPU"]),
+        (completion, constants, ["EXTERN_STEP"]),
+        (request, constants.JobFlag, ["SPREAD_JOB", "USE_MIN_NODES"]),
+        (effective_limits, QosFlag, ["DENY_LIMIT", "OVER_PART_QOS", "NO_DECAY", "USAGE_FACTOR_SAFE", "RELATIVE"]),
+        (manager, lifecycle, ["OUT_OF_MEMORY"]),
     ],
 )
 def test_constants_with_same_name_have_same_value(module, source, names):
@@ -54,6 +57,6 @@ def test_constants_with_same_name_have_same_value(module, source, names):
 def test_differently_named_core_constants_match_wire_values():
     assert record.UNLIMITED == constants.INFINITE
     assert steps.INTERACTIVE == constants.INTERACTIVE_STEP
-    assert wanted.ENFORCE_BINDING == constants.JobFlag.GRES_ENFORCE_BIND
-    assert wanted.DISABLE_BINDING == constants.JobFlag.GRES_DISABLE_BIND
+    assert request.ENFORCE_BINDING == constants.JobFlag.GRES_ENFORCE_BIND
+    assert request.DISABLE_BINDING == constants.JobFlag.GRES_DISABLE_BIND
     assert lifecycle._SPANK_ERRORS == (Errno.SLURM_PLUGIN_NAME_INVALID, Errno.ESLURMD_EXECVE_FAILED)

@@ -2,23 +2,23 @@
 
 import pytest
 
-from flurm.accounting.chronicle.nodes import cluster_tres_record
+from flurm.accounting.events.nodes import cluster_tres_record
 from flurm.bridge import configure
+from flurm.bridge.info import licenses
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.nodes import node_info
+from flurm.bridge.info.partitions import partition_info
 from flurm.bridge.nodes import launch
-from flurm.bridge.shown import licenses
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.nodes import node_info
-from flurm.bridge.shown.partitions import partition_info
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import Done
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Refusal
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import SharedResource
-from flurm.node.from_wire import job_info_from_credential
-from flurm.node.programs import prolog_environment
+from flurm.node.launch.from_wire import job_info_from_credential
+from flurm.node.prolog_epilog import prolog_environment
 from protocol import messages as wire
 from protocol.codec import decode_body, encode_body
 from protocol.constants import INFINITE, NO_VAL, NodeStateFlag, SuspendOp

@@ -7,9 +7,9 @@ import pwd
 import msgspec
 import pytest
 
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.bridge.jobs import owner
-from flurm.bridge.jobs.hooks import JobView
+from flurm.bridge.jobs.job_submit_fields import JobView
 from flurm.core.apply import apply
 from flurm.core.commands import ApplyPlan, StartDecision
 from flurm.core.effects import Rejected
@@ -48,7 +48,7 @@ FORGED_IDS = [
 def fake_user_database(monkeypatch):
     """Make alice, a member of her own group and of group 3001, the only user known to the host."""
     entry = pwd.struct_passwd(("alice", "x", ALICE, ALICE, "", "/home/alice", "/bin/sh"))
-    monkeypatch.setattr(users, "_cache", {})
+    monkeypatch.setattr(name_service, "_cache", {})
     monkeypatch.setattr(pwd, "getpwuid", {ALICE: entry}.__getitem__)
     monkeypatch.setattr(grp, "getgrgid", {}.__getitem__)
     monkeypatch.setattr(os, "getgrouplist", lambda name, gid: [gid, 3001])

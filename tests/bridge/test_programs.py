@@ -8,20 +8,20 @@ import msgspec
 import pytest
 
 from flurm.bridge import configure
-from flurm.bridge.calls import ManagerCall
-from flurm.bridge.jobs import programs as job_programs
+from flurm.bridge.handler_results import ManagerCall
+from flurm.bridge.info import nodes as show_nodes
+from flurm.bridge.jobs import script_environment as job_programs
 from flurm.bridge.jobs.submission import mail_address
-from flurm.bridge.shown import nodes as show_nodes
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.apply import apply
-from flurm.core.around.programs import MAIL, RESERVATION, TRIGGER
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeShare, ProgramRun
 from flurm.core.records.resources import Resources
 from flurm.core.records.triggers import Trigger
+from flurm.core.scripts.prolog_epilog import MAIL, RESERVATION, TRIGGER
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from tests.bridge.sent import ALICE, CONFIG, ROOT, dispatch_request, make_recorded_cluster, make_request_context

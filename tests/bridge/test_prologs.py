@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.net import agent
-from actors.net.agent_tasks import TaskKind, is_task_needed, tasks_for_effect
 from flurm.bridge.configure import _build_settings
-from flurm.bridge.nodes import launch, orders, reports
-from flurm.bridge.nodes.programs import awaits_prologs
-from flurm.bridge.shown.jobs import reason_code
-from flurm.bridge.shown.steps import ready_bits
+from flurm.bridge.info.jobs import reason_code
+from flurm.bridge.info.steps import ready_bits
+from flurm.bridge.nodes import control_messages, launch, reports
+from flurm.bridge.nodes.prologs_health_checks import awaits_prologs
 from flurm.config import Config
+from flurm.controller.agent import node_rpcs
+from flurm.controller.agent.tasks import TaskKind, is_task_needed, tasks_for_effect
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Settings
@@ -86,10 +86,10 @@ def register_node(world, node, **facts):
 
 def acknowledge_prolog_launch(world, job_id, node, monkeypatch):
     """Simulate a node that accepts the prolog launch request, and apply the resulting commands."""
-    monkeypatch.setattr(agent.launch, "prolog_launch", lambda *_, **__: None)
+    monkeypatch.setattr(node_rpcs.launch, "prolog_launch", lambda *_, **__: None)
     env = SimpleNamespace(clock=time, config=Config(), node_uids={}, authority=SimpleNamespace(launch_signer=None))
-    exchange = agent.TaskRun(
-        agent.AgentTask(TaskKind.PROLOG, node, job_id), 0, world.cluster, env, (results := []).append
+    exchange = node_rpcs.TaskRun(
+        node_rpcs.AgentTask(TaskKind.PROLOG, node, job_id), 0, world.cluster, env, (results := []).append
     )
     exchange.advance()
     exchange.advance(SimpleNamespace(msg_type=MessageType.RESPONSE_SLURM_RC, body=wire.ReturnCode()))
@@ -157,7 +157,7 @@ def test_prolog_and_epilog_of_component_carry_het_job_id():
     world, job_id = start_two_node_job()
     job, common_args = world.job(job_id).with_(het_components=(9, job_id)), {"version": Version.V24_11, "now_s": 1}
     assert launch.prolog_launch(job, world.cluster, config=Config(), signer=None, **common_args).het_job_id == 9
-    assert orders.build_termination(job_id, job, world.node("n1"), **common_args)[1].het_job_id == 9
+    assert control_messages.build_termination(job_id, job, world.node("n1"), **common_args)[1].het_job_id == 9
 
 
 @pytest.mark.keys("PrologFlags.DeferBatch")
@@ -165,10 +165,12 @@ def test_prolog_and_epilog_of_component_carry_het_job_id():
 def test_with_deferbatch_the_script_waits_for_the_prologs_of_all_nodes(flags, waits, monkeypatch):
     world, job = start_two_node_job()
     complete_prolog(world, job, "n1")
-    monkeypatch.setattr(agent.owner, "check_job_group", lambda *_: None)
-    monkeypatch.setattr(agent.output_folder, "should_wait_for_directory", lambda *_: True)  # The next check.
+    monkeypatch.setattr(node_rpcs.owner, "check_job_group", lambda *_: None)
+    monkeypatch.setattr(node_rpcs.output_folder, "should_wait_for_directory", lambda *_: True)  # The next check.
     env = SimpleNamespace(clock=time, config=Config(prolog_flags=frozenset({flags.lower()})), node_uids={})
-    agent.TaskRun(agent.AgentTask(TaskKind.LAUNCH, "n1", job), 0, world.cluster, env, (results := []).append).advance()
+    node_rpcs.TaskRun(
+        node_rpcs.AgentTask(TaskKind.LAUNCH, "n1", job), 0, world.cluster, env, (results := []).append
+    ).advance()
     assert results[0].error == (
         "the job's prolog is still running" if waits else "the job's output directory does not exist yet"
     )

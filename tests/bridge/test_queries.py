@@ -9,9 +9,9 @@ import pytest
 from immutables import Map
 
 from flurm.bridge.context import Context
+from flurm.bridge.info.response_cache import MAX_RECORDS_PER_JOB, ResponseCache
+from flurm.bridge.info.stats import Counters
 from flurm.bridge.requests import TABLE, ServedBy
-from flurm.bridge.shown.kept import MAX_RECORDS_PER_JOB, ResponseCache
-from flurm.bridge.shown.stats import Counters
 from flurm.config.records import Config, PartitionConfig
 from flurm.core import snapshot
 from flurm.core.records.enums import Reason

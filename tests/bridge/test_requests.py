@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from flurm.bridge import requests
-from flurm.bridge.calls import ManagerCall
+from flurm.bridge.admin_requests import Reconfigure, SetLogLevel, Shutdown
+from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs.control import jobs_to_change
-from flurm.bridge.orders import Reconfigure, SetLogLevel, Shutdown
 from flurm.bridge.replies import ResponseForm, errno_of_unavailable, rc_response
 from flurm.core import commands as c
 from flurm.core.apply import apply
@@ -22,7 +22,7 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NICE_OFFSET, NO_VAL, JobStateFlag, KillFlag, MessageType
-from protocol.nothing_left import BatchCompletionInfo
+from protocol.flurm_extensions import BatchCompletionInfo
 from tests.bridge.sent import (
     ALICE,
     BOB,

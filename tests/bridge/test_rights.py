@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from flurm.bridge.authorization import Role
 from flurm.bridge.context import Context
 from flurm.bridge.replies import errno_for
 from flurm.bridge.requests import TABLE, authorize_rpc
-from flurm.bridge.rights import Role
 from flurm.config.records import Config
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster, Settings

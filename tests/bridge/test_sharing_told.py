@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.jobs.programs import _job_variables
+from flurm.bridge.jobs.script_environment import _job_variables
 from flurm.bridge.nodes.credentials import job_credential
 from protocol.constants import JobShared, MessageType
 from protocol.messages import JobDescription

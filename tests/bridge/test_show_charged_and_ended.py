@@ -3,9 +3,9 @@
 The expected values are those of slurmctld 22.05 with slurmdbd.
 """
 
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.nodes import node_info, wire_node_state
-from flurm.bridge.states import format_node_state, with_cpu_usage
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.nodes import node_info, wire_node_state
+from flurm.bridge.state_names import format_node_state, with_cpu_usage
 from flurm.core.commands import SuspendJob
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.enums import NodeFlag

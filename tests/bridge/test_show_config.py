@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.bridge.shown.config import build_info
+from flurm.bridge.info.config import build_info
 from flurm.config import load
 from tests.bridge import recorded
 from tests.slurm.slurm_conf import slurm_conf

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.accounting.completion import collect_jobcomp_fields
+from flurm.accounting.jobcomp import collect_jobcomp_fields
+from flurm.bridge.info.job_filter import in_listing_order, is_hidden
+from flurm.bridge.info.jobs import job_info, time_limit_min
+from flurm.bridge.info.resources import node_bits
 from flurm.bridge.jobs.fields import split_fields
-from flurm.bridge.shown.jobs import job_info, time_limit_min
-from flurm.bridge.shown.resources import node_bits
-from flurm.bridge.shown.which_jobs import in_listing_order, is_hidden
 from flurm.client.jobs import reason_or_nodes
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.bridge.shown.nodes import NodeLoad, hidden_nodes, nodes_response, one_node_response, wire_node_state
-from flurm.bridge.shown.partitions import in_configured_order, partition_info, partitions_response
-from flurm.bridge.shown.resources import format_tres_amounts, format_tres_memory
-from flurm.bridge.states import format_node_state, with_cpu_usage
+from flurm.bridge.info.nodes import NodeLoad, hidden_nodes, nodes_response, one_node_response, wire_node_state
+from flurm.bridge.info.partitions import in_configured_order, partition_info, partitions_response
+from flurm.bridge.info.resources import format_tres_amounts, format_tres_memory
+from flurm.bridge.state_names import format_node_state, with_cpu_usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node, Partition

@@ -2,8 +2,8 @@
 
 import pytest
 
-from flurm.bridge.shown import licenses as show_licenses
-from flurm.bridge.shown import topology as show_topology
+from flurm.bridge.info import licenses as show_licenses
+from flurm.bridge.info import topology as show_topology
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, JobSpec

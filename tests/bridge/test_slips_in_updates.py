@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.shown.jobs import job_info
+from flurm.bridge.info.jobs import job_info
 from flurm.core.commands import KillJob
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target, parse_array

@@ -2,9 +2,9 @@
 
 import pytest
 
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.core.effects import Done, Rejected
-from flurm.sched.admission import has_allowed_group
+from flurm.sched.partition_access import has_allowed_group
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NodeStateFlag
 from protocol.constants import MessageType as M
@@ -55,7 +55,7 @@ def test_a_node_that_is_named_twice_is_resumed_once():
 
 @pytest.fixture
 def site_with_reservation(monkeypatch):
-    monkeypatch.setattr(users, "uid_of", {"alice": ALICE, "bob": BOB, "root": 0}.get)
+    monkeypatch.setattr(name_service, "uid_of", {"alice": ALICE, "bob": BOB, "root": 0}.get)
     site = SchedulingSite("NodeName=big1 Feature=big", nodes=4)
     site.reserve(in_s=600, nodes="n[1-2]", lists={"users": ("alice",), "accounts": ("physics",)})
     return site

@@ -5,8 +5,8 @@ import dataclasses
 import msgspec
 import pytest
 
-from flurm.bridge.calls import ManagerCall
-from flurm.bridge.orders import Notify, Show
+from flurm.bridge.admin_requests import Notify, Show
+from flurm.bridge.handler_results import ManagerCall
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.tables import put_job

@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 
 from flurm.bridge import step_ids
-from flurm.bridge.calls import ManagerCall
-from flurm.bridge.jobs import news, steps
-from flurm.bridge.nodes import orders
+from flurm.bridge.handler_results import ManagerCall
+from flurm.bridge.jobs import srun_messages, steps
+from flurm.bridge.nodes import control_messages
 from flurm.core import snapshot
 from flurm.core.apply import apply
 from flurm.core.effects import NotifySruns, Rejected, SignalJob
 from flurm.core.records.enums import Refusal
-from flurm.node.spec import StepKey
+from flurm.node.launch.spec import StepKey
 from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, MessageType, StepFlag
@@ -117,11 +117,14 @@ def test_cancelling_step_signals_each_component_by_its_own_id(job):
     running = job.cluster.jobs[job.id]
     signals = (effect for effect in job.effects if isinstance(effect, SignalJob))
     to_nodes = [
-        (effect.nodes, orders.build_signal(running, effect, version=Version.V24_11).step_id) for effect in signals
+        (effect.nodes, control_messages.build_signal(running, effect, version=Version.V24_11).step_id)
+        for effect in signals
     ]
     assert to_nodes == [(("n1",), job.wire_step_id(0, 0)), (("n2",), job.wire_step_id(0, 1))]
     calls = (effect for effect in job.effects if isinstance(effect, NotifySruns))
-    to_srun = [news.build_srun_messages(effect.event, job.id, effect.sruns[0][1], "", 0)[0][1] for effect in calls]
+    to_srun = [
+        srun_messages.build_srun_messages(effect.event, job.id, effect.sruns[0][1], "", 0)[0][1] for effect in calls
+    ]
     assert to_srun == [job.wire_step_id(0, 0), job.wire_step_id(0, 1)]
 
 

@@ -5,16 +5,16 @@ The controller must relay completions to waiting slurmd parents and count all us
 
 import pytest
 
-from flurm.accounting.measured import to_wire
-from flurm.bridge.nodes import orders
+from flurm.accounting.step_usage import to_wire
+from flurm.bridge.nodes import control_messages
 from flurm.core.effects import ForwardStepCompletion
-from flurm.core.jobs.step_ends import EXTERN_STEP
-from flurm.core.jobs.step_tree import subtrees_containing
+from flurm.core.records.step_usage import StepUsage
 from flurm.core.records.tables import put_job, put_node
-from flurm.core.records.used import StepUsage
+from flurm.core.steps.completion import EXTERN_STEP
+from flurm.core.steps.completion_tree import subtrees_containing
 from protocol.constants import MessageType
+from protocol.flurm_extensions import encode_run_marker
 from protocol.messages import JobAccounting, StepComplete, StepId
-from protocol.nothing_left import encode_run_marker
 from protocol.versions import Version
 from tests.bridge.sent import dispatch_request
 from tests.bridge.test_steps import make_step_context
@@ -96,7 +96,7 @@ def test_relayed_completion_has_no_usage_or_status():
     job = MixedDaemonJob("sfsssss")
     job.end_step(job.wide_step, 1, 1, status=3 << 8)
     (effect,) = job.effects
-    record = orders.build_subtree_complete(job.job(job.id), effect, version=Version.V24_11)
+    record = control_messages.build_subtree_complete(job.job(job.id), effect, version=Version.V24_11)
     assert (record.range_first, record.range_last, record.step_rc, record.jobacct) == (1, 1, 0, JobAccounting())
 
 

@@ -10,19 +10,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from flurm.bridge.calls import ManagerCall
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs import steps
 from flurm.bridge.nodes import reports
 from flurm.bridge.replies import errno_for, rc_response
 from flurm.config.records import Config
-from flurm.core import machine
+from flurm.core import versions
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected, StepCreated
-from flurm.core.places.asks import gres_requests_of
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.tables import put_node
+from flurm.core.select.gres_request import gres_requests_of
 from protocol import messages as wire
 from protocol.auth import Authenticator
 from protocol.auth.identity import Signer
@@ -221,7 +221,7 @@ def test_invalid_or_unsupported_step_request_is_rejected(fields, refusal):
 def test_steps_are_unsupported_at_machine_version_1():
     cluster, job_id = make_two_node_job()
     cluster = cluster.with_(machine_version=1)
-    assert machine.supported_range()[1] > 1
+    assert versions.supported_range()[1] > 1
     assert request_step(make_step_request(), cluster, job_id)[1] == Rejected(Refusal.NOT_SUPPORTED)
 
 

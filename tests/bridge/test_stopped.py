@@ -1,7 +1,7 @@
 """Tests of a job's reported state between SIGSTOP and SIGCONT."""
 
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.states import format_job_state_compact
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.state_names import format_job_state_compact
 from protocol.versions import NEWEST
 from tests.core.world import World
 

@@ -7,24 +7,24 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from flurm.accounting import completion
-from flurm.accounting.registry.copying import fetch_registry_rows
+from flurm.accounting import jobcomp
+from flurm.accounting.registry.fetch import fetch_registry_rows
 from flurm.bridge import requests
-from flurm.bridge.buffers import calls
+from flurm.bridge.burst_buffer import script_calls
 from flurm.bridge.federation.descriptions import build_job_description, build_partial_description
-from flurm.bridge.importing import saved
-from flurm.bridge.importing.cluster import login_environment
-from flurm.bridge.jobs.programs import build_script_request
-from flurm.bridge.nodes import launch, orders, step_launch
+from flurm.bridge.jobs.script_environment import build_script_request
+from flurm.bridge.nodes import control_messages, launch, step_launch
 from flurm.bridge.nodes.credentials import job_credential
-from flurm.bridge.readable import sanitize_record
-from flurm.client import remembered
+from flurm.bridge.sanitize import sanitize_record
+from flurm.client import purged_jobs
 from flurm.core import snapshot
-from flurm.core.around.programs import MAIL, TRIGGER
-from flurm.core.records.buffers import BufferFunction
+from flurm.core.records.burst_buffer import BufferFunction
+from flurm.core.records.federation import JobFederationState
 from flurm.core.records.jobs import ProgramRun
 from flurm.core.records.registry import Registry
-from flurm.core.records.ties import JobFederationState
+from flurm.core.scripts.prolog_epilog import MAIL, TRIGGER
+from flurm.migrate.convert import job_state_file
+from flurm.migrate.convert.cluster import login_environment
 from protocol import messages as wire
 from protocol.codec import unpack
 from protocol.constants import DbdMessageType, MessageType
@@ -52,7 +52,7 @@ def cluster_and_job():
 
 
 def test_import_escapes_bytes_in_all_records():
-    saved_jobs = saved.parse_job_state_file(JOB_STATE)
+    saved_jobs = job_state_file.parse_job_state_file(JOB_STATE)
     saved_jobs[70000].job_details.details_argv = ["/w.sh", ORIGINAL]
     nodes = importing.recorded_responses("22.05", "idle", 0x2600)["nodes"]
     cluster = importing.run_import(
@@ -79,9 +79,9 @@ def test_controller_scripts_get_original_bytes(cluster_and_job):
         f"/{ORIGINAL}/x"
     ]
     assert (
-        completion.build_script_environment(
-            completion.with_owner_names(completion.collect_jobcomp_fields(cluster, job))
-        )["WORK_DIR"]
+        jobcomp.build_script_environment(jobcomp.with_owner_names(jobcomp.collect_jobcomp_fields(cluster, job)))[
+            "WORK_DIR"
+        ]
         == f"/{ORIGINAL}"
     )
 
@@ -89,7 +89,7 @@ def test_controller_scripts_get_original_bytes(cluster_and_job):
 def test_burst_buffer_script_gets_original_bytes(cluster_and_job):
     cluster, job = cluster_and_job
     job = job.with_(spec=job.spec.with_(burst_buffer=f"#BB_LUA %d/{ESCAPED}"), script=job.script.with_(digest=None))
-    call = calls.build_job_call(BufferFunction.DATA_IN, job, cluster, BLOBS.__getitem__)
+    call = script_calls.build_job_call(BufferFunction.DATA_IN, job, cluster, BLOBS.__getitem__)
     assert call.arguments[-1]["work_dir"] == f"/{ORIGINAL}"
     assert call.files["filled_in"].endswith(f" /{ORIGINAL}/{ORIGINAL}\n")
     assert call.files["script"].endswith(f"%d/{ORIGINAL}")
@@ -102,7 +102,7 @@ def test_node_prologs_and_plugins_get_original_bytes(cluster_and_job):
     messages = (
         launch.batch_launch(job, cluster, config=CONFIG, blobs=blobs, **common_args),
         launch.prolog_launch(job, cluster, config=CONFIG, **common_args),
-        orders.build_termination(job.id, job, cluster.nodes["n1"], **common_args)[1],
+        control_messages.build_termination(job.id, job, cluster.nodes["n1"], **common_args)[1],
     )
     assert [message.spank_job_env for message in messages] == [[f"A={ORIGINAL}"]] * 3
     credential = job_credential(job, cluster, 0, version=NEWEST)
@@ -147,7 +147,7 @@ def test_login_environment_of_imported_job_has_original_bytes(cluster_and_job):
 
 
 def test_paths_of_purged_job_have_original_bytes():
-    job = remembered._to_job_info(wire.DbJob(work_dir=ESCAPED, std_out=ESCAPED), SimpleNamespace(format_tres=str))
+    job = purged_jobs._to_job_info(wire.DbJob(work_dir=ESCAPED, std_out=ESCAPED), SimpleNamespace(format_tres=str))
     assert (job.work_dir, job.std_out) == (ORIGINAL, ORIGINAL)
 
 

@@ -6,18 +6,18 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from flurm.bridge.calls import ManagerCall
+from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs.fields import fields_from_desc
-from flurm.bridge.readable import sanitize_record
-from flurm.bridge.users import resolve_host_name
+from flurm.bridge.name_service import resolve_host_name
+from flurm.bridge.sanitize import sanitize_record
 from flurm.core.apply import apply
 from flurm.core.commands import SubmitJob, decode, encode
 from flurm.core.effects import Rejected, Submitted
 from flurm.core.jobs.targets import ArrayRequest
-from flurm.core.places.asks import TRES_FIELDS, GresRequest, gres_requests_of
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select.gres_request import TRES_FIELDS, GresRequest, gres_requests_of
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL64, MessageType
 from tests.bridge.sent import (
     ALICE,

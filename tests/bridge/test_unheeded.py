@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from flurm.bridge import unbuilt
+from flurm.bridge import unsupported
+from flurm.bridge.info.jobs import job_info
 from flurm.bridge.jobs.fields import FIELDS
-from flurm.bridge.shown.jobs import job_info
 from flurm.core.effects import Done
-from flurm.core.places import asks
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Switch
+from flurm.core.select import gres_request
 from protocol import messages as wire
 from protocol.constants import JobFlag, JobShared, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
 from protocol.constants import MessageType as M
@@ -20,7 +20,7 @@ from protocol.versions import NEWEST
 from tests.bridge.sent import make_job_description
 from tests.scheduling.site import SchedulingSite
 
-PACKAGE_DIR = Path(unbuilt.__file__).parents[1]
+PACKAGE_DIR = Path(unsupported.__file__).parents[1]
 READERS = {
     wire.JobDescription: "jobs/fields jobs/asked jobs/submission jobs/allocations jobs/control jobs/owner",
     wire.StepCreateRequest: "jobs/steps nodes/step_launch",
@@ -94,7 +94,7 @@ def exempt_names(reasons):
 @pytest.mark.parametrize("kind", READERS, ids=lambda kind: kind.__name__)
 def test_every_request_field_is_read_rejected_or_exempt(kind):
     read = {*re.findall(r'(?:\b(?:record|request)\.|")(\w+)', read_sources(READERS[kind]))}
-    rejected = {row.field for row in unbuilt.UNSUPPORTED_OPTIONS.get(kind, ())}
+    rejected = {row.field for row in unsupported.UNSUPPORTED_OPTIONS.get(kind, ())}
     assert {*kind.__struct_fields__} - read - rejected == exempt_names(UNREAD_FIELDS.get(kind, {})) - read
 
 
@@ -107,7 +107,7 @@ def test_every_request_flag_is_read_rejected_or_exempt(kind):
 def test_every_stored_job_field_is_used_or_exempt():
     directories = ("core", "sched", "bridge/nodes", "bridge/jobs")
     text = "".join(path.read_text() for directory in directories for path in (PACKAGE_DIR / directory).rglob("*.py"))
-    used = {*re.findall(r"\b(?:spec|script|wanted)\.(\w+)", text), *asks.TRES_FIELDS}
+    used = {*re.findall(r"\b(?:spec|script|wanted)\.(\w+)", text), *gres_request.TRES_FIELDS}
     assert {field.name for field in FIELDS} - used <= exempt_names(STORED_ONLY_FIELDS)
 
 
@@ -135,8 +135,10 @@ def test_unsupported_option_is_named_in_rejection(message, record, option):
 @pytest.mark.parametrize("fields", [{"segment_size": 2}, {"shared": JobShared.TOPO}])
 def test_block_options_are_rejected_only_with_block_topology(fields):
     flat = SchedulingSite().cluster.settings
-    assert unbuilt.check_supported(make_job_description(**fields), flat) is None
-    assert unbuilt.check_supported(make_job_description(**fields), flat.with_(switches=(Switch("b", block_size=2),)))
+    assert unsupported.check_supported(make_job_description(**fields), flat) is None
+    assert unsupported.check_supported(
+        make_job_description(**fields), flat.with_(switches=(Switch("b", block_size=2),))
+    )
 
 
 @pytest.mark.parametrize("text", ["license/matlab=1", "cpu=2,bogus=1"])

@@ -2,12 +2,12 @@
 
 import pytest
 
-from flurm.bridge.nodes import orders
-from flurm.bridge.shown.steps import build_allocation_record
+from flurm.bridge.info.steps import build_allocation_record
+from flurm.bridge.nodes import control_messages
 from flurm.core import commands as c
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import validation
 from flurm.core.records.enums import JobState, Reason, Refusal
-from flurm.node.from_wire import launch_spec
+from flurm.node.launch.from_wire import launch_spec
 from protocol import messages as wire
 from protocol.constants import JobStateFlag
 from protocol.constants import MessageType as M
@@ -34,7 +34,7 @@ def test_time_min_above_implicit_time_limit_is_rejected(names, time_min, is_reje
         make_job_description(partition=names, time_min=time_min),
         make_request_context(state=site.cluster),
     )
-    submitted = acceptance.validate_submission(
+    submitted = validation.validate_submission(
         site.cluster, dispatch_request(M.REQUEST_SUBMIT_BATCH_JOB, record, request_context).command
     )
     for reply in (submitted, site.send_rpc(M.REQUEST_JOB_WILL_RUN, record)):
@@ -45,7 +45,9 @@ def test_termination_of_requeued_job_reports_node_fail():
     world = World()
     job = world.start(min_nodes=2)
     world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n2", state="down", reason="dead"))
-    _, record = orders.build_termination(job, world.job(job), world.node("n1"), version=NEWEST, now_s=world.now_s)
+    _, record = control_messages.build_termination(
+        job, world.job(job), world.node("n1"), version=NEWEST, now_s=world.now_s
+    )
     assert record.job_state == JobState.NODE_FAIL | JobStateFlag.COMPLETING
     world.finish_epilogs(job)
     assert (world.state(job), world.job(job).reason) == (JobState.PENDING, Reason.NONE)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from actors.net.agent import tasks_for_effect
 from flurm.bridge import replies
-from flurm.bridge.nodes import for_all_nodes, launch, orders
+from flurm.bridge.nodes import control_messages, launch, shared_job_data
 from flurm.config.records import Config
+from flurm.controller.agent.node_rpcs import tasks_for_effect
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target
@@ -26,7 +26,9 @@ def start_wide_job(nodes):
 def build_node_requests(world, job_id, name):
     """Return the termination and prolog launch requests for one node of the job."""
     job, common_args = world.job(job_id), {"version": NEWEST, "now_s": world.now_s, "signer": None}
-    termination = orders.build_termination(job_id, job, world.node(name), cluster=world.cluster, **common_args)
+    termination = control_messages.build_termination(
+        job_id, job, world.node(name), cluster=world.cluster, **common_args
+    )
     return termination, launch.prolog_launch(job, world.cluster, config=Config(), **common_args)
 
 
@@ -76,7 +78,7 @@ def test_cached_node_requests_reflect_job_updates():
         world.update(job_id, **change)
         world.now_s += 1
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(for_all_nodes, "_MIN_CACHED_NODES", 100)
+            patch.setattr(shared_job_data, "_MIN_CACHED_NODES", 100)
             uncached = build_node_requests(world, job_id, "n1")
         assert build_node_requests(world, job_id, "n1") == uncached
     assert uncached[1].nodes == "n[1-18]"

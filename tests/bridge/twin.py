@@ -11,10 +11,10 @@ from typing import Any
 from immutables import Map
 
 from flurm.bridge.jobs.fields import split_fields
+from flurm.core.records.array_index import EMPTY_ARRAY_INDEX
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, PartitionState, Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Dependency, Job, JobSpec, NodeShare, Script
-from flurm.core.records.members import EMPTY_ARRAY_INDEX
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.resources import Resources
 from protocol.constants import JobFlag, MailFlag

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from flurm.bridge.shown.jobs import job_info
+from flurm.bridge.info.jobs import job_info
 from flurm.core import commands as c
 from flurm.core.effects import Done
-from flurm.core.jobs.deadlines import find_due_work
-from flurm.core.records.buffers import BufferFunction, BufferPool
+from flurm.core.jobs.timers import find_due_work
+from flurm.core.records.burst_buffer import BufferFunction, BufferPool
 from protocol.versions import NEWEST
 from tests.core.site import ConfiguredSite
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.bridge.buffers import directives, shown
+from flurm.bridge.burst_buffer import directives, info
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import submission
 from flurm.config import ConfigError, Machine, load
 from flurm.config.burst_buffer import burst_buffer_settings
 from flurm.core.effects import Rejected
-from flurm.core.records.buffers import BurstBufferSettings
+from flurm.core.records.burst_buffer import BurstBufferSettings
 from flurm.core.records.enums import Refusal
 from protocol.messages import JobDescription, JobDescriptionList
 from protocol.versions import NEWEST
@@ -110,7 +110,7 @@ def test_private_data_hides_buffers_of_other_users(lines, settings, visible):
     site = BurstBufferSite(*lines, **settings)
     site.submit_with_buffer(), site.submit_with_buffer(user=BOB)
     for uid, count in ((BOB, visible), (ROOT, 2)):
-        (plugin,) = shown.burst_buffer_info(None, make_context(site, uid))[1].bb_array
+        (plugin,) = info.burst_buffer_info(None, make_context(site, uid))[1].bb_array
         assert (len(plugin.buffers), len(plugin.use), plugin.use[-1].user_id__2) == (count, count, BOB)
 
 

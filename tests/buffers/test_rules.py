@@ -8,24 +8,24 @@ import pytest
 
 from flurm.bridge import configure
 from flurm.bridge.context import Context, LocalNameResolver
-from flurm.bridge.importing.buffers import import_buffer
+from flurm.bridge.info.jobs import job_info
 from flurm.bridge.jobs import allocations, queries
-from flurm.bridge.shown.jobs import job_info
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import LaunchBatch, RuleFailed
-from flurm.core.records.buffers import BufferPool, BufferPools
+from flurm.core.records.burst_buffer import BufferPool, BufferPools
 from flurm.core.records.enums import JobFlag, JobState, Refusal
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.tables import put_job
 from flurm.core.records.triggers import Trigger, TriggerKind
-from flurm.core.restoring import prepare_restored_state
+from flurm.core.restore import prepare_restored_state
+from flurm.migrate.convert.burst_buffers import import_buffer
+from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.plan import plan
 from flurm.sched.planner import Planner
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import queue_order
-from flurm.sched.why import explain_pending
 from protocol.errno import Errno
 from protocol.messages import AllocationInfoRequest
 from protocol.versions import NEWEST

@@ -10,13 +10,13 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from actors.net import buffer_script
-from actors.programs import buffers, runner
-from actors.programs.buffer_call import ARITY_IN_22_05
-from flurm.bridge.buffers import calls
+from flurm.bridge.burst_buffer import script_calls
 from flurm.bridge.context import Context
 from flurm.config import ConfigError
-from flurm.core.records.buffers import BufferFunction, BufferPool
+from flurm.controller.rpc import burst_buffer_script
+from flurm.controller.scripts import burst_buffer, runner
+from flurm.controller.scripts.buffer_call import ARITY_IN_22_05
+from flurm.core.records.burst_buffer import BufferFunction, BufferPool
 from flurm.core.records.enums import Refusal
 from protocol.messages import BurstBufferStatusRequest
 from protocol.versions import NEWEST
@@ -43,8 +43,12 @@ def context_with_script(directory: Path, text: str) -> Context:
 def call_lua(directory: Path, function: BufferFunction, text: str, timeout_s: int = 0):
     """Call a function of the script `text` for the sample job and return the resulting command."""
     context = context_with_script(directory, text)
-    request = calls.build_job_call(function, JOB, context.cluster, lambda digest: b"#!/bin/sh\n#BB_LUA %j \xff\n")
-    return calls.result_to_command(function, 1, buffer_script._call_script(request, timeout_s, context)[0], 0)
+    request = script_calls.build_job_call(
+        function, JOB, context.cluster, lambda digest: b"#!/bin/sh\n#BB_LUA %j \xff\n"
+    )
+    return script_calls.result_to_command(
+        function, 1, burst_buffer_script._call_script(request, timeout_s, context)[0], 0
+    )
 
 
 def test_function_receives_job_and_its_log_messages_are_forwarded(tmp_path):
@@ -71,13 +75,13 @@ def test_only_newer_script_gets_uid_and_gid_in_get_status(tmp_path, prelude, exp
     context = context_with_script(
         tmp_path, prelude + "function slurm_bb_get_status(...) return 0, table.concat({...}, ' ') end"
     )
-    _, response = buffer_script.BurstBufferScript().intercept(BurstBufferStatusRequest(["a", "b"]), None, context)
+    _, response = burst_buffer_script.BurstBufferScript().intercept(BurstBufferStatusRequest(["a", "b"]), None, context)
     assert response.status_resp == expected
 
 
 def test_status_request_is_rejected_at_concurrency_limit(tmp_path, monkeypatch):
-    monkeypatch.setattr(buffer_script, "MAX_STATUS_CALLS", 0)
-    refusal = buffer_script.BurstBufferScript().intercept(
+    monkeypatch.setattr(burst_buffer_script, "MAX_STATUS_CALLS", 0)
+    refusal = burst_buffer_script.BurstBufferScript().intercept(
         BurstBufferStatusRequest(), None, context_with_script(tmp_path, "")
     )
     assert refusal.code is Refusal.MAX_JOBS
@@ -99,7 +103,7 @@ def test_status_request_is_rejected_at_concurrency_limit(tmp_path, monkeypatch):
             "ba",
         ),
         ("local f = io.popen('yes'); local line = f:read('*l'); io.close(f); return 1, line", "y"),
-        ("return 1, string.rep('x', 1e7)", "x" * calls.MAX_ERROR_LENGTH),
+        ("return 1, string.rep('x', 1e7)", "x" * script_calls.MAX_ERROR_LENGTH),
         ("for i = 1, 1e5 do slurm.log_debug('%d', i); print(i) end", None),
         ("return nil", "the burst_buffer.lua function did not return a numeric status"),
         ("return true", "the burst_buffer.lua function did not return a numeric status"),
@@ -126,30 +130,30 @@ def test_hung_function_is_killed(tmp_path):
 @pytest.mark.parametrize(
     ("function", "result", "fields"),
     [
-        (BufferFunction.TEST_DATA_OUT, calls.ScriptResult(False, "busy"), {"is_busy": True}),
-        (BufferFunction.REAL_SIZE, calls.ScriptResult(False, "9" * 5000), {"size": calls.MAX_BUFFER_BYTES}),
-        (BufferFunction.REAL_SIZE, calls.ScriptResult(False, "much"), {"size": 0}),
-        (BufferFunction.PATHS, calls.ScriptResult(False, None, "A=b=c\n\n=x\nword\nB=\0C=d"), {"variables": ("A=b=c", "B=")}),
-        (BufferFunction.POOLS, calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": 4, "granularity": 2, "free": 1}]}'),
+        (BufferFunction.TEST_DATA_OUT, script_calls.ScriptResult(False, "busy"), {"is_busy": True}),
+        (BufferFunction.REAL_SIZE, script_calls.ScriptResult(False, "9" * 5000), {"size": script_calls.MAX_BUFFER_BYTES}),
+        (BufferFunction.REAL_SIZE, script_calls.ScriptResult(False, "much"), {"size": 0}),
+        (BufferFunction.PATHS, script_calls.ScriptResult(False, None, "A=b=c\n\n=x\nword\nB=\0C=d"), {"variables": ("A=b=c", "B=")}),
+        (BufferFunction.POOLS, script_calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": 4, "granularity": 2, "free": 1}]}'),
          {"pools": (BufferPool("a", 8, 2, 6),)}),
-        (BufferFunction.POOLS, calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": -1}]}'),
+        (BufferFunction.POOLS, script_calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": -1}]}'),
          {"failure": "expected JSON with pools: Expected `int` >= 0 - at `$.pools[0].quantity`"}),
     ],
 )  # fmt: skip
 def test_function_result_is_converted_to_command(function, result, fields):
-    command = calls.result_to_command(function, 1, result, 0)
+    command = script_calls.result_to_command(function, 1, result, 0)
     assert command == type(command)(1, now_s=0, **fields)
 
 
 def test_missing_or_world_writable_script_prevents_startup(tmp_path):
     config, script = context_with_script(tmp_path, "").config, tmp_path / "burst_buffer.lua"
-    buffers.check_burst_buffer_config(config)
+    burst_buffer.check_burst_buffer_config(config)
     script.chmod(0o666)
     with pytest.raises(ConfigError, match="is world-writable"):
-        buffers.check_burst_buffer_config(config)
+        burst_buffer.check_burst_buffer_config(config)
     script.unlink()
     with pytest.raises(ConfigError, match=r"burst_buffer\.lua"):
-        buffers.check_burst_buffer_config(config)
+        burst_buffer.check_burst_buffer_config(config)
 
 
 def test_per_user_call_limit_lets_other_users_proceed(tmp_path, monkeypatch):

@@ -1,8 +1,8 @@
 """The per-node lines of `scontrol -d show job`, which tools parse to count GPUs in use."""
 
-from flurm.bridge.shown.jobs import job_info
-from flurm.client.job_fields.allocated import allocation_detail_lines
-from flurm.client.job_fields.row import FormatContext
+from flurm.bridge.info.jobs import job_info
+from flurm.client.job_fields.allocation_details import allocation_detail_lines
+from flurm.client.job_fields.schema import FormatContext
 from flurm.core.records.enums import JobState
 from flurm.core.records.gres import Grant
 from flurm.core.records.jobs import Allocation, Job, NodeShare

@@ -2,10 +2,10 @@
 
 import pytest
 
-from flurm.client.any_release import _adapt_request
 from flurm.client.errors import CommandError
 from flurm.client.srun import launch
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.version_negotiation import _adapt_request
 from protocol.constants import CpuBindType as Bind
 from protocol.constants import MemBind
 from protocol.messages import StepCreateRequest, StepCreateResponse, StepId, StepLayout

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.accounting import completion
+from flurm.accounting import jobcomp
 from flurm.client.errors import CommandError
 from flurm.client.sacct import command as sacct
 from tests.client.test_sbatch import RecordingController
@@ -30,7 +30,7 @@ def run_sacct(tmp_path, capsys):
         return capsys.readouterr().out.splitlines()
 
     (tmp_path / "log").write_text(
-        completion.format_filetxt_line(JOB_FIELDS) + completion.format_filetxt_line(ARRAY_TASK_FIELDS)
+        jobcomp.format_filetxt_line(JOB_FIELDS) + jobcomp.format_filetxt_line(ARRAY_TASK_FIELDS)
     )
     return run
 
@@ -42,7 +42,7 @@ def test_job_name_resembling_a_field_is_parsed_correctly(run_sacct):
 
 def test_work_dir_resembling_fields_is_parsed_correctly(run_sacct, tmp_path):
     (tmp_path / "log").write_text(
-        completion.format_filetxt_line(JOB_FIELDS | {"work_dir": "/x NodeList=[ EndTime=1x JobState=Y"})
+        jobcomp.format_filetxt_line(JOB_FIELDS | {"work_dir": "/x NodeList=[ EndTime=1x JobState=Y"})
     )
     assert run_sacct("-Nn2", "-S2024-01-01", "-o", "jobid,state") == ["7|FAILED"]
 

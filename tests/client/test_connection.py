@@ -11,17 +11,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client import busy, connection, submitting
-from flurm.client.any_release import NegotiatingClient
+from flurm.client import batch_submit, connection, submit_retry
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.sbatch import command as sbatch
 from flurm.client.srun import step
 from flurm.client.steps import allocation
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.version_negotiation import NegotiatingClient
 from flurm.net import persistent, rpc
 from protocol.auth import MungeKey, Signer
-from protocol.auth.authority import NoneSigner
+from protocol.auth.authenticator import NoneSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import (
@@ -181,7 +181,7 @@ def script_replies(monkeypatch, *script):
         return rpc.RpcResponse(None, MessageType.RESPONSE_SLURM_RC, outcome)
 
     monkeypatch.setattr(connection, "send", send)
-    monkeypatch.setattr(busy, "time", SimpleNamespace(sleep=pauses.append))
+    monkeypatch.setattr(submit_retry, "time", SimpleNamespace(sleep=pauses.append))
     return ControllerClient([("c1", 1), ("c2", 1)], SIGNER), remaining, pauses
 
 
@@ -199,7 +199,7 @@ def test_submission_is_retried_while_controller_is_busy(monkeypatch, capfd, code
     )
     monkeypatch.setattr(allocation, "_is_ready", lambda *_: True)
     assert sbatch._submit([JobDescription()], {}, controller, None) == 0
-    assert submitting.submit(JobDescription(), controller, print)[0] == 7
+    assert batch_submit.submit(JobDescription(), controller, print)[0] == 7
     assert allocate(controller).job_id == 7
     assert not remaining and "".join(capfd.readouterr()).count("sleeping and retrying") == 3
 
@@ -207,8 +207,8 @@ def test_submission_is_retried_while_controller_is_busy(monkeypatch, capfd, code
 def test_retries_stop_if_controller_stays_busy(monkeypatch):
     controller, _, pauses = script_replies(monkeypatch, *[ReturnCode(errno.EAGAIN)] * 100)
     with pytest.raises(RpcError):
-        submitting.submit(JobDescription(), controller, print)
-    assert sum(pauses) == pytest.approx(busy.TIMEOUT_S)
+        batch_submit.submit(JobDescription(), controller, print)
+    assert sum(pauses) == pytest.approx(submit_retry.TIMEOUT_S)
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,7 @@ def test_retries_stop_if_controller_stays_busy(monkeypatch):
 def test_no_retry_if_job_may_exist_or_exceeds_a_limit(monkeypatch, script, message):
     controller, _, pauses = script_replies(monkeypatch, *script)
     with pytest.raises(RpcError) as refused:
-        submitting.submit(JobDescription(), controller, print)
+        batch_submit.submit(JobDescription(), controller, print)
     assert message in refused.value.message and not pauses
 
 

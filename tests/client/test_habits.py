@@ -16,11 +16,11 @@ from flurm.client.scontrol import command as scontrol
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun import command as srun
-from flurm.client.srun import launch, parts, step
-from flurm.client.srun.watch import ComponentTasks, StepMonitor, TerminationPolicy
-from flurm.client.steps.asking import build_interactive_job
-from flurm.client.steps.voice import CommandLog
-from flurm.node.filenames import expand_filename, srun_filename_spec
+from flurm.client.srun import het_components, launch, step
+from flurm.client.srun.monitor import ComponentTasks, StepMonitor, TerminationPolicy
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.steps.job_options import build_interactive_job
+from flurm.node.launch.filenames import expand_filename, srun_filename_spec
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, ShowFlag, StepFlag
 from protocol.errno import Errno
@@ -65,9 +65,9 @@ def test_slurm_exit_variables_set_exit_status_on_rejection(monkeypatch, code, st
 
 
 def test_srun_jobid_accepts_array_task_id():
-    assert parts.resolve_jobid_option({"jobid": "7_1"}, ArrayJobController(), CommandLog("srun")) == 8
+    assert het_components.resolve_jobid_option({"jobid": "7_1"}, ArrayJobController(), CommandLog("srun")) == 8
     with pytest.raises(CommandError, match="7_2 is not running"):
-        parts.resolve_jobid_option({"jobid": "7_2"}, ArrayJobController(), CommandLog("srun"))
+        het_components.resolve_jobid_option({"jobid": "7_2"}, ArrayJobController(), CommandLog("srun"))
 
 
 def test_step_id_is_zero_padded_in_file_names():
@@ -333,11 +333,11 @@ def test_installed_launchers_preserve_exported_shell_functions(tmp_path, monkeyp
 def test_undocumented_slurm_option_aliases_are_accepted():
     assert run_sbatch("--tasks-per-node=3", "--wrap=true").ntasks_per_node == 3
     assert run_sbatch("--tasks=3", "--wrap=true").ntasks_per_node == 3
-    assert parts.parse_segments(["--cluster=far", "true"])[0].parsed == [("clusters", "far")]
+    assert het_components.parse_segments(["--cluster=far", "true"])[0].parsed == [("clusters", "far")]
 
 
 def test_whole_matches_default_and_conflicts_with_exact_and_exclusive():
-    assert parts.parse_segments(["--whole", "true"])[0].parsed == [("whole", None)]
+    assert het_components.parse_segments(["--whole", "true"])[0].parsed == [("whole", None)]
     assert build_step_request(whole=None).flags & StepFlag.WHOLE
     assert not build_step_request(whole=None, cpus_per_task="1").flags & StepFlag.WHOLE
     for other in ("exact", "exclusive"):
@@ -398,14 +398,16 @@ def test_show_hostnames_outside_job_reports_empty_list(monkeypatch, capsys):
 
 @thorough_only
 def test_writing_to_closed_stderr_succeeds_under_bash_launcher(tmp_path):
-    code = "import sys, flurm.utf8; flurm.utf8.ensure_utf8_mode(); print(1, file=sys.stderr)"
+    code = "import sys, flurm.util.utf8; flurm.util.utf8.ensure_utf8_mode(); print(1, file=sys.stderr)"
     (launcher := tmp_path / "launcher").write_text(f"exec {sys.executable} -c '{code}'")
     assert subprocess.run(["/bin/sh", "-c", f"bash {launcher} 2>&-"], check=False).returncode == 0
 
 
 @thorough_only
 def test_socket_does_not_reuse_closed_stdin_descriptor():
-    code = "import os, socket, flurm.utf8; flurm.utf8.ensure_utf8_mode(); kept = socket.socket(); os.read(0, 1)"
+    code = (
+        "import os, socket, flurm.util.utf8; flurm.util.utf8.ensure_utf8_mode(); kept = socket.socket(); os.read(0, 1)"
+    )
     assert subprocess.run(["/bin/sh", "-c", '"$@" <&-', "-", sys.executable, "-c", code], check=False).returncode == 0
 
 

@@ -8,7 +8,7 @@ from flurm.client.job_fields import sizes
 from flurm.client.jobs import node_count
 from flurm.client.srun.launch import with_multi_prog_ntasks
 from flurm.client.srun.options import effective_options
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
 from protocol.constants import TaskDistribution
 from protocol.messages import JobInfo
 from tests.client.test_habits import run_sbatch

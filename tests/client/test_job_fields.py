@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from flurm.client.abbreviations import parse_keywords
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.sbatch.options import OPTIONS
@@ -16,7 +17,6 @@ from flurm.client.sbatch.request import Script, build_job_description
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.show_job import format_job
 from flurm.client.scontrol.update import empty_job_update, parse_job_update, parse_update
-from flurm.client.shortened import parse_keywords
 from flurm.rest.tables import v38
 from protocol.messages import JobDescription, JobInfo
 

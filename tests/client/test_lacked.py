@@ -3,8 +3,8 @@
 import pytest
 
 from flurm.client.help import command_options
-from flurm.client.lacked import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
 from flurm.client.options import UsageError, parse
+from flurm.client.unsupported_options import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
 
 
 @pytest.mark.parametrize(("name", "arg"), [("srun", "--threads=4"), ("sbatch", "--segment"), ("sbcast", "--exclude")])

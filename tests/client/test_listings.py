@@ -2,10 +2,10 @@
 
 import pytest
 
-from flurm.client import following, jobs
+from flurm.client import job_monitor, jobs
 from flurm.client.errors import CommandError
+from flurm.client.format_strings import parse_short_format
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.layout import parse_short_format
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue.arrays import merge_pending_tasks
 from flurm.client.squeue.fields import JOB_FIELDS_BY_LETTER, FormatContext
@@ -68,9 +68,9 @@ def test_exec_host_of_allocation_is_its_submit_host():
 
 def test_hetjob_output_is_that_of_first_component():
     first, second = (JobInfo(job_id=number, het_job_id=7, batch_flag=1) for number in (7, 8))
-    assert following.single_batch_record("7", [second, first]) is first
+    assert job_monitor.single_batch_record("7", [second, first]) is first
     with pytest.raises(CommandError, match="job 8 is a component of heterogeneous job 7"):
-        following.single_batch_record("8", [second])
+        job_monitor.single_batch_record("8", [second])
 
 
 @pytest.mark.parametrize(

@@ -8,19 +8,21 @@ import sys
 
 import pytest
 
-from flurm import utf8
 from flurm.api import options
 from flurm.cli import configless
-from flurm.client.job_fields import files
-from flurm.client.json_out import jobs_document, print_document
+from flurm.client.job_fields import execution
+from flurm.client.legacy_json import jobs_document, print_document
 from flurm.client.scontrol import show
+from flurm.util import utf8
 from protocol.messages import ConfigFile, ConfigResponse, JobInfo
 from tests.client.test_sbatch import RecordingController
 from tests.thorough import thorough_only
 
 NOT_UTF8 = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 """Simulates a locale such as de_DE.ISO-8859-1, which is rarely installed."""
-ECHO = "import sys, flurm.utf8; flurm.utf8.ensure_utf8_mode(); print(sys.argv[1], sys.argv[1][0] == chr(0x65E5))"
+ECHO = (
+    "import sys, flurm.util.utf8; flurm.util.utf8.ensure_utf8_mode(); print(sys.argv[1], sys.argv[1][0] == chr(0x65E5))"
+)
 
 
 @thorough_only
@@ -36,7 +38,7 @@ def test_arguments_are_read_as_utf8_and_invalid_bytes_round_trip(locale):
 @thorough_only
 @pytest.mark.parametrize("env", [{}, {"LANG": "C"}, {"LC_CTYPE": "POSIX"}, {"LC_CTYPE": "C.UTF-8"}])
 def test_python_locale_coercion_is_not_inherited(env):
-    code = "import os, flurm.utf8; flurm.utf8.ensure_utf8_mode(); print(os.environ.get('LC_CTYPE'))"
+    code = "import os, flurm.util.utf8; flurm.util.utf8.ensure_utf8_mode(); print(os.environ.get('LC_CTYPE'))"
     assert subprocess.check_output([sys.executable, "-c", code], env=env, text=True) == f"{env.get('LC_CTYPE')}\n"
 
 
@@ -64,7 +66,7 @@ def test_configless_node_accepts_latin_1_comment_in_slurm_conf(tmp_path):
 
 def test_files_given_in_options_may_be_latin_1(tmp_path, capfdbinary):
     (file := tmp_path / "file").write_bytes(b"gr\xfcn\r\n")
-    assert files._read_burst_buffer(str(file), 0) == "gr\udcfcn\n"
+    assert execution._read_burst_buffer(str(file), 0) == "gr\udcfcn\n"
     file.write_bytes(b"\xef\xbb\xbfn1\r\nn2\r\n")
     show._make_hostlist_handler(sort=False)(str(file))
     assert capfdbinary.readouterr().out == b"n[1-2]\n"

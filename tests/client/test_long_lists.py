@@ -1,7 +1,7 @@
 """Commands handle long lists of jobs and nodes without quadratic work."""
 
 from flurm.client.sinfo.groups import group_nodes
-from flurm.client.squeue.chosen import JobFilter, parse_job_selectors
+from flurm.client.squeue.filters import JobFilter, parse_job_selectors
 from protocol.constants import NO_VAL
 from protocol.messages import JobInfo, NodeInfo, PartitionInfo
 from tests.core.test_many_jobs import count_calls

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from flurm.client.any_release import NegotiatingClient
 from flurm.client.connection import ControllerClient
 from flurm.client.credentials import authenticate_sender
 from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.client.munge_socket import MungeSocketSigner
+from flurm.client.version_negotiation import NegotiatingClient
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.exchange import make_request

@@ -6,10 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.any_release import _adapt_request, _min_version_for
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_fields.row import FormatContext
-from flurm.client.layout import render
+from flurm.client.format_strings import render
+from flurm.client.job_fields.schema import FormatContext
 from flurm.client.sacct import command as sacct
 from flurm.client.sacct.fields import COLUMNS, SacctRow
 from flurm.client.salloc.command import OPTIONS as SALLOC
@@ -20,8 +19,9 @@ from flurm.client.scontrol.reservations import parse_reservation
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun.launch import build_launch_request
+from flurm.client.version_negotiation import _adapt_request, _min_version_for
+from flurm.config.option_codes import DEBUG_FLAGS
 from flurm.config.records import Config
-from flurm.config.show_fields import DEBUG_FLAGS
 from protocol.constants import (
     NO_VAL,
     NO_VAL16,

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.steps.nodes import MAX_SINGLE_LOOKUPS, NodeClient
+from flurm.client.steps.node_client import MAX_SINGLE_LOOKUPS, NodeClient
 from protocol import messages as wire
 from protocol.versions import by_name
 

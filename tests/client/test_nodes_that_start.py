@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.errors import RpcError
-from flurm.client.steps import nodes
+from flurm.client.steps import node_client
 from flurm.net import rpc
 from protocol import messages as wire
 from protocol.constants import MessageType
@@ -31,7 +31,7 @@ def test_launch_and_bcast_are_retried_after_connection_refused(monkeypatch, msg_
         return SimpleNamespace(body=wire.ReturnCode(0))
 
     monkeypatch.setattr(rpc, "call", call)
-    monkeypatch.setattr(nodes, "resolve_node_address", lambda *_, **__: ("n1", 1))
-    monkeypatch.setattr(nodes.NodeClient, "version", nodes.MAX_VERSION)
-    client = nodes.NodeClient(SimpleNamespace(timeout_s=timeout_s, signer=None, check_server=None), ["n1"])
+    monkeypatch.setattr(node_client, "resolve_node_address", lambda *_, **__: ("n1", 1))
+    monkeypatch.setattr(node_client.NodeClient, "version", node_client.MAX_VERSION)
+    client = node_client.NodeClient(SimpleNamespace(timeout_s=timeout_s, signer=None, check_server=None), ["n1"])
     assert isinstance(client.request("n1", msg_type, wire.ReturnCode(0), 3600), RpcError) is not succeeds

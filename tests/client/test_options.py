@@ -9,7 +9,7 @@ import pytest
 
 from flurm.bridge.times import parse_minutes, parse_timestamp
 from flurm.client import main as client
-from flurm.client.accounting.asking import parse_past_time
+from flurm.client.accounting.connection import parse_past_time
 from flurm.client.accounting.table import match_keyword
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
@@ -27,7 +27,7 @@ from flurm.client.sinfo.groups import node_cpus
 from flurm.client.squeue import command as squeue
 from flurm.client.squeue.command import OPTIONS as SQUEUE
 from flurm.client.srun.options import effective_options
-from flurm.rest.kinds import PAST_TIME
+from flurm.rest.codecs import PAST_TIME
 from protocol.auth import MungeKey, Signer
 from protocol.constants import INFINITE, MessageType, NodeState, NodeStateFlag
 from protocol.messages import JobDescription, NodeInfo

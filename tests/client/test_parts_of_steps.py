@@ -10,14 +10,14 @@ import pytest
 from flurm.client.errors import CommandError
 from flurm.client.sbatch.command import merge_component_environments
 from flurm.client.sbatch.request import Script, build_job_description
-from flurm.client.srun import files, mpi, parts, step, whole
-from flurm.client.steps import groups
-from flurm.client.steps.asking import build_interactive_job, int_option
-from flurm.client.steps.names import make_step_id
-from flurm.client.steps.voice import CommandLog
-from flurm.core.jobs import step_tasks
+from flurm.client.srun import het_components, het_layout, mpi, redirection, step
+from flurm.client.steps import het_environment
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.steps.job_options import build_interactive_job, int_option
+from flurm.client.steps.step_ids import make_step_id
 from flurm.core.records.steps import StepSpec
-from flurm.node.launch_tasks import build_launch_tasks
+from flurm.core.steps import distribution
+from flurm.node.launch.launch_tasks import build_launch_tasks
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.stdio import ALL_TASKS
@@ -38,11 +38,11 @@ def _clear_slurm_environment(monkeypatch):
 
 def parse_components(line, allocations=None):
     """Parse an srun command line into step components, within `allocations` if given."""
-    parsed = parts.propagate_step_options(parts.parse_segments(line.split()), REPORTER)
+    parsed = het_components.propagate_step_options(het_components.parse_segments(line.split()), REPORTER)
     return (
-        parts.for_existing_job(parsed, allocations, 7, REPORTER, pack_nodes=False)
+        het_components.for_existing_job(parsed, allocations, 7, REPORTER, pack_nodes=False)
         if allocations
-        else parts.for_new_job(parsed, REPORTER)
+        else het_components.for_new_job(parsed, REPORTER)
     )
 
 
@@ -100,7 +100,7 @@ def test_io_and_behaviour_options_propagate_but_sizes_do_not():
 
 
 def test_component_uses_its_own_het_group_variables(monkeypatch):
-    env = groups.merge_components([{"SLURM_JOB_ID": "7", "SLURM_NTASKS": "4"}, {"SLURM_MEM_PER_NODE": "50"}])
+    env = het_environment.merge_components([{"SLURM_JOB_ID": "7", "SLURM_NTASKS": "4"}, {"SLURM_MEM_PER_NODE": "50"}])
     assert env.items() >= {"SLURM_HET_SIZE": "2", "SLURM_JOB_ID": "7", "SLURM_NTASKS_HET_GROUP_0": "4"}.items()
     for name, value in (env | {"SLURM_NTASKS": "4"}).items():
         monkeypatch.setenv(name, value)
@@ -112,7 +112,7 @@ def test_component_uses_its_own_het_group_variables(monkeypatch):
 
 def test_legacy_pack_variables_are_set_with_single_suffix():
     inherited = {"SLURM_JOB_ID_PACK_GROUP_5": "3"}
-    env = groups.merge_components([{"SLURM_JOB_ID": "7"} | inherited, {"SLURM_JOB_ID": "8"}])
+    env = het_environment.merge_components([{"SLURM_JOB_ID": "7"} | inherited, {"SLURM_JOB_ID": "8"}])
     old = {name: value for name, value in env.items() if "PACK" in name}
     assert old == {"SLURM_PACK_SIZE": "2", "SLURM_JOB_ID_PACK_GROUP_0": "7", "SLURM_JOB_ID_PACK_GROUP_1": "8"}
 
@@ -124,7 +124,9 @@ def test_resubmitted_hetjob_does_not_accumulate_variables():
 
 def test_tasks_do_not_inherit_variables_of_other_components():
     parent_env = {"SLURM_MEM_PER_CPU": "5", "SLURM_MEM_PER_CPU_HET_GROUP_0": "5", "HOME": "/"}
-    env = groups.task_env(parent_env | {"HOME": "/own"}, parent_env, groups.component_view(1, parent_env))
+    env = het_environment.task_env(
+        parent_env | {"HOME": "/own"}, parent_env, het_environment.component_view(1, parent_env)
+    )
     assert env == {"SLURM_MEM_PER_CPU_HET_GROUP_0": "5", "HOME": "/own"}
 
 
@@ -133,10 +135,10 @@ def test_tasks_do_not_inherit_variables_of_other_components():
     [(range(2), ALL_TASKS, os.devnull, []), (range(2, 5), 1, None, [0, 1, 2]), (range(5), 3, "3", [3])],
 )
 def test_task_id_in_io_option_is_global_across_components(task_ids, task, pattern, input_tasks):
-    share = files.TaskRange(task_ids, 5)
-    source, out, _ = files.open_redirections({"input": "3", "output": "3"}, None, share, False, REPORTER)
+    share = redirection.TaskRange(task_ids, 5)
+    source, out, _ = redirection.open_redirections({"input": "3", "output": "3"}, None, share, False, REPORTER)
     assert out == ((1, task), pattern)
-    assert [(end.task, end.fd == 0) for end in files.stdin_sources(source, share)] == [
+    assert [(end.task, end.fd == 0) for end in redirection.stdin_sources(source, share)] == [
         (n, n == task) for n in input_tasks
     ]
 
@@ -153,14 +155,14 @@ def test_later_component_shares_step_id_and_avoids_used_nodes(second, component,
 def test_task_and_node_offsets_span_components():
     layouts = [make_layout("n3", [0, 1]), make_layout("n[1-2]", [0, 2], [1])]
     requests = [build_launch_tasks(make_step_id(7, 0), item) for item in layouts]
-    whole.set_het_offsets(requests, whole.merge_layouts(layouts), 7)
+    het_layout.set_het_offsets(requests, het_layout.merge_layouts(layouts), 7)
     assert [(item.het_job_task_offset, item.het_job_node_offset) for item in requests] == [(0, 0), (2, 1)]
     assert (requests[1].het_job_node_list, requests[1].het_job_tids) == ("n[3,1-2]", [[0, 1], [2, 4], [3]])
 
 
 def test_mpi_is_rejected_if_components_share_a_node():
     with pytest.raises(CommandError, match="different nodes"):
-        mpi.check_layout("pmi2", whole.merge_layouts([make_layout("n1", [0]), make_layout("n1", [0])]), REPORTER)
+        mpi.check_layout("pmi2", het_layout.merge_layouts([make_layout("n1", [0]), make_layout("n1", [0])]), REPORTER)
 
 
 @pytest.mark.parametrize(
@@ -218,7 +220,7 @@ def test_fewer_tasks_than_job_are_spread_evenly(tasks, tasks_per_node, packs, mo
     request = step.build_request(build_interactive_job(options, "a", [], REPORTER), allocation, options, REPORTER)
     spec = StepSpec(num_tasks=tasks, distribution=request.task_dist, plane_size=request.plane_size)
     assert (
-        step_tasks.distribute_task_counts(tasks, [8, 8], step_tasks.fill_chunk_size(spec, pack_nodes=packs))
+        distribution.distribute_task_counts(tasks, [8, 8], distribution.fill_chunk_size(spec, pack_nodes=packs))
         == tasks_per_node
     )
 
@@ -276,7 +278,7 @@ def test_empty_number_means_one_only_for_optional_arguments(args, name, expected
 
 def test_empty_jobid_is_rejected():
     with pytest.raises(CommandError, match='Invalid numeric value "" for --jobid'):
-        parts.resolve_jobid_option({"jobid": ""}, None, REPORTER)
+        het_components.resolve_jobid_option({"jobid": ""}, None, REPORTER)
 
 
 def test_relative_is_rejected_outside_job():

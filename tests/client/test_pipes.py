@@ -18,8 +18,8 @@ WRITERS = {
 
 def make_program(expression: str) -> str:
     """Return Python source that evaluates `expression` with a FLURM command's stream handling."""
-    imports = "import os, sys; from flurm.streams import to_the_end; "
-    imports += "from flurm.client.steps.voice import Voice; " * ("Voice" in expression)
+    imports = "import os, sys; from flurm.util.output_errors import to_the_end; "
+    imports += "from flurm.client.steps.diagnostics import Voice; " * ("Voice" in expression)
     imports += "from flurm.cli.daemons.logs import StandardError; " * ("StandardError" in expression)
     return f"{imports}sys.exit(to_the_end(lambda: {expression}))"
 

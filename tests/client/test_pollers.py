@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from flurm.bridge.shown.partitions import partition_info
+from flurm.bridge.info.partitions import partition_info
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.scontrol import command as scontrol
 from flurm.client.sinfo import command as sinfo

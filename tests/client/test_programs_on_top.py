@@ -13,7 +13,7 @@ from flurm.client.accounting import table
 from flurm.client.sacct import command as sacct
 from flurm.client.sacct.fields import COLUMNS, NEWER_COLUMNS, format_job_id
 from flurm.rest import versions
-from flurm.rest.scene import RequestContext
+from flurm.rest.request_context import RequestContext
 from flurm.rest.tables.history import ACCOUNTING_JOB
 from protocol.constants import NO_VAL
 from protocol.messages import DbJob, DbStep, StepId

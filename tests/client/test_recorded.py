@@ -12,9 +12,9 @@ from importlib import import_module
 
 import pytest
 
-from flurm.bridge import users
-from flurm.client import texts
-from flurm.client.steps.nodes import NodeClient
+from flurm.bridge import name_service
+from flurm.client import formatting
+from flurm.client.steps.node_client import NodeClient
 from tests.client.recorded import USERS, Recording, ReplayController, load_recordings
 
 
@@ -36,12 +36,12 @@ def recording_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pwd, "getpwuid", by_uid)
     monkeypatch.setattr(pwd, "getpwnam", lambda name: by_uid(uids[name]))
     monkeypatch.setattr(grp, "getgrgid", by_gid)
-    monkeypatch.setattr(users, "_cache", {})
-    texts.user_name.cache_clear()
-    texts.group_name.cache_clear()
+    monkeypatch.setattr(name_service, "_cache", {})
+    formatting.user_name.cache_clear()
+    formatting.group_name.cache_clear()
     yield
-    texts.user_name.cache_clear()
-    texts.group_name.cache_clear()
+    formatting.user_name.cache_clear()
+    formatting.group_name.cache_clear()
 
 
 def normalise_output(text: str) -> str:

@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 from starlette.datastructures import ImmutableMultiDict
 
-from flurm.client import submitting
+from flurm.client import batch_submit
 from flurm.client.salloc import command as salloc
 from flurm.client.sbatch.request import Script
-from flurm.client.scrontab.table import parse_crontab
+from flurm.client.scrontab.parser import parse_crontab
 from flurm.client.srun.options import effective_options
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.web.pages import submit
 from protocol.constants import MailFlag, MemBind
 from tests.client.test_habits import run_sbatch
@@ -48,7 +48,7 @@ def test_mail_types_accumulate_in_scrontab():
 
 
 def test_mail_types_accumulate_in_python_api_and_web_ui():
-    assert submitting.build_submission(Script(SCRIPT, "job", []), MAIL_OPTIONS, "", None).mail_type == COMBINED_FLAGS
+    assert batch_submit.build_submission(Script(SCRIPT, "job", []), MAIL_OPTIONS, "", None).mail_type == COMBINED_FLAGS
     user = SimpleNamespace(uid=pwd.getpwall()[0].pw_uid, gid=1)
     assert submit.job_from_form(ImmutableMultiDict(script=SCRIPT), user, 0).mail_type == BEGIN | END
 

@@ -4,10 +4,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from flurm.client.sacctmgr import books, jobs, listing, resources, usage
-from flurm.client.sacctmgr.sentence import ParsedCommand
+from flurm.client.sacctmgr import jobs, list_readonly, listing, raw_usage, resources
+from flurm.client.sacctmgr.parser import ParsedCommand
 from flurm.client.sreport.command import REPORTS
-from flurm.client.sreport.question import ReportQuery
+from flurm.client.sreport.query import ReportQuery
 from protocol.versions import NEWEST
 
 
@@ -74,7 +74,7 @@ def test_abbreviated_resource_filter_after_set_is_rejected(accounting, key):
 @pytest.mark.parametrize("line", ["user alice rawusage=0", "user set rawusage=0 where alice RawUsage=0"])
 def test_rawusage_as_condition_is_rejected(accounting, line):
     with pytest.raises(ValueError, match="after `set`"):
-        usage.plan_resets(line.split(), accounting)
+        raw_usage.plan_resets(line.split(), accounting)
 
 
 @pytest.mark.parametrize(
@@ -106,19 +106,20 @@ def test_tree_is_not_parsed_as_federation_name(accounting):
     ],
 )
 def test_flag_is_not_parsed_as_name(accounting, entity, arg, field, value):
-    expected = books.LIST_SPECS[entity].default_cond(accounting)
+    expected = list_readonly.LIST_SPECS[entity].default_cond(accounting)
     setattr(expected, field, value)
-    assert books.parse_list_args(books.LIST_SPECS[entity], [arg], accounting)[0] == expected
+    assert list_readonly.parse_list_args(list_readonly.LIST_SPECS[entity], [arg], accounting)[0] == expected
 
 
 @pytest.mark.parametrize("args", [["start=2024-01-30", "all_time"], ["all_time", "start=2024-01-30"]])
 def test_all_time_keeps_explicit_start(accounting, args):
-    assert books.parse_list_args(books.LIST_SPECS["event"], args, accounting)[0].period_start
+    assert list_readonly.parse_list_args(list_readonly.LIST_SPECS["event"], args, accounting)[0].period_start
 
 
 def test_reservations_span_all_clusters_with_default_start_only_if_unfiltered(accounting):
     bare, named = (
-        books.parse_list_args(books.LIST_SPECS["reservation"], args, accounting)[0] for args in ([], ["name=old"])
+        list_readonly.parse_list_args(list_readonly.LIST_SPECS["reservation"], args, accounting)[0]
+        for args in ([], ["name=old"])
     )
     assert (bool(bare.time_start), named.time_start, bare.cluster_list, named.cluster_list) == (True, 0, None, None)
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from flurm.client.batch_submit import build_submission
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.formatting import format_time
 from flurm.client.sbatch import command as sbatch
 from flurm.client.sbatch.request import Script, build_job_description
 from flurm.client.scancel import command as scancel
-from flurm.client.submitting import build_submission
-from flurm.client.texts import format_time
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL, JobFlag, MessageType
 from protocol.errno import Errno

@@ -8,7 +8,7 @@ import pytest
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.scontrol.command import run
 from flurm.client.scontrol.pairs import Pair
-from flurm.client.scontrol.show_cluster import format_node
+from flurm.client.scontrol.show_node_partition import format_node
 from flurm.client.scontrol.update_node import parse_node_update
 from flurm.config.records import Config, NodeConfig
 from protocol.constants import INFINITE, NO_VAL, JobState, JobStateFlag, MessageType, NodeState, NodeStateFlag

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.client.layout import FormatField, parse_long_format, parse_short_format, render
-from flurm.client.shortened import lookup_keyword
+from flurm.client.abbreviations import lookup_keyword
+from flurm.client.format_strings import FormatField, parse_long_format, parse_short_format, render
 
 KEYS = {"TimeL[imit]": "limit", "TimeM[in]": "least", "Na[me] JobName": "name", "Nodes": "nodes"}
 FIELDS = {"i": FormatField("JOBID", lambda item, view: item), "jobid": FormatField("JOBID", lambda item, view: item)}

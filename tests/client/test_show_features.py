@@ -2,9 +2,9 @@
 
 import pytest
 
-from flurm.bridge.shown import licenses as show_licenses
-from flurm.bridge.shown import topology as show_topology
-from flurm.client.scontrol import show_features
+from flurm.bridge.info import licenses as show_licenses
+from flurm.bridge.info import topology as show_topology
+from flurm.client.scontrol import show_license_topology
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Switch
 from protocol.codec import pack, unpack
@@ -31,12 +31,12 @@ class FixedResponseController:
 
 def print_topology(name: str | None, topology: tuple[Switch, ...] = TREE, release: int = Version.V26_05) -> int:
     response = show_topology.topology_response(Cluster(settings=Settings(switches=topology)))
-    return show_features.show_topology(name, FixedResponseController(response, release))
+    return show_license_topology.show_topology(name, FixedResponseController(response, release))
 
 
 def print_licenses(name: str | None, text: str | None, *, one_line: bool = False) -> int:
     response = show_licenses.licenses_response(Cluster(settings=Settings(licenses=text)), 0)
-    return show_features.show_licenses(name, FixedResponseController(response), one_line=one_line)
+    return show_license_topology.show_licenses(name, FixedResponseController(response), one_line=one_line)
 
 
 @pytest.mark.parametrize("release", [Version.V22_05, Version.V24_11])

@@ -9,13 +9,13 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import UsageError
 from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr.changes import request_change
-from flurm.client.sacctmgr.sentence import ParsedCommand
+from flurm.client.sacctmgr.parser import ParsedCommand
 from flurm.client.scontrol import command as scontrol
 from flurm.client.scrontab import command as scrontab
 from flurm.client.sinfo import command as sinfo
-from flurm.client.squeue.chosen import JobFilter
+from flurm.client.squeue.filters import JobFilter
 from flurm.client.sshare import command as sshare
-from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.node_client import NodeClient
 from flurm.client.strigger import command as strigger
 from protocol.constants import ShowFlag
 from protocol.messages import DbJob, JobDescription, JobInfo, JobInfoResponse, PartitionDelete, PartitionUpdate
@@ -186,7 +186,7 @@ def test_scontrol_options_and_variables_set_show_flags(monkeypatch, line, variab
     monkeypatch.setenv(variable, "1")
     controller, requests = RecordingController(), []
     controller.fetch = lambda expected, kind, record: requests.append(record) or expected()
-    monkeypatch.setattr("flurm.client.clusters.wants_federation", lambda *_: False)
+    monkeypatch.setattr("flurm.client.cluster_selection.wants_federation", lambda *_: False)
     scontrol.run(line.split(), lambda: controller)
     assert requests[0].show_flags & flag
 
@@ -198,6 +198,6 @@ def test_sinfo_requests_future_nodes_only_with_option_or_variable(monkeypatch, l
     monkeypatch.setenv(variable, "1")
     controller, requests = RecordingController(), []
     controller.fetch = lambda expected, kind, record: requests.append(record) or expected()
-    monkeypatch.setattr("flurm.client.clusters.wants_federation", lambda *_: False)
+    monkeypatch.setattr("flurm.client.cluster_selection.wants_federation", lambda *_: False)
     sinfo.run(line.split(), lambda: controller)
     assert bool(requests[-1].show_flags & ShowFlag.FUTURE) is expected_flag

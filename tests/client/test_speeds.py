@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.layout import format_cpu_freq_request
+from flurm.client.job_fields.task_layout import format_cpu_freq_request
 from tests.client.test_habits import run_sbatch
 
 

@@ -10,9 +10,9 @@ from flurm.client.errors import CommandError
 from flurm.client.help import command_options, detect_help_request
 from flurm.client.main import COMMANDS
 from flurm.client.options import Argument, UsageError, parse
-from flurm.client.srun import parts
+from flurm.client.srun import het_components
 from flurm.client.steps import terminal
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.config import Config
 from tests.client.getopt_tables import read_option_spellings
 from tests.slurm import roots
@@ -87,7 +87,7 @@ def test_rare_spellings(line, expected):
 
 
 def parse_srun_option(flag):
-    return parts.for_new_job(parts.parse_segments([flag, "true"]), CommandLog("srun"))[0].options
+    return het_components.for_new_job(het_components.parse_segments([flag, "true"]), CommandLog("srun"))[0].options
 
 
 def test_overlap_accepts_force():

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.errors import RpcError
-from flurm.client.srun import heir
-from flurm.client.srun.watch import ComponentTasks, StepMonitor, TerminationPolicy
+from flurm.client.srun import shepherd
+from flurm.client.srun.monitor import ComponentTasks, StepMonitor, TerminationPolicy
 from flurm.client.steps import allocation
-from flurm.client.steps.names import make_step_id
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.steps.step_ids import make_step_id
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.errno import Errno
@@ -55,5 +55,5 @@ def test_non_leader_component_finds_whole_hetjob():
 
 
 def test_killed_srun_releases_whole_allocation():
-    heir.terminate_job_or_step(make_step_id(7), controller := FakeSlurmctld())
+    shepherd.terminate_job_or_step(make_step_id(7), controller := FakeSlurmctld())
     assert controller.requests == [wire.AllocationComplete(job_id=7, job_rc=NO_VAL)]

@@ -6,8 +6,8 @@ from flurm.client.errors import CommandError
 from flurm.client.scontrol import command as scontrol
 from flurm.client.sprio import command as sprio
 from flurm.client.sstat import command as sstat
-from flurm.client.steps.names import make_step_id
-from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.node_client import NodeClient
+from flurm.client.steps.step_ids import make_step_id
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.messages.stats import PriorityFactorsObject

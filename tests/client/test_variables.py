@@ -8,7 +8,7 @@ import pytest
 from flurm.client import main
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.help import command_options
-from flurm.client.job_fields.files import SWITCH_WAIT
+from flurm.client.job_fields.execution import SWITCH_WAIT
 from flurm.client.sattach import command as sattach
 from flurm.client.sbatch.options import options_from_env
 from flurm.client.scontrol import command as scontrol

@@ -17,11 +17,11 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from actors.net.munge_socket import MungeSocket
-from flurm.client import texts
+from flurm.client import formatting
 from flurm.client.connection import ControllerClient
 from flurm.client.main import COMMANDS
 from flurm.client.main import run as run_command
+from flurm.net.server.munge_socket import MungeSocket
 from protocol.auth import MungeKey, Signer
 from protocol.codec import decode_body, encode_body
 from protocol.constants import MessageType
@@ -142,7 +142,7 @@ class ClientHarness:
                 patch.setenv(name, value)
             patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO()))
             time.tzset()
-            texts.user_name.cache_clear()
+            formatting.user_name.cache_clear()
             with contextlib.redirect_stdout(out), contextlib.redirect_stderr(error):
                 yield out, error
         time.tzset()

@@ -2,16 +2,16 @@
 
 import pytest
 
-from flurm.api.names import parse_job_ref
-from flurm.client import clusters, federation, submitting
+from flurm.api.job_refs import parse_job_ref
+from flurm.client import batch_submit, cluster_selection, federation
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.following import fetch_job_records
+from flurm.client.job_monitor import fetch_job_records
 from flurm.client.sbatch.command import run_test_only
 from flurm.client.sbatch.request import Script
-from flurm.client.steps.asking import int_option
-from flurm.client.steps.names import parse_selected_step, parse_step_id
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.steps.job_options import int_option
+from flurm.client.steps.step_ids import parse_selected_step, parse_step_id
 from flurm.rest.tables.common import parse_job_selector
 from protocol import messages as w
 from protocol.constants import JobState, JobStateFlag
@@ -40,7 +40,7 @@ def controller_starting_at(name, at_s, preempts=None, **options):
 
 
 def choose_cluster(*controllers):
-    return clusters.choose_cluster("sbatch", controllers, [w.JobDescription()], None).cluster
+    return cluster_selection.choose_cluster("sbatch", controllers, [w.JobDescription()], None).cluster
 
 
 def test_selection_prefers_earliest_start_then_fewest_preemptions_then_local():
@@ -80,7 +80,7 @@ def test_will_run_reports_sibling_with_earliest_start(monkeypatch, capsys, field
     for member in members:
         member.response.node_list = member.cluster
     unreachable = FakeController("away", RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
-    monkeypatch.setattr(clusters, "federation_members", lambda _: [*members, unreachable])
+    monkeypatch.setattr(cluster_selection, "federation_members", lambda _: [*members, unreachable])
     run_test_only(w.JobDescription(**fields), members[0])
     assert f" on nodes {cluster} " in capsys.readouterr().err
 
@@ -98,7 +98,7 @@ def test_listing_shows_running_copy_and_hides_sibling_local_jobs():
 
 def test_single_cluster_client_rejects_script_for_another_cluster():
     with pytest.raises(CommandError, match="'far' is another cluster"):
-        submitting.build_submission(
+        batch_submit.build_submission(
             Script("#!/bin/sh\n#SBATCH -M home,far\n", "job", []), [], "", FakeController("home", None)
         )
 

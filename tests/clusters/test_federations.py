@@ -2,8 +2,8 @@
 
 import pytest
 
-from flurm.accounting.controllers import build_registry_updates
-from flurm.accounting.registry.copying import diff_rows, fetch_registry_rows
+from flurm.accounting.controller_rpc import build_registry_updates
+from flurm.accounting.registry.fetch import diff_rows, fetch_registry_rows
 from flurm.core.records.registry import MAX_FEDERATION_MEMBERS, Registry
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w

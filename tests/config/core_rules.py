@@ -9,8 +9,8 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 CONFIGURE_MODULE = ROOT / "flurm/bridge/configure.py"
 LOGIC_PATHS = ("flurm/core", "flurm/sched", "flurm/bridge", "actors")
-COPY_ONLY_PATHS = ("flurm/bridge/configure.py", "flurm/bridge/administration.py", "flurm/bridge/importing")
-DISPLAY_PATH = "flurm/bridge/shown"
+COPY_ONLY_PATHS = ("flurm/bridge/configure.py", "flurm/bridge/administration.py", "flurm/migrate/convert")
+DISPLAY_PATH = "flurm/bridge/info"
 """In this package, only reads that decide whether something is displayed count as uses."""
 USED_BY_CLIENTS = {"bcast_address"}
 """Fields that are only displayed, but that client commands act on."""

@@ -21,9 +21,9 @@ from typing import Any
 import msgspec
 
 from flurm.bridge import configure
-from flurm.bridge.shown import config as show_config
-from flurm.bridge.shown import nodes as show_nodes
-from flurm.bridge.shown import partitions as show_partitions
+from flurm.bridge.info import config as show_config
+from flurm.bridge.info import nodes as show_nodes
+from flurm.bridge.info import partitions as show_partitions
 from flurm.config import Machine, load
 from flurm.config.slurmconf import read_slurm_conf
 from flurm.core.apply import apply

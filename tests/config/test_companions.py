@@ -4,7 +4,7 @@ import pytest
 
 from flurm.config import load
 from flurm.config.errors import ConfigError
-from flurm.node.companions import check_node_config_files
+from flurm.node.config_check import check_node_config_files
 
 CONF = "ClusterName=here\nSlurmctldHost=localhost\nNodeName=n[1-2]\nPartitionName=p Nodes=ALL\n"
 

@@ -14,10 +14,10 @@ from click.testing import CliRunner
 from flurm.cli import backup, flurmd, slurmd
 from flurm.cli.common import control_request, read_config
 from flurm.cli.daemons import node
-from flurm.cli.doctor.place import DoctorContext
-from flurm.config import ConfigError, load, nearby
+from flurm.cli.doctor.check_context import DoctorContext
+from flurm.config import ConfigError, discovery, load
+from flurm.config.discovery import CONTROL_SOCKET, discover_config, load_controller_config
 from flurm.config.drop_in import load_drop_in
-from flurm.config.nearby import CONTROL_SOCKET, discover_config, load_controller_config
 from flurm.storage.backup import create_offline
 from tests.application.controllers import running_controller, wait_until
 from tests.thorough import thorough_only
@@ -120,7 +120,7 @@ def client_conf(tmp_path, monkeypatch):
     (tmp_path / "state").mkdir()
     monkeypatch.setenv("SLURM_CONF", str(tmp_path / "slurm.conf"))
     monkeypatch.setenv("FLURM_CONF", str(tmp_path / "flurm.toml"))
-    return tmp_path / "state" / nearby.CLIENT_CONF
+    return tmp_path / "state" / discovery.CLIENT_CONF
 
 
 @pytest.mark.parametrize(("name", "controllers"), [("site", 2), ("cluster", 0), ("other", 0)])
@@ -156,7 +156,7 @@ def test_system_flurm_toml_without_cluster_defers_to_slurm_conf(tmp_path, monkey
     monkeypatch.setattr(load_module, "SYSTEM_CONFIG_FILES", (str(toml_path),))
     monkeypatch.setattr(load_module, "SYSTEM_STATE_DIR", str(tmp_path / "flurm"))
     assert discover_config().slurmctld_port == DoctorContext(None).client_config.slurmctld_port == port
-    assert (nearby.other_cluster_slurm_conf(load_controller_config()) is not None) is (port == 7000)
+    assert (discovery.other_cluster_slurm_conf(load_controller_config()) is not None) is (port == 7000)
 
 
 @pytest.fixture
@@ -177,9 +177,9 @@ def slow_home(tmp_path_factory, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(directory))
     monkeypatch.setattr(load_module, "SYSTEM_CONFIG_FILES", ())
     monkeypatch.setattr(load_module, "SYSTEM_STATE_DIR", str(state_dir))
-    monkeypatch.setattr(nearby, "SYSTEM_STATE_DIR", str(directory / "none"))
-    monkeypatch.setattr(nearby, "SYSTEM_SLURM_CONF", str(directory / "slurm.conf"))
-    monkeypatch.setattr(nearby, "HOME_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(discovery, "SYSTEM_STATE_DIR", str(directory / "none"))
+    monkeypatch.setattr(discovery, "SYSTEM_SLURM_CONF", str(directory / "slurm.conf"))
+    monkeypatch.setattr(discovery, "HOME_TIMEOUT_S", 0.01)
 
     def slow_access(path, mode, **kwargs):
         if str(path).startswith(f"{state_dir}/"):
@@ -204,7 +204,7 @@ def test_failed_personal_start_does_not_hide_site_cluster(slow_home, leftovers, 
     for name in leftovers.split():
         (state_dir / name).mkdir()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(nearby, "HOME_TIMEOUT_S", 60)
+        patch.setattr(discovery, "HOME_TIMEOUT_S", 60)
         assert discover_config().cluster_name == expected
 
 
@@ -235,7 +235,7 @@ def test_inside_site_job_personal_cluster_is_used_only_if_job_started_it(
     (state_dir / CONTROL_SOCKET).touch()
     with (state_dir / "slurm.conf").open("a") as file:
         file.write(f"\n# Started in job {started_in}.\n" if started_in else "")
-    monkeypatch.setattr(nearby, "HOME_TIMEOUT_S", 60)
+    monkeypatch.setattr(discovery, "HOME_TIMEOUT_S", 60)
     monkeypatch.setenv("SLURM_CONF", str(state_dir.parent / "slurm.conf"))
     for assignment in NODE_ENV.split():
         monkeypatch.delenv(assignment.partition("=")[0], raising=False)
@@ -253,8 +253,8 @@ def test_job_of_system_cluster_keeps_using_it_while_it_is_stopped(
     responsive.set()
     if has_personal_cluster:
         (state_dir / CONTROL_SOCKET).touch()
-    monkeypatch.setattr(nearby, "HOME_TIMEOUT_S", 60)
-    monkeypatch.setattr(nearby, "SYSTEM_STATE_DIR", str(state_dir.parent))
+    monkeypatch.setattr(discovery, "HOME_TIMEOUT_S", 60)
+    monkeypatch.setattr(discovery, "SYSTEM_STATE_DIR", str(state_dir.parent))
     monkeypatch.setenv("SLURM_JOB_ID", "7")
     monkeypatch.setenv("SLURM_CLUSTER_NAME", expected)
     assert discover_config().cluster_name == expected

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from flurm.config import Config, ConfigError, Machine, NodeConfig, PartitionConfig, SlurmdConfig, load, settings, show
-from flurm.config.reading import parse_key_value, parse_site_settings
+from flurm.config.effective_values import effective_text, with_slurm_setting
 from flurm.config.render import render_slurm_conf
 from flurm.config.site_settings import SiteSettings
+from flurm.config.slurm_values import parse_key_value, parse_site_settings
 from flurm.config.slurmconf import SLURM_CONF, Support
 from flurm.config.slurmconf.keys import RELEASES
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
-from flurm.config.texts import effective_text, with_slurm_setting
 from tests.config.readers import all_setting_reads, product_modules, setting_reads_in
 
 HOST = Machine(hostname="box")

@@ -7,16 +7,16 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from actors.net.agent import _candidate_daemon_uids
-from actors.node_daemon.settings import FlurmdSettings, build_flurmd_settings
 from flurm.bridge.configure import node_from_config
-from flurm.bridge.jobs.asked import cap_switch_wait
-from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.info.nodes import node_info
+from flurm.bridge.jobs.job_desc import cap_switch_wait
 from flurm.client.nodes import resolve_node_address
-from flurm.client.scontrol.show_cluster import format_node
+from flurm.client.scontrol.show_node_partition import format_node
 from flurm.config import Machine, load
 from flurm.config.auth import create_signer
 from flurm.config.munge_key import munge_socket_path
+from flurm.controller.agent.node_rpcs import _candidate_daemon_uids
+from flurm.flurmd.settings import FlurmdSettings, build_flurmd_settings
 from flurm.node import inventory
 from flurm.sched.policies import BUILT_IN
 from protocol.auth.munge import inspect_credential

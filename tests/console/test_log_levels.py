@@ -8,7 +8,7 @@ import pytest
 import structlog
 
 from flurm.cli.daemons import logs
-from flurm.log_levels import LEVELS, LogLevels
+from flurm.util.log_levels import LEVELS, LogLevels
 
 
 @pytest.fixture
@@ -19,19 +19,19 @@ def log_output():
 
 
 def test_module_level_can_be_more_verbose_than_global(log_output):
-    LEVELS.set("debug", "actors.net")
-    structlog.get_logger("actors.net.listener").debug("heard")
+    LEVELS.set("debug", "flurm.controller")
+    structlog.get_logger("flurm.net.server.listener").debug("heard")
     structlog.get_logger("actors.consensus").debug("not heard")
     structlog.get_logger("actors.consensus").info("heard too")
     assert [event in log_output.getvalue() for event in ("heard", "not heard", "heard too")] == [True, False, True]
 
 
 def test_module_level_can_be_less_verbose_than_global(log_output):
-    LEVELS.set("error", "actors.net")
-    structlog.get_logger("actors.net.listener").warning("quiet")
+    LEVELS.set("error", "flurm.controller")
+    structlog.get_logger("flurm.net.server.listener").warning("quiet")
     structlog.get_logger("actors.network").warning("loud")
-    LEVELS.set(None, "actors.net")
-    structlog.get_logger("actors.net.listener").warning("again")
+    LEVELS.set(None, "flurm.controller")
+    structlog.get_logger("flurm.net.server.listener").warning("again")
     assert [event in log_output.getvalue() for event in ("quiet", "loud", "again")] == [False, True, True]
 
 

@@ -6,7 +6,7 @@ from enum import Enum
 
 import msgspec
 
-from flurm.console.show import format_value, to_jsonable
+from flurm.console.formatting import format_value, to_jsonable
 
 
 class Colour(Enum):

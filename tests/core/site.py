@@ -8,7 +8,7 @@ from pathlib import Path
 from flurm.bridge import configure
 from flurm.config import Config, Machine, load
 from flurm.core import commands as c
-from flurm.core.jobs.deadlines import DueWork, find_due_work
+from flurm.core.jobs.timers import DueWork, find_due_work
 from flurm.core.records.nodes import NodeFacts
 from tests.core.world import EMPTY_CLUSTER, World
 

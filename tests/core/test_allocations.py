@@ -2,7 +2,7 @@
 
 from flurm.core import commands as c
 from flurm.core.effects import NotifySruns, SrunEvent
-from flurm.core.jobs import allocators
+from flurm.core.jobs import interactive
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.steps import StepSpec
 from tests.core.world import World
@@ -91,5 +91,5 @@ def test_abandoned_allocation_ends_only_without_running_steps():
 
 def test_message_for_pending_allocation_goes_to_notice_port():
     world = World()
-    (call,) = allocators.notify_client(world.job(submit_allocation(world)), SrunEvent.MESSAGE, "hello")
+    (call,) = interactive.notify_client(world.job(submit_allocation(world)), SrunEvent.MESSAGE, "hello")
     assert [srun.port for srun, _ in call.sruns] == [NOTICE_PORT]

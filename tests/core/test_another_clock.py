@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.steps import StepSpec
 from tests.core.world import ALICE, World
 

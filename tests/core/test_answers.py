@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flurm.core import answers
 from flurm.core import commands as c
+from flurm.core import request_dedup
 from flurm.core.effects import Rejected, Submitted
 from flurm.core.jobs.targets import Target
 from flurm.core.snapshot import dump, load
@@ -54,30 +54,30 @@ def test_cached_reply_survives_log_replay_and_snapshot():
 def with_cached_replies(cluster, numbers, now_s):
     """Return the cluster with a cached reply to request `a-N` for each N in `numbers`."""
     for number in numbers:
-        cluster = cluster.with_(**answers.cache_reply(cluster, f"a-{number}", Submitted(number), now_s))
+        cluster = cluster.with_(**request_dedup.cache_reply(cluster, f"a-{number}", Submitted(number), now_s))
     return cluster
 
 
 def test_reply_stays_cached_during_retry_window_under_load():
-    count = answers.MIN_CACHED_REPLIES + 1000
+    count = request_dedup.MIN_CACHED_REPLIES + 1000
     cluster = with_cached_replies(EMPTY_CLUSTER, range(count), 1000)
-    assert answers.get_cached_reply(cluster, "a-0") == Submitted(0)
-    late_s = 1001 + answers.REPLY_TTL_S
+    assert request_dedup.get_cached_reply(cluster, "a-0") == Submitted(0)
+    late_s = 1001 + request_dedup.REPLY_TTL_S
     cluster = with_cached_replies(cluster, range(count, count + 1000), late_s)
-    assert answers.get_cached_reply(cluster, "a-0") is None
-    assert len(cluster.replies) == len(cluster.reply_order) == answers.MIN_CACHED_REPLIES
-    assert len(cluster.reply_times_s) <= answers.MIN_CACHED_REPLIES // 64 + 1
-    assert answers.get_cached_reply(cluster, f"a-{count + 999}") == Submitted(count + 999)
+    assert request_dedup.get_cached_reply(cluster, "a-0") is None
+    assert len(cluster.replies) == len(cluster.reply_order) == request_dedup.MIN_CACHED_REPLIES
+    assert len(cluster.reply_times_s) <= request_dedup.MIN_CACHED_REPLIES // 64 + 1
+    assert request_dedup.get_cached_reply(cluster, f"a-{count + 999}") == Submitted(count + 999)
 
 
 def test_reply_cache_is_bounded(monkeypatch):
-    monkeypatch.setattr(answers, "MIN_CACHED_REPLIES", 100)
-    monkeypatch.setattr(answers, "MAX_CACHED_REPLIES", 200)
+    monkeypatch.setattr(request_dedup, "MIN_CACHED_REPLIES", 100)
+    monkeypatch.setattr(request_dedup, "MAX_CACHED_REPLIES", 200)
     assert len(with_cached_replies(EMPTY_CLUSTER, range(500), 1000).replies) == 200
 
 
 def test_machine_version_1_replies_are_evicted_by_count(monkeypatch):
-    monkeypatch.setattr(answers, "MIN_CACHED_REPLIES", 100)
+    monkeypatch.setattr(request_dedup, "MIN_CACHED_REPLIES", 100)
     old = with_cached_replies(EMPTY_CLUSTER.with_(machine_version=1), range(130), 1000)
     assert (len(old.replies), len(old.reply_order), len(old.reply_times_s)) == (100, 100, 0)
     new = with_cached_replies(old.with_(machine_version=2), range(130, 200), 1000)

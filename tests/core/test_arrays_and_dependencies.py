@@ -7,8 +7,8 @@ import pytest
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done, Results, TargetResult
-from flurm.core.jobs import arrays, dependencies, futile
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs import arrays, dependencies, invalid_dependencies
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobState, Reason, Refusal
@@ -205,7 +205,7 @@ def test_circular_dependency_is_rejected():
     last, other = world.submit(dependency=f"afterok:{array}"), world.submit(hold=True)
 
     def check_cycle(job_id, dependency):
-        return futile.check_cycles(world.cluster, [world.job(job_id)], dependencies.parse(dependency))
+        return invalid_dependencies.check_cycles(world.cluster, [world.job(job_id)], dependencies.parse(dependency))
 
     assert rejection_code(check_cycle(first, f"afterany:{first}:{last}")) is Refusal.DEPENDENCY
     for target in (array, f"{array}_1", last):

@@ -1,6 +1,6 @@
 """Tests for the limit on memory used by jobs with very long strings."""
 
-from flurm.core.records import bulk
+from flurm.core.records import text_budget
 from flurm.core.records.enums import Refusal
 from flurm.core.snapshot import dump, load
 from tests.core.world import World, rejection_code
@@ -14,7 +14,7 @@ def test_only_large_job_records_are_tracked():
     large = world.submit(argv=("a", LONG_STRING), comment="y")
     assert (
         world.cluster.text_sizes[large]
-        == bulk.job_text_size(world.job(large).spec, world.job(large).script)
+        == text_budget.job_text_size(world.job(large).spec, world.job(large).script)
         > len(LONG_STRING)
     )
     assert list(world.cluster.text_sizes) == [large]
@@ -24,7 +24,7 @@ def test_only_large_job_records_are_tracked():
 
 
 def test_only_small_jobs_are_accepted_at_memory_limit(monkeypatch):
-    monkeypatch.setattr(bulk, "MAX_TOTAL_CHARS", 250_000)
+    monkeypatch.setattr(text_budget, "MAX_TOTAL_CHARS", 250_000)
     world = World()
     small = world.submit()
     assert world.submit(submit_line=LONG_STRING)

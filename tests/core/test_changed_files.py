@@ -3,10 +3,10 @@
 import pytest
 
 from flurm.bridge import configure
-from flurm.bridge.nodes import orders
-from flurm.bridge.shown.cores import iter_job_nodes
-from flurm.bridge.shown.nodes import node_info
-from flurm.bridge.shown.resources import job_resources
+from flurm.bridge.info.cores import iter_job_nodes
+from flurm.bridge.info.nodes import node_info
+from flurm.bridge.info.resources import job_resources
+from flurm.bridge.nodes import control_messages
 from flurm.core import commands as c
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.resources import NO_RESOURCES
@@ -100,7 +100,9 @@ def job_on_removed_cores(request):
 def test_job_on_removed_cores_can_be_terminated(job_on_removed_cores, version):
     site, job = job_on_removed_cores
     node = site.cluster.nodes["x"]
-    msg_type, record = orders.build_termination(job.id, job, node, version=version, now_s=1, cluster=site.cluster)
+    msg_type, record = control_messages.build_termination(
+        job.id, job, node, version=version, now_s=1, cluster=site.cluster
+    )
     assert decode_body(msg_type, encode_body(msg_type, record, version), version).step_id.job_id == job.id
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import Results
-from flurm.core.jobs import deadlines, dependencies
+from flurm.core.jobs import dependencies, timers
 from flurm.core.jobs.dependencies import MAX_TOTAL_DEPENDENCIES
 from flurm.core.jobs.dependents import reevaluate
 from flurm.core.jobs.targets import Target, merge_targets
@@ -139,7 +139,7 @@ def test_incremental_evaluation_matches_full_evaluation(seed):
     for _ in range(60):
         world.now_s += 1
         apply_random_action(world, rng)
-        if deadlines.find_due_work(world.cluster, world.now_s).wake:
+        if timers.find_due_work(world.cluster, world.now_s).wake:
             world.do(c.WakeJobs(now_s=world.now_s))
         assert not world.cluster.changed_targets
         reevaluated, _ = reevaluate(world.cluster, sorted(world.cluster.dependent), world.now_s)

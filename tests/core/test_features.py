@@ -2,7 +2,8 @@
 
 import pytest
 
-from flurm.core.places.features import (
+from flurm.core.records.enums import Refusal
+from flurm.core.select.features import (
     AllOf,
     Feature,
     FeatureExpressionError,
@@ -13,7 +14,6 @@ from flurm.core.places.features import (
     variants,
     which_match,
 )
-from flurm.core.records.enums import Refusal
 
 
 def matches(text, node_features):

@@ -4,7 +4,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected
-from flurm.core.nodes.ordered_states import RESUME_AFTER_EXPIRED
+from flurm.core.nodes.admin_states import RESUME_AFTER_EXPIRED
 from flurm.core.records.enums import NodeFlag, Refusal
 from flurm.core.records.nodes import NodeFacts
 from tests.core.world import ROOT, World

@@ -6,8 +6,8 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected
-from flurm.core.jobs import acceptance
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs import validation
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
 from flurm.core.records.jobs import JobSpec
@@ -93,7 +93,7 @@ def test_job_that_would_miss_deadline_does_not_start(options):
 def test_begin_time_too_late_for_deadline_is_rejected(minutes, is_rejected):
     world = World()
     spec = JobSpec(user_id=ALICE, time_limit_min=minutes, begin_s=world.now_s + 2700, deadline_s=world.now_s + 3600)
-    rejection = acceptance.validate_submission(world.cluster, c.SubmitJob(spec, strict=True, now_s=world.now_s))
+    rejection = validation.validate_submission(world.cluster, c.SubmitJob(spec, strict=True, now_s=world.now_s))
     assert rejection == (Rejected(Refusal.INVALID_TIME_LIMIT) if is_rejected else None)
 
 

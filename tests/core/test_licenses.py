@@ -5,13 +5,13 @@ import pytest
 from flurm.core import commands, snapshot
 from flurm.core.apply import apply
 from flurm.core.commands import Configure
-from flurm.core.places import licenses
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Switch
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_job
+from flurm.core.select import licenses
 
 
 @pytest.mark.parametrize(

@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 from flurm.core import commands as c
-from flurm.core import machine, snapshot
+from flurm.core import snapshot, versions
 from flurm.core.apply import RULES, apply
 from flurm.core.jobs import submission
 from flurm.core.outcome import Outcome
 from tests.core.world import World
 
-NEXT_VERSION = machine.supported_range()[1] + 1
+NEXT_VERSION = versions.supported_range()[1] + 1
 
 
 def test_every_command_has_a_rule():
@@ -32,7 +32,7 @@ def close_queue(cluster):
 
 @pytest.fixture
 def next_version(monkeypatch):
-    monkeypatch.setitem(machine.VERSIONS, NEXT_VERSION, machine.MachineVersion({c.SubmitJob: submit_with_nice}))
+    monkeypatch.setitem(versions.VERSIONS, NEXT_VERSION, versions.MachineVersion({c.SubmitJob: submit_with_nice}))
 
 
 def nice_values(world):
@@ -43,7 +43,7 @@ def nice_values(world):
 def test_new_rule_applies_only_after_version_switch():
     world = World()
     world.submit()
-    world.cluster = machine.switch_version(world.cluster, NEXT_VERSION)
+    world.cluster = versions.switch_version(world.cluster, NEXT_VERSION)
     world.submit()
     world.submit()
     assert nice_values(world) == [0, 7, 7]
@@ -55,13 +55,13 @@ def test_replay_and_snapshot_agree_across_version_switch():
     initial = world.cluster
     start_index = len(world.log)
     world.submit()
-    snapshotted = snapshot.dump(machine.switch_version(world.cluster, NEXT_VERSION))
-    world.cluster = machine.switch_version(world.cluster, NEXT_VERSION)
+    snapshotted = snapshot.dump(versions.switch_version(world.cluster, NEXT_VERSION))
+    world.cluster = versions.switch_version(world.cluster, NEXT_VERSION)
     world.submit()
     world.schedule()
     first, *rest = world.log[start_index:]
 
-    replayed = machine.switch_version(apply(initial, c.decode(c.encode(first))).cluster, NEXT_VERSION)
+    replayed = versions.switch_version(apply(initial, c.decode(c.encode(first))).cluster, NEXT_VERSION)
     restored = snapshot.load(snapshotted)
     for command in rest:
         replayed = apply(replayed, c.decode(c.encode(command))).cluster
@@ -71,45 +71,45 @@ def test_replay_and_snapshot_agree_across_version_switch():
 
 
 def test_rule_is_inherited_by_later_versions(monkeypatch):
-    monkeypatch.setitem(machine.VERSIONS, NEXT_VERSION, machine.MachineVersion({c.SubmitJob: submit_with_nice}))
+    monkeypatch.setitem(versions.VERSIONS, NEXT_VERSION, versions.MachineVersion({c.SubmitJob: submit_with_nice}))
     monkeypatch.setitem(
-        machine.VERSIONS, NEXT_VERSION + 1, machine.MachineVersion({c.WakeJobs: lambda cluster, _: Outcome(cluster)})
+        versions.VERSIONS, NEXT_VERSION + 1, versions.MachineVersion({c.WakeJobs: lambda cluster, _: Outcome(cluster)})
     )
     world = World()
-    world.cluster = machine.switch_version(world.cluster, NEXT_VERSION + 1)
+    world.cluster = versions.switch_version(world.cluster, NEXT_VERSION + 1)
     world.submit()
     assert nice_values(world) == [7]
 
 
 def test_switch_runs_migrations_of_all_intermediate_versions(monkeypatch):
-    monkeypatch.setitem(machine.VERSIONS, NEXT_VERSION, machine.MachineVersion(migrate=close_queue))
+    monkeypatch.setitem(versions.VERSIONS, NEXT_VERSION, versions.MachineVersion(migrate=close_queue))
     monkeypatch.setitem(
-        machine.VERSIONS,
+        versions.VERSIONS,
         NEXT_VERSION + 1,
-        machine.MachineVersion(migrate=lambda cluster: cluster.with_(fingerprint="4")),
+        versions.MachineVersion(migrate=lambda cluster: cluster.with_(fingerprint="4")),
     )
-    after = machine.switch_version(World().cluster, NEXT_VERSION + 1)
+    after = versions.switch_version(World().cluster, NEXT_VERSION + 1)
     assert (after.closed, after.fingerprint) == ("migrated", "4")
 
 
 @pytest.mark.usefixtures("next_version")
 def test_a_second_switch_to_the_same_version_changes_nothing():
-    once = machine.switch_version(World().cluster, NEXT_VERSION)
-    assert machine.switch_version(once, NEXT_VERSION) is once
-    assert machine.switch_version(once, NEXT_VERSION - 1) is once
+    once = versions.switch_version(World().cluster, NEXT_VERSION)
+    assert versions.switch_version(once, NEXT_VERSION) is once
+    assert versions.switch_version(once, NEXT_VERSION - 1) is once
 
 
 def test_unsupported_version_is_rejected_with_advice():
     with pytest.raises(
-        machine.UnsupportedVersionError,
+        versions.UnsupportedVersionError,
         match=f"at version {NEXT_VERSION}, but this release supports only versions 1 to {NEXT_VERSION - 1}: run the newer",
     ):
-        machine.switch_version(World().cluster, NEXT_VERSION)
+        versions.switch_version(World().cluster, NEXT_VERSION)
     with pytest.raises(
-        machine.UnsupportedVersionError,
+        versions.UnsupportedVersionError,
         match="at version 1, but this release supports only versions 2 to 3: run an intermediate release",
     ):
-        machine.check_supported(1, (2, 3))
+        versions.check_supported(1, (2, 3))
 
 
 def test_snapshot_version_is_checked_before_other_fields():
@@ -117,7 +117,7 @@ def test_snapshot_version_is_checked_before_other_fields():
     table, fields = msgspec.msgpack.decode(first[4:])
     future_fields = fields | {"machine_version": 9, "settings": "quite another thing"}
     body = msgspec.msgpack.encode([table, future_fields])
-    with pytest.raises(machine.UnsupportedVersionError, match="at version 9"):
+    with pytest.raises(versions.UnsupportedVersionError, match="at version 9"):
         snapshot.load(magic + len(body).to_bytes(4, "big") + body)
 
 
@@ -130,13 +130,13 @@ def test_snapshot_version_is_checked_before_other_fields():
     ],
 )
 def test_unknown_command_or_field_is_named_in_error(command, unknown_name):
-    with pytest.raises(machine.UnsupportedVersionError, match=unknown_name):
+    with pytest.raises(versions.UnsupportedVersionError, match=unknown_name):
         c.decode(msgspec.msgpack.encode(command))
 
 
 def test_versions_are_numbered_without_gaps():
-    oldest, newest = machine.supported_range()
-    assert sorted(machine.VERSIONS) == list(range(oldest, newest + 1))
+    oldest, newest = versions.supported_range()
+    assert sorted(versions.VERSIONS) == list(range(oldest, newest + 1))
 
 
 def test_version_1_keeps_its_behaviour_for_purged_dependencies():

@@ -7,13 +7,13 @@ from collections import Counter
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.around.mail import MailType as M
-from flurm.core.around.mail import sanitize_mail_args
-from flurm.core.around.programs import MAIL, MAX_MAILS_PER_USER, TRIGGER, queue_program, remove_program
-from flurm.core.jobs.deadlines import find_due_work
 from flurm.core.jobs.targets import Target
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.jobs import Job
+from flurm.core.scripts.mail import MailType as M
+from flurm.core.scripts.mail import sanitize_mail_args
+from flurm.core.scripts.prolog_epilog import MAIL, MAX_MAILS_PER_USER, TRIGGER, queue_program, remove_program
 from tests.core.test_many_jobs import count_calls
 from tests.core.world import World, spec_and_script
 

@@ -13,16 +13,17 @@ import pytest
 from immutables import Map
 
 from flurm.core import commands
-from flurm.core.around.mail import MailType
-from flurm.core.jobs import arrays, deadlines, dependencies
+from flurm.core.jobs import arrays, dependencies, timers
 from flurm.core.jobs.targets import Target
-from flurm.core.records import members, namesakes
+from flurm.core.records import array_index, singleton_index
 from flurm.core.records.cluster import Settings
 from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.tables import put_job, put_new_jobs, remove_job, remove_jobs
+from flurm.core.scripts.mail import MailType
 from flurm.core.snapshot import dump, load
-from flurm.sched import reckoning, verdict
+from flurm.sched import results
 from flurm.sched.plan import plan
+from flurm.sched.priority import decay
 from flurm.sched.queue import queue_order
 from tests.core.world import World
 
@@ -88,7 +89,7 @@ def test_running_task_count_is_correct_for_small_and_large_arrays():
 
 @pytest.mark.parametrize("seed", range(3))
 def test_array_index_matches_job_records(seed, monkeypatch):
-    monkeypatch.setattr(members, "_WORD_BITS", 4)
+    monkeypatch.setattr(array_index, "_WORD_BITS", 4)
     rng, world = random.Random(seed), World(cpus=2)
     array = world.submit(array="0-11")
     for _ in range(40):
@@ -172,11 +173,11 @@ def test_dependency_count_and_timer_index_are_maintained_incrementally():
 
 
 def test_purge_runs_in_consecutive_bounded_batches(monkeypatch):
-    monkeypatch.setattr(deadlines, "MAX_PURGE_BATCH", 4)
-    monkeypatch.setattr(deadlines, "PURGE_SCAN_JOBS_PER_S", 1)
+    monkeypatch.setattr(timers, "MAX_PURGE_BATCH", 4)
+    monkeypatch.setattr(timers, "PURGE_SCAN_JOBS_PER_S", 1)
     world, purged_s, batch_sizes = world_with_finished_jobs(10), 0, []
     for now_s in range(world.now_s + MIN_JOB_AGE_S, world.now_s + MIN_JOB_AGE_S + 3):
-        due_actions = deadlines.find_due_work(world.cluster, now_s, purged_s)
+        due_actions = timers.find_due_work(world.cluster, now_s, purged_s)
         world.do(*due_actions.commands(now_s))
         purged_s = due_actions.last_purge_scan_s
         batch_sizes.append(len(due_actions.purgeable))
@@ -184,11 +185,11 @@ def test_purge_runs_in_consecutive_bounded_batches(monkeypatch):
 
 
 def test_purge_interval_grows_with_finished_job_count(monkeypatch):
-    monkeypatch.setattr(deadlines, "PURGE_SCAN_JOBS_PER_S", 2)
+    monkeypatch.setattr(timers, "PURGE_SCAN_JOBS_PER_S", 2)
     world = world_with_finished_jobs(10)
     scanned_s = world.now_s + MIN_JOB_AGE_S - 1
-    assert deadlines.find_due_work(world.cluster, scanned_s).last_purge_scan_s == scanned_s
-    assert [len(deadlines.find_due_work(world.cluster, scanned_s + s, scanned_s).purgeable) for s in (4, 5)] == [0, 10]
+    assert timers.find_due_work(world.cluster, scanned_s).last_purge_scan_s == scanned_s
+    assert [len(timers.find_due_work(world.cluster, scanned_s + s, scanned_s).purgeable) for s in (4, 5)] == [0, 10]
 
 
 def test_tick_checks_warning_only_for_jobs_with_a_signal(monkeypatch):
@@ -197,8 +198,8 @@ def test_tick_checks_warning_only_for_jobs_with_a_signal(monkeypatch):
         world.submit(time_limit_min=60)
     short, warned = world.submit(time_limit_min=1), world.submit(time_limit_min=60, warn_signal=10)
     world.schedule()
-    monkeypatch.setattr(deadlines.warning, "is_due", lambda _, job, now_s: checked_ids.append(job.id))
-    assert deadlines.find_due_work(world.cluster, world.now_s + 60).timed_out == (short,)
+    monkeypatch.setattr(timers.warning, "is_due", lambda _, job, now_s: checked_ids.append(job.id))
+    assert timers.find_due_work(world.cluster, world.now_s + 60).timed_out == (short,)
     assert checked_ids == [warned]
 
 
@@ -208,7 +209,7 @@ def test_truncated_plans_converge_to_full_plan(monkeypatch):
         for _ in range(11):
             world.submit()
     full.schedule()
-    monkeypatch.setattr(verdict, "MAX_JOBS_PER_PLAN", 2)
+    monkeypatch.setattr(results, "MAX_JOBS_PER_PLAN", 2)
     for _ in range(4):
         partial_plan = plan(
             truncated.cluster, queue_order(truncated.cluster, truncated.now_s), truncated.now_s
@@ -222,19 +223,19 @@ def test_next_priority_batch_is_found_without_full_scan(monkeypatch):
     class NonIterableSet(set):
         __iter__ = None
 
-    monkeypatch.setattr(reckoning, "BATCH_SIZE", 3)
-    assert reckoning._next_batch(10, NonIterableSet(range(0, 100, 2)), {13}) == [12, 13, 14]
-    assert reckoning._next_batch(10, {1, 11, 500, 70_000, 80_000}, ()) == [11, 500, 70_000]
+    monkeypatch.setattr(decay, "BATCH_SIZE", 3)
+    assert decay._next_batch(10, NonIterableSet(range(0, 100, 2)), {13}) == [12, 13, 14]
+    assert decay._next_batch(10, {1, 11, 500, 70_000, 80_000}, ()) == [11, 500, 70_000]
 
 
 def test_singleton_index_handles_any_ids_in_any_order():
     rng, names, present = random.Random(1), Map(), []
     jobs = [Job(job_id, JobSpec()) for job_id in (1, 2, 255, 256, 257, 70_000, 0x03FF0000)]
     for job in rng.choices(jobs, k=300):
-        names = namesakes.update_job(names, *((job, None) if job in present else (None, job)))
+        names = singleton_index.update_job(names, *((job, None) if job in present else (None, job)))
         (present.remove if job in present else present.append)(job)
-        assert sorted(namesakes.job_ids_for(names, (0, ""))) == sorted(member.id for member in present)
-        assert names == namesakes.add_jobs(Map(), present)
+        assert sorted(singleton_index.job_ids_for(names, (0, ""))) == sorted(member.id for member in present)
+        assert names == singleton_index.add_jobs(Map(), present)
 
 
 @pytest.mark.parametrize(("threshold_s", "is_frozen"), [(-1, True), (1000, False)])

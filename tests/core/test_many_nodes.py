@@ -1,10 +1,10 @@
 """An operation on one node does not scan all other nodes."""
 
-from flurm.accounting.chronicle import nodes as chronicle
+from flurm.accounting.events import nodes as chronicle
 from flurm.core import commands as c
+from flurm.core.change_set import apply_tracked
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import Node, NodeFacts
-from flurm.core.watching import apply_tracked
 from protocol.constants import DbdMessageType as Dbd
 from tests.core.site import ConfiguredSite
 from tests.core.test_many_jobs import count_calls

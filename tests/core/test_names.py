@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flurm.core.places.names import NodeListError, compress, expand, node_mask
+from flurm.core.select.node_names import NodeListError, compress, expand, node_mask
 from protocol.hostlist import fold
 from tests.sched.builders import cluster_of
 

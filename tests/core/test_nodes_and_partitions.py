@@ -16,7 +16,7 @@ from flurm.core.effects import (
     RuleFailed,
     TerminateJob,
 )
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, PartitionState, Reason, Refusal
 from flurm.core.records.nodes import Node, Partition

@@ -4,7 +4,11 @@ from typing import Any
 
 import pytest
 
-from flurm.core.places.placement import (
+from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.jobs import Allocation
+from flurm.core.records.nodes import Partition
+from flurm.core.records.resources import Resources
+from flurm.core.select.placement import (
     FreeResources,
     Infeasibility,
     check_submission,
@@ -15,11 +19,7 @@ from flurm.core.places.placement import (
     resource_request_of,
     select_nodes,
 )
-from flurm.core.places.wanted import SPREAD_JOB
-from flurm.core.records.enums import Reason, Refusal
-from flurm.core.records.jobs import Allocation
-from flurm.core.records.nodes import Partition
-from flurm.core.records.resources import Resources
+from flurm.core.select.request import SPREAD_JOB
 from tests.core.world import World
 from tests.sched.builders import ClusterBuilder, cluster_of, format_allocation, format_node_mask, make_node, make_spec
 

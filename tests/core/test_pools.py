@@ -3,12 +3,12 @@
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.around import programs, triggers
 from flurm.core.effects import Done, Submitted
 from flurm.core.jobs import dependencies
-from flurm.core.records import bulk
+from flurm.core.records import text_budget
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.triggers import Trigger, TriggerKind, TriggerResource
+from flurm.core.scripts import prolog_epilog, triggers
 from tests.core.world import ALICE, BOB, World
 
 CAPACITY = 32
@@ -17,10 +17,10 @@ TEXT = "x" * 100_000
 
 @pytest.fixture(autouse=True)
 def _small_pools(monkeypatch):
-    monkeypatch.setattr(bulk, "MAX_TOTAL_CHARS", CAPACITY * (len(TEXT) + 100))
+    monkeypatch.setattr(text_budget, "MAX_TOTAL_CHARS", CAPACITY * (len(TEXT) + 100))
     monkeypatch.setattr(dependencies, "MAX_TOTAL_DEPENDENCIES", CAPACITY)
     monkeypatch.setattr(triggers, "MAX_TRIGGERS", CAPACITY)
-    monkeypatch.setattr(programs, "MAX_QUEUED_PROGRAMS", CAPACITY)
+    monkeypatch.setattr(prolog_epilog, "MAX_QUEUED_PROGRAMS", CAPACITY)
 
 
 def take_text(world, uid):
@@ -38,7 +38,9 @@ def take_trigger(world, uid):
 
 def take_program(world, uid):
     before = len(world.cluster.programs)
-    world.cluster = programs.queue_program(world.cluster, programs.TRIGGER, ("/bin/true",), world.now_s, user_id=uid)
+    world.cluster = prolog_epilog.queue_program(
+        world.cluster, prolog_epilog.TRIGGER, ("/bin/true",), world.now_s, user_id=uid
+    )
     return len(world.cluster.programs) > before
 
 
@@ -54,5 +56,5 @@ def test_splitting_an_array_does_not_use_up_the_reserve():
     world = World()
     array = world.submit(array="0-99", submit_line=TEXT)
     world.update(f"{array}_[1-99]", priority=0)
-    assert sum(world.cluster.text_sizes.values()) > 2 * bulk.MAX_TOTAL_CHARS
+    assert sum(world.cluster.text_sizes.values()) > 2 * text_budget.MAX_TOTAL_CHARS
     assert take_text(world, BOB)

@@ -9,7 +9,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Account, Association, ClusterRecord, Qos, Tres, User, WcKey
 from flurm.core.records.steps import StepSpec
 from flurm.core.recovery import outstanding_effects
-from flurm.core.restoring import hold_all_jobs, prepare_restored_state
+from flurm.core.restore import hold_all_jobs, prepare_restored_state
 from tests.core.world import ALICE, ROOT, World
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from flurm.core import commands, snapshot
 from flurm.core.apply import apply
-from flurm.core.places import known
-from flurm.core.records import bulk, sharing, stored_jobs
+from flurm.core.records import interning, snapshot_jobs, text_budget
 from flurm.core.records.jobs import Job
 from flurm.core.records.tables import put_job
+from flurm.core.select import feasibility_cache
 from flurm.core.snapshot import dump, load
 from tests.core.world import EMPTY_CLUSTER, World
 
@@ -49,20 +49,20 @@ def test_a_change_to_one_job_changes_no_other():
 
 
 def test_intern_table_is_bounded(monkeypatch):
-    monkeypatch.setattr(sharing, "MAX_CACHED_SPECS", 10)
+    monkeypatch.setattr(interning, "MAX_CACHED_SPECS", 10)
     world = World()
     for minutes in range(1, 50):
         world.submit(time_limit_min=minutes)
-    assert len(sharing._new_specs) + len(sharing._old_specs) <= 20
+    assert len(interning._new_specs) + len(interning._old_specs) <= 20
 
 
 def test_specs_with_long_strings_are_not_interned():
     world = World()
-    before = set(sharing._new_specs) | set(sharing._old_specs)
-    job_id = world.submit(spank_environment=("LONG=" + "x" * bulk.MAX_UNCOUNTED_CHARS,), comment="long")
+    before = set(interning._new_specs) | set(interning._old_specs)
+    job_id = world.submit(spank_environment=("LONG=" + "x" * text_budget.MAX_UNCOUNTED_CHARS,), comment="long")
     assert world.job(job_id).spec.spank_environment
     world.submit(time_limit_min=4321)
-    added = (set(sharing._new_specs) | set(sharing._old_specs)) - before
+    added = (set(interning._new_specs) | set(interning._old_specs)) - before
     assert [spec.time_limit_min for spec in added] == [4321]
 
 
@@ -70,10 +70,10 @@ def test_long_node_lists_are_not_cached():
     world = World()
     nodes = world.cluster.node_order[0]
     world.submit(required_nodes=nodes)
-    cache_size = len(known._current[0].results)
+    cache_size = len(feasibility_cache._current[0].results)
     assert cache_size
-    assert world.submit(required_nodes=",".join([nodes] * bulk.MAX_UNCOUNTED_CHARS), num_tasks=1)
-    assert len(known._current[0].results) == cache_size
+    assert world.submit(required_nodes=",".join([nodes] * text_budget.MAX_UNCOUNTED_CHARS), num_tasks=1)
+    assert len(feasibility_cache._current[0].results) == cache_size
 
 
 def test_interning_does_not_affect_snapshot_bytes():
@@ -93,7 +93,7 @@ def test_identical_scripts_are_interned_on_submit_and_load():
 
 
 def test_snapshot_round_trips_when_specs_exceed_cache_size(monkeypatch):
-    monkeypatch.setattr(stored_jobs, "_MAX_CACHE_SIZE", 2)
+    monkeypatch.setattr(snapshot_jobs, "_MAX_CACHE_SIZE", 2)
     monkeypatch.setattr(snapshot, "ROWS_PER_SECTION", 3)
     world = World()
     for minutes in range(1, 8):

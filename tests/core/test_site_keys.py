@@ -10,7 +10,7 @@ from flurm.core import commands as c
 from flurm.core.effects import Submitted
 from flurm.core.records.enums import JobState, NodeState, Reason, Refusal
 from flurm.core.records.record import UNLIMITED
-from flurm.sched.admission import admit_queue, completing_partitions
+from flurm.sched.partition_access import admit_queue, completing_partitions
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 from protocol.messages import nodes as wire

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 from immutables import Map
 
-from flurm.core import commands, machine, snapshot
-from flurm.core.around.programs import MAIL, queue_program
+from flurm.core import commands, snapshot, versions
 from flurm.core.records.cluster import AccountingSettings, Cluster
 from flurm.core.records.encoding import make_encoder
 from flurm.core.records.record import is_index
 from flurm.core.records.tables import put_changed_jobs
+from flurm.core.scripts.prolog_epilog import MAIL, queue_program
 from flurm.core.snapshot import dump, dump_chunks, load
 from tests.core.world import World
 
@@ -74,7 +74,7 @@ def dump_with_extra_chunk(cluster, table, rows):
     ],
 )
 def test_unknown_table_field_or_type_is_named_in_error(table, rows, expected_error):
-    with pytest.raises(machine.UnsupportedVersionError, match=expected_error):
+    with pytest.raises(versions.UnsupportedVersionError, match=expected_error):
         load(dump_with_extra_chunk(world_with_jobs(2).cluster, table, rows))
 
 

@@ -25,14 +25,14 @@ from flurm.core.effects import (
     TerminateJob,
     WakeMoreSruns,
 )
-from flurm.core.jobs import step_tasks
-from flurm.core.jobs.deadlines import find_due_work
 from flurm.core.jobs.targets import Target
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Refusal
 from flurm.core.records.steps import NO_STEPS, Srun, Step, StepSpec
 from flurm.core.records.tables import put_job, put_node
 from flurm.core.recovery import outstanding_effects
+from flurm.core.steps import distribution as step_distribution
 from tests.core.world import ALICE, BOB, ROOT, World, rejection_code
 
 
@@ -364,26 +364,26 @@ def test_steps_survive_snapshot():
 @pytest.mark.parametrize(
     "tasks,capacities,distribution,plane,layout",
     [
-        (4, [2, 2], step_tasks.BLOCK, 0, [[0, 1], [2, 3]]),
-        (3, [2, 2], step_tasks.BLOCK, 0, [[0, 1], [2]]),
-        (3, [2, 2], step_tasks.CYCLIC, 0, [[0, 2], [1]]),
-        (4, [8, 6], step_tasks.BLOCK, 0, [[0, 1], [2, 3]]),
-        (4, [8, 6], step_tasks.BLOCK | 0x800000, 0, [[0, 1, 2], [3]]),
-        (3, [1, 2], step_tasks.BLOCK, 0, [[0], [1, 2]]),
-        (4, [3, 1], step_tasks.BLOCK, 0, [[0, 1, 2], [3]]),
-        (8, [2, 2], step_tasks.BLOCK, 0, [[0, 1, 2, 3], [4, 5, 6, 7]]),
-        (4, [2, 2], step_tasks.PLANE, 1, [[0, 2], [1, 3]]),
-        (5, [4, 4], step_tasks.PLANE, 2, [[0, 1, 4], [2, 3]]),
+        (4, [2, 2], step_distribution.BLOCK, 0, [[0, 1], [2, 3]]),
+        (3, [2, 2], step_distribution.BLOCK, 0, [[0, 1], [2]]),
+        (3, [2, 2], step_distribution.CYCLIC, 0, [[0, 2], [1]]),
+        (4, [8, 6], step_distribution.BLOCK, 0, [[0, 1], [2, 3]]),
+        (4, [8, 6], step_distribution.BLOCK | 0x800000, 0, [[0, 1, 2], [3]]),
+        (3, [1, 2], step_distribution.BLOCK, 0, [[0], [1, 2]]),
+        (4, [3, 1], step_distribution.BLOCK, 0, [[0, 1, 2], [3]]),
+        (8, [2, 2], step_distribution.BLOCK, 0, [[0, 1, 2, 3], [4, 5, 6, 7]]),
+        (4, [2, 2], step_distribution.PLANE, 1, [[0, 2], [1, 3]]),
+        (5, [4, 4], step_distribution.PLANE, 2, [[0, 1, 4], [2, 3]]),
     ],
 )
 def test_task_distribution_matches_slurm(tasks, capacities, distribution, plane, layout):
-    tasks_per_round = step_tasks.fill_chunk_size(
+    tasks_per_round = step_distribution.fill_chunk_size(
         StepSpec(num_tasks=tasks, distribution=distribution, plane_size=plane), pack_nodes=False
     )
     assert (
-        step_tasks.assign_task_ids(
-            step_tasks.distribute_task_counts(tasks, capacities, tasks_per_round),
-            step_tasks.distribution_method(distribution),
+        step_distribution.assign_task_ids(
+            step_distribution.distribute_task_counts(tasks, capacities, tasks_per_round),
+            step_distribution.distribution_method(distribution),
             plane,
         )
         == layout
@@ -399,8 +399,8 @@ def test_task_distribution_matches_slurm(tasks, capacities, distribution, plane,
 )
 def test_every_task_has_one_node_and_every_node_a_task(tasks, capacities, distribution, plane):
     tasks = max(tasks, len(capacities))
-    layout = step_tasks.assign_task_ids(
-        step_tasks.distribute_task_counts(tasks, capacities, plane + 1), distribution, plane
+    layout = step_distribution.assign_task_ids(
+        step_distribution.distribute_task_counts(tasks, capacities, plane + 1), distribution, plane
     )
     assert sorted(task for node in layout for task in node) == list(range(tasks))
     assert all(layout)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from flurm.bridge.shown.jobs import time_limit_min
-from flurm.core.places.wanted import resource_request_of
+from flurm.bridge.info.jobs import time_limit_min
 from flurm.core.records.cluster import Cluster
-from flurm.sched.shapes import max_duration_s
+from flurm.core.select.request import resource_request_of
+from flurm.sched.job_shapes import max_duration_s
 from tests.core.world import World
 
 

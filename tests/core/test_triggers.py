@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.around import triggers
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import Trigger
 from flurm.core.records.triggers import TriggerKind as K
 from flurm.core.records.triggers import TriggerResource as R
+from flurm.core.scripts import triggers
 from flurm.core.snapshot import dump, load
 from tests.core.test_many_jobs import count_calls
 from tests.core.world import ALICE, BOB, ROOT, World, rejection_code

@@ -6,7 +6,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import SignalJob
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs.timers import find_due_work
 from tests.core.world import ROOT, World
 
 USR1 = 10

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from flurm.core import commands as c
-from flurm.core import machine
+from flurm.core import versions
 from flurm.core.apply import apply
 from flurm.core.effects import Effect, Rejected, Reply, Submitted
-from flurm.core.jobs import acceptance, dependencies, targets
+from flurm.core.jobs import dependencies, targets, validation
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeState, Refusal
 from flurm.core.records.jobs import Allocation, Dependency, Job, JobSpec, NodeShare, Script
@@ -18,7 +18,7 @@ from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 
 ROOT, ALICE, BOB = 0, 1001, 1002
-EMPTY_CLUSTER = Cluster(machine_version=machine.supported_range()[1])
+EMPTY_CLUSTER = Cluster(machine_version=versions.supported_range()[1])
 """The initial cluster state. A replay of the log must start from the same state."""
 
 
@@ -84,7 +84,7 @@ class World:
         command = c.SubmitJob(
             now_s=self.now_s, **spec_and_script(**spec), array=tasks, dependencies=conditions, hold=hold, **submit_flags
         )
-        return acceptance.validate_submission(self.cluster, command) or self.do(command)
+        return validation.validate_submission(self.cluster, command) or self.do(command)
 
     def submit(self, **options: Any) -> int:
         """Submit a job, assert that it is accepted and return its ID."""

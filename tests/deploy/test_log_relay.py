@@ -8,7 +8,7 @@ import threading
 import pytest
 import structlog
 
-from flurm.cli.daemons import log_relay, logs
+from flurm.cli.daemons import log_writer, logs
 from tests.application.controllers import wait_until, write_config
 from tests.application.test_commands import flurm
 from tests.thorough import thorough_only
@@ -28,26 +28,26 @@ class FakeSink:
 
 
 def test_healthy_sink_receives_line_before_logger_returns(monkeypatch):
-    monkeypatch.setattr(log_relay, "WRITE_TIMEOUT_S", 30)
+    monkeypatch.setattr(log_writer, "WRITE_TIMEOUT_S", 30)
     sink = FakeSink()
-    relay = log_relay.BackgroundLogWriter(sink.write)
+    relay = log_writer.BackgroundLogWriter(sink.write)
     for number in range(20):
         relay.enqueue(str(number))
         assert sink.lines[number:] == [str(number)]
 
 
 def test_consecutive_lines_reuse_one_thread(monkeypatch):
-    monkeypatch.setattr(log_relay, "WRITE_TIMEOUT_S", 30)
-    monkeypatch.setattr(log_relay, "IDLE_TIMEOUT_S", 5, raising=False)
+    monkeypatch.setattr(log_writer, "WRITE_TIMEOUT_S", 30)
+    monkeypatch.setattr(log_writer, "IDLE_TIMEOUT_S", 5, raising=False)
     writers = set()
-    relay = log_relay.BackgroundLogWriter(lambda line: writers.add(threading.current_thread()))
+    relay = log_writer.BackgroundLogWriter(lambda line: writers.add(threading.current_thread()))
     for number in range(20):
         relay.enqueue(str(number))
     assert len(writers) == 1
 
 
 def test_unblocked_sink_gets_oldest_lines_in_order_and_lost_count(monkeypatch):
-    monkeypatch.setattr(log_relay, "MAX_QUEUED_CHARACTERS", 1000)
+    monkeypatch.setattr(log_writer, "MAX_QUEUED_CHARACTERS", 1000)
     sink = FakeSink(hangs=True)
     relayed = logs.FanOutSink(sink)
     logs.configure("info", relayed)
@@ -76,7 +76,7 @@ def test_line_is_flushed_at_exit_if_no_thread_could_start(monkeypatch):
         raise RuntimeError("can't start new thread")
 
     sink = FakeSink()
-    relay = log_relay.BackgroundLogWriter(sink.write)
+    relay = log_writer.BackgroundLogWriter(sink.write)
     with monkeypatch.context() as patched:
         patched.setattr(threading.Thread, "start", refuse)
         relay.enqueue("last words")

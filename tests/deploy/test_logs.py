@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flurm.cli.daemons import log_relay, logs
+from flurm.cli.daemons import log_writer, logs
 from flurm.config import Config
 from tests.application.controllers import wait_until, write_config
 from tests.application.test_commands import flurm
@@ -21,7 +21,7 @@ from tests.thorough import thorough_only
 
 @pytest.fixture(autouse=True)
 def _synchronous_logging(monkeypatch):
-    monkeypatch.setattr(log_relay, "WRITE_TIMEOUT_S", 30)
+    monkeypatch.setattr(log_writer, "WRITE_TIMEOUT_S", 30)
 
 
 class PrivateLogStreams(logs.StdioLogFile):

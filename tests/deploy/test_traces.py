@@ -16,11 +16,11 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
 
 from actors.tracer import Span
-from actors.tracing import export
-from actors.tracing.lives import JobStageTracker, job_trace_id
-from flurm.application import Application, StartupError
+from flurm.app.application import Application, StartupError
 from flurm.config import ConfigError, load
-from flurm.core.watching import apply_tracked
+from flurm.controller.tracing import export
+from flurm.controller.tracing.job_spans import JobStageTracker, job_trace_id
+from flurm.core.change_set import apply_tracked
 from protocol.auth import Signer
 from protocol.versions import Version
 from tests.application.controllers import running_controller, wait_until, write_config
@@ -103,7 +103,7 @@ def test_job_is_one_trace_from_submission_to_end(collector, tmp_path, monkeypatc
 
 
 def test_unresponsive_collector_blocks_neither_requests_nor_shutdown(tmp_path, monkeypatch):
-    monkeypatch.setattr("actors.tracing.otlp.TIMEOUT_S", 3600)
+    monkeypatch.setattr("flurm.controller.tracing.otlp.TIMEOUT_S", 3600)
     with socket.create_server(("127.0.0.1", 0)) as listener, contextlib.ExitStack() as connections:
         listener.settimeout(TIMEOUT_S)
         with running_controller(tmp_path, otlp_endpoint=f"http://127.0.0.1:{listener.getsockname()[1]}") as application:
@@ -141,7 +141,7 @@ print(application.system.env.export, found)"""
 
 
 def test_endpoint_without_otel_extra_fails_with_install_advice(tmp_path, monkeypatch):
-    monkeypatch.setitem(sys.modules, "actors.tracing.otlp", None)
+    monkeypatch.setitem(sys.modules, "flurm.controller.tracing.otlp", None)
     with (
         pytest.raises(StartupError, match=r"'otel' dependencies; .* install .*opentelemetry-proto"),
         running_controller(tmp_path, otlp_endpoint="http://localhost:1"),

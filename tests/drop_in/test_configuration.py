@@ -12,8 +12,8 @@ from flurm.cli.daemons.node import resolve_node_name
 from flurm.config import Config, addresses
 from flurm.config.debug_levels import from_slurm_level
 from flurm.config.drop_in import is_controller_host, load_drop_in, log_path, pid_path, slurm_conf_path
+from flurm.config.effective_values import format_updated_debug_flags
 from flurm.config.machine import detect_machine
-from flurm.config.texts import format_updated_debug_flags
 
 HOST = detect_machine().hostname
 

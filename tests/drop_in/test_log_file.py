@@ -10,8 +10,8 @@ from unittest import mock
 
 import pytest
 
-from actors.node_daemon.application import NodeDaemon
-from flurm.application import Application
+from flurm.app.application import Application
+from flurm.app.flurmd import NodeDaemon
 from flurm.cli.daemons import serving
 from flurm.cli.daemons.logs import LogFile, reopen
 from flurm.config import load

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.config import load
 from protocol.constants import JobState
 from tests.faults import matrix

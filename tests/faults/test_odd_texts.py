@@ -8,8 +8,8 @@ import typing
 import msgspec
 import pytest
 
-from flurm.bridge.readable import restore_text
 from flurm.bridge.requests import TABLE
+from flurm.bridge.sanitize import restore_text
 from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.codec import body_class

@@ -13,19 +13,19 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
-from actors import messages as m
-from actors.backlog import MAX_BACKLOG, overloaded_mailboxes
 from actors.job_manager import JobManager
-from actors.net.door import STALL_THRESHOLD_S, AdmissionControl
-from actors.net.listener import Listener
-from actors.net.request_memory import SMALL_REQUEST_BYTES, MemoryAccount, RequestMemory, largest_account
 from actors.scheduler_engine import SchedulerEngine
 from actors.tracer import MAX_SPANS, TRACER, GetRecentSpans, Span, SpanBatch, Tracer
-from flurm.bridge.shown.stats import Counters
+from flurm.bridge.info.stats import Counters
 from flurm.config.records import Config
-from flurm.core.jobs.deadlines import DueWork
+from flurm.controller import messages as m
+from flurm.controller.mailbox_depth import MAX_BACKLOG, overloaded_mailboxes
+from flurm.controller.rpc.admission_control import STALL_THRESHOLD_S, AdmissionControl
+from flurm.core.jobs.timers import DueWork
 from flurm.core.records.cluster import Cluster
 from flurm.net import rpc
+from flurm.net.server.listener import Listener
+from flurm.net.server.request_memory import SMALL_REQUEST_BYTES, MemoryAccount, RequestMemory, largest_account
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, NoReply, Ok, Overloaded, Reply, Supervisor, System, debug
 from flurm.sched.plan import Plan
 from protocol.constants import MessageType

@@ -10,8 +10,8 @@ import threading
 
 import pytest
 
-from actors.net.serving import RpcService
 from flurm.config import Config
+from flurm.controller.rpc.dispatch import RpcService
 from flurm.net import rpc
 from flurm.otp import GenServer, Ok, System
 from protocol.auth import Authenticator, MungeKey, Signer

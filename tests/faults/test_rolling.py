@@ -10,7 +10,7 @@ import time
 import pytest
 
 import flurm
-from flurm.core.machine import supported_range
+from flurm.core.versions import supported_range
 from flurm.otp.release import PACKAGES, build_release
 from tests.faults.controllers import BIN_DIR, HaCluster, Submission, ha_skip_reason
 from tests.faults.test_upgrade import FAILING_EDITS, UPGRADE_EDITS, copy_source
@@ -25,7 +25,7 @@ pytestmark = [
 OLDEST, CURRENT = supported_range()
 NEXT = CURRENT + 1
 NEW_MACHINE = {
-    "flurm/core/machine.py": (
+    "flurm/core/versions.py": (
         (f"{CURRENT}: Version()}}", f"{CURRENT}: Version(), {NEXT}: Version(migrate=_note)}}"),
         (
             "class Version(",

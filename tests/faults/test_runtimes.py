@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from flurm import preparing
+from flurm.app import startup
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
 
@@ -53,5 +53,5 @@ def test_job_runs_on_threads_runtime(monkeypatch):
 
 def test_unknown_runtime_is_rejected(monkeypatch):
     monkeypatch.setenv("FLURM_RUNTIME", "fibres")
-    with pytest.raises(preparing.StartupError, match="FLURM_RUNTIME=fibres: expected dispatcher or threads"):
-        preparing.create_runtime()
+    with pytest.raises(startup.StartupError, match="FLURM_RUNTIME=fibres: expected dispatcher or threads"):
+        startup.create_runtime()

@@ -7,10 +7,10 @@ import queue
 import pytest
 from immutables import Map
 
-from actors import messages as m
 from actors.scheduler_engine import SchedulerEngine, next_cycle_time_s
-from flurm.bridge.shown.stats import Counters
+from flurm.bridge.info.stats import Counters
 from flurm.config import Config
+from flurm.controller import messages as m
 from flurm.core.commands import DecayUsage, PendingUpdate, RecalculatePriorities
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster

@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from actors import messages as m
 from flurm.config import Config
+from flurm.controller import messages as m
 from flurm.core.commands import WakeJobs
 from flurm.otp import REST_FOR_ONE, Child, Supervisor, System
 from flurm.otp.errors import Crash

@@ -60,7 +60,7 @@ UPGRADE_EDITS: dict[str, tuple[tuple[str, str], ...]] = {
             "        return self._planner.plan(cluster, order, now_s, depth=depth)\n",
         ),
     ),
-    "flurm/sched/explain.py": (("There is no job {job_id}.", "No job has the number {job_id}."),),
+    "flurm/sched/diagnostics/explain.py": (("There is no job {job_id}.", "No job has the number {job_id}."),),
 }
 FAILING_EDITS = {
     "actors/queue_manager.py": (

@@ -9,18 +9,18 @@ import hashlib
 from typing import NamedTuple
 
 from flurm.bridge.context import Context
-from flurm.bridge.federation.reading import parse_sibling_item
-from flurm.bridge.federation.writing import build_sibling_item, build_sync_item
-from flurm.bridge.jobs.hooks import PluginResult
+from flurm.bridge.federation.inbound import parse_sibling_item
+from flurm.bridge.federation.outbound import build_sibling_item, build_sync_item
+from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done, RuleFailed
-from flurm.core.federation import post, rules
+from flurm.core.federation import outbox, rules
 from flurm.core.records.cluster import Settings
-from flurm.core.records.letters import LockJob
+from flurm.core.records.federation_messages import LockJob
 from flurm.core.records.registry import ClusterRecord, Federation
-from flurm.sched.admission import admit_queue
+from flurm.sched.partition_access import admit_queue
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 from protocol.messages import BufferItem
@@ -125,7 +125,7 @@ class FederationHarness:
 
     def encode_pending(self, sender: MemberCluster, receiver: MemberCluster, limit: int = 100) -> MessageBatch:
         """Encode up to `limit` of the messages that `sender` has queued for `receiver`."""
-        context, pending = sender.context(self.version), post.peek_messages(sender.cluster, receiver.number, limit)
+        context, pending = sender.context(self.version), outbox.peek_messages(sender.cluster, receiver.number, limit)
         items = [(queued, build_sibling_item(queued, receiver.number, context)) for queued in pending]
         packed = [(entry.number, entry.message, pack_item(item, self.version)) for entry, item in items if item]
         return MessageBatch(pending[-1].number if pending else 0, packed)
@@ -147,7 +147,7 @@ class FederationHarness:
 
     def deliver_pending(self, sender: MemberCluster, receiver: MemberCluster) -> None:
         """Deliver and acknowledge all messages from `sender` to `receiver`."""
-        while post.peek_messages(sender.cluster, receiver.number):
+        while outbox.peek_messages(sender.cluster, receiver.number):
             sender.do(self.deliver(self.encode_pending(sender, receiver), sender, receiver))
 
     def drop_pending(self, sender: MemberCluster, receiver: MemberCluster) -> None:
@@ -167,7 +167,7 @@ class FederationHarness:
     def deliver_all(self) -> None:
         """Deliver messages between all members until none is pending."""
         while pairs := [
-            (a, b) for a, b in self.pairs if a.cluster.federation and post.peek_messages(a.cluster, b.number)
+            (a, b) for a, b in self.pairs if a.cluster.federation and outbox.peek_messages(a.cluster, b.number)
         ]:
             for sender, receiver in pairs:
                 self.deliver_pending(sender, receiver)

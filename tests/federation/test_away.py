@@ -7,11 +7,11 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.core import commands as c
-from flurm.core.federation.syncing import SYNC_MARGIN_S
+from flurm.core.federation.sync import SYNC_MARGIN_S
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.record import UNLIMITED
-from flurm.core.restoring import prepare_restored_state
-from flurm.sched.why import explain_pending
+from flurm.core.restore import prepare_restored_state
+from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.siblings import pack_item, unpack_item
 from tests.core.world import ROOT, rejection_code
 from tests.federation.league import FederationHarness, MemberCluster

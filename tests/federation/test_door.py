@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.federation.door import accept_sibling, is_sibling_handshake
-from actors.published import Published
+from flurm.controller.published import Published
+from flurm.controller.rpc.sibling_auth import accept_sibling, is_sibling_handshake
 from protocol.auth import Authenticator, Signer
 from protocol.auth.munge import MungeKey
 from protocol.dbd_constants import PersistType

@@ -1,10 +1,10 @@
 """Tests of the accounting events for federated jobs."""
 
-from flurm.accounting.chronicle import events_for_change
-from flurm.accounting.reports import FlurmEventType
+from flurm.accounting.event_types import FlurmEventType
+from flurm.accounting.events import events_for_change
+from flurm.core.change_set import apply_tracked
 from flurm.core.records.cluster import AccountingSettings
 from flurm.core.records.enums import JobState
-from flurm.core.watching import apply_tracked
 from protocol.constants import INFINITE, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from tests.core.world import ALICE, EMPTY_CLUSTER

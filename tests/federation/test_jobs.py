@@ -2,19 +2,19 @@
 
 import pytest
 
-from flurm.bridge.jobs.hooks import PluginResult
+from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import Done, SiblingsChanged, SignalJob
-from flurm.core.federation import copies, post
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.federation import outbox, sibling_jobs
 from flurm.core.jobs.targets import Target
-from flurm.core.records.buffers import BufferPools, BurstBufferSettings
+from flurm.core.jobs.timers import find_due_work
+from flurm.core.records.burst_buffer import BufferPools, BurstBufferSettings
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
+from flurm.core.records.federation import FederationPhase
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.ties import FederationPhase
-from flurm.sched.explain import explain_job
-from flurm.sched.why import explain_pending
+from flurm.sched.diagnostics.explain import explain_job
+from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.versions import Version
 from tests.core.world import ALICE, BOB, ROOT, World, rejection_code
 from tests.federation.league import ACTIVE, DRAIN, INACTIVE, FederationHarness
@@ -190,7 +190,7 @@ def test_lock_is_released_if_resources_are_no_longer_free():
 def test_late_unlock_from_deposed_leader_does_not_release_newer_lock():
     fed = FederationHarness()
     job = submit_locked_job(fed)
-    fed.wait(copies.UNUSED_LOCK_TIMEOUT_S)
+    fed.wait(sibling_jobs.UNUSED_LOCK_TIMEOUT_S)
     late = fed.encode_pending(fed.b, fed.a)
     fed.b.schedule()
     fed.deliver_all()
@@ -229,7 +229,7 @@ def test_unreachable_origin_blocks_only_its_own_jobs():
     fed.deliver_all()
     local_job = fed.b.submit(clusters="b")
     assert fed.b.schedule() == []
-    fed.wait(copies.LOCK_REPLY_TIMEOUT_S)
+    fed.wait(sibling_jobs.LOCK_REPLY_TIMEOUT_S)
     assert fed.b.schedule() == [local_job]
     assert {fed.b.job(job).reason for job in remote_jobs} == {Reason.FED_JOB_LOCK}
     fed.b.end(local_job)
@@ -238,7 +238,7 @@ def test_unreachable_origin_blocks_only_its_own_jobs():
 
 
 def test_sibling_queue_is_bounded_and_remaining_jobs_follow_later(monkeypatch):
-    monkeypatch.setattr(post, "MAX_QUEUED_MESSAGES", 2)
+    monkeypatch.setattr(outbox, "MAX_QUEUED_MESSAGES", 2)
     fed = FederationHarness()
     jobs = [fed.a.submit() for _ in range(5)]
     for _ in range(5):
@@ -267,7 +267,7 @@ def test_stale_copy_does_not_start_after_job_update():
     fed.b.schedule()
     fed.deliver_pending(fed.b, fed.a)
     assert fed.b.schedule() == []
-    fed.wait(copies.LOCK_RETRY_DELAY_S)
+    fed.wait(sibling_jobs.LOCK_RETRY_DELAY_S)
     assert fed.start_on(fed.b) == [job] and fed.b.job(job).time_limit_min == 5
 
 
@@ -287,7 +287,7 @@ def test_update_while_locked_applies_after_unlock():
     fed = FederationHarness("abc")
     job = submit_locked_job(fed)
     assert fed.a.update(job, clusters="a,c") == fed.a.kill(job, sibling="c") == Done()
-    fed.wait(copies.UNUSED_LOCK_TIMEOUT_S)
+    fed.wait(sibling_jobs.UNUSED_LOCK_TIMEOUT_S)
     fed.deliver_all()
     assert (fed.b.has(job), fed.c.has(job), fed.a.schedule()) == (False, False, [job])
 
@@ -339,7 +339,7 @@ def test_cancelled_job_ends_at_origin_after_remote_cleanup():
 def test_job_cancelled_during_unlock_stays_cancelled():
     fed = FederationHarness()
     job = submit_locked_job(fed)
-    fed.wait(copies.UNUSED_LOCK_TIMEOUT_S)
+    fed.wait(sibling_jobs.UNUSED_LOCK_TIMEOUT_S)
     fed.a.kill(job)
     fed.deliver_pending(fed.b, fed.a)
     assert fed.a.state(job) is JobState.CANCELLED
@@ -376,8 +376,8 @@ def test_messages_from_neither_origin_nor_lock_holder_are_ignored():
     fed = FederationHarness("abc")
     job = start_remote_job(fed)
     ended, unlock = (
-        c.build_receive_command(3, [(0, copies.SiblingJobEnded(job))], 1000),
-        c.build_receive_command(3, [(0, copies.UnlockJob(job))], 1000),
+        c.build_receive_command(3, [(0, sibling_jobs.SiblingJobEnded(job))], 1000),
+        c.build_receive_command(3, [(0, sibling_jobs.UnlockJob(job))], 1000),
     )
     for member in (fed.a, fed.b):
         before = member.job(job)
@@ -408,6 +408,8 @@ def test_job_does_not_end_before_start_when_sibling_clock_is_ahead():
     job = start_remote_job(fed)
     start_s = fed.a.job(job).start_s
     fed.a.do(
-        c.build_receive_command(2, [(0, copies.SiblingJobEnded(job, JobState.COMPLETED, 0, start_s))], start_s - 200)
+        c.build_receive_command(
+            2, [(0, sibling_jobs.SiblingJobEnded(job, JobState.COMPLETED, 0, start_s))], start_s - 200
+        )
     )
     assert (fed.a.job(job).state, fed.a.job(job).end_s) == (JobState.COMPLETED, start_s)

@@ -9,10 +9,10 @@ from collections import Counter
 import pytest
 
 from flurm.core.effects import Done
-from flurm.core.federation import orders, origin, post
+from flurm.core.federation import command_wrappers, origin, outbox
 from flurm.core.records.enums import JobState
+from flurm.core.records.federation import origin_of
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.ties import origin_of
 from tests.federation.league import FederationHarness
 from tests.thorough import THOROUGH
 
@@ -100,7 +100,7 @@ class Trial:
                 sender.restart()
             case 1 | 2:
                 self.fed.wait(self.rng.choice([1, 4, 20]))
-            case 3 if not post.peek_messages(sender.cluster, receiver.number):
+            case 3 if not outbox.peek_messages(sender.cluster, receiver.number):
                 self.delayed.append((self.fed.encode_sync(sender, receiver), sender, receiver))
             case _ if self.delayed:
                 self.fed.receive(*self.rng.choice(self.delayed[-self.rng.choice([3, 1000]) :]))
@@ -156,7 +156,10 @@ def test_each_job_runs_once_on_one_cluster_and_completes_at_origin(seed):
 
 @pytest.mark.parametrize(
     ("module", "name", "broken"),
-    [(orders, "can_start_locally", lambda cluster, job: True), (origin, "is_lock_holder", lambda job, sibling: True)],
+    [
+        (command_wrappers, "can_start_locally", lambda cluster, job: True),
+        (origin, "is_lock_holder", lambda job, sibling: True),
+    ],
     ids=["nobody asks for the lock", "everybody gets the lock"],
 )
 def test_trial_detects_broken_locking(monkeypatch, module, name, broken):

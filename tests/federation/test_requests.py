@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from flurm.bridge.federation.contacts import SiblingStatus
+from flurm.bridge.federation.info import federation_info
 from flurm.bridge.federation.reroutes import reroute_request
-from flurm.bridge.federation.shown import federation_info
+from flurm.bridge.federation.sibling_status import SiblingStatus
+from flurm.bridge.info.jobs import job_info
 from flurm.bridge.jobs import queries
-from flurm.bridge.shown.jobs import job_info
 from flurm.core import commands as c
-from flurm.web.asking import HttpUser, PersistentRpcError
+from flurm.web.auth import HttpUser, PersistentRpcError
 from protocol import messages as wire
 from protocol.auth import Identity
 from protocol.codec import decode_body, encode_body, pack

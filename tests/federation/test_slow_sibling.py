@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.failures import FailureTracker
-from actors.federation import line, visit
+from actors.federation import inbound, outbound
 from actors.federation.manager import NotCommittedError
-from flurm.bridge.federation.contacts import SiblingStatus
+from flurm.bridge.federation.sibling_status import SiblingStatus
 from flurm.config import Config
-from flurm.core.federation import post
+from flurm.controller.failure_tracker import FailureTracker
+from flurm.core.federation import outbox
 from flurm.net.rpc import UnreachableError
 from flurm.otp import Overloaded
 from protocol import messages as wire
@@ -43,18 +43,18 @@ def test_messages_are_delivered_although_full_batch_times_out(fed, monkeypatch):
         return wire.BufList([])
 
     process, state = (
-        make_standalone_actor(line.OutboundSibling, published=SimpleNamespace(contacts=contacts)),
-        line.State(b.number, "b"),
+        make_standalone_actor(outbound.OutboundSibling, published=SimpleNamespace(contacts=contacts)),
+        outbound.State(b.number, "b"),
     )
     process.monotonic_s = process.now_s = lambda: clock.now_s
     process._context = lambda _: a.context(fed.version)
-    monkeypatch.setattr(line, "confirm_leadership", lambda _: None)
-    monkeypatch.setattr(line, "commit", lambda _, command: a.do(command))
-    assert len(post.peek_messages(a.cluster, b.number, 100)) == 30
+    monkeypatch.setattr(outbound, "confirm_leadership", lambda _: None)
+    monkeypatch.setattr(outbound, "commit", lambda _, command: a.do(command))
+    assert len(outbox.peek_messages(a.cluster, b.number, 100)) == 30
     for _ in range(20):
         with contextlib.suppress(UnreachableError):
             process._deliver(SimpleNamespace(ask=slow_request, version=fed.version), state)
-    assert not post.peek_messages(a.cluster, b.number)
+    assert not outbox.peek_messages(a.cluster, b.number)
 
 
 def test_job_is_not_acknowledged_when_submit_plugin_is_overloaded(fed):
@@ -69,7 +69,7 @@ def test_job_is_not_acknowledged_when_submit_plugin_is_overloaded(fed):
     service = SimpleNamespace(
         make_context=lambda *_: b.context(fed.version), submit_plugins=SimpleNamespace(run=raise_overloaded)
     )
-    process = make_standalone_actor(visit.InboundSibling, service=service)
+    process = make_standalone_actor(inbound.InboundSibling, service=service)
     connection = SimpleNamespace(server=SimpleNamespace(version=fed.version), identity=None, peer=None)
     for _ in range(2):
         with pytest.raises(NotCommittedError):

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from flurm.cli.catalogue import describe_command
-from flurm.cli.completion import names
+from flurm.cli.command_catalog import describe_command
+from flurm.cli.completion import cluster_names
 from flurm.cli.main import main
 from tests.application.test_observer import Terminal
 from tests.thorough import thorough_only
@@ -27,8 +27,8 @@ def config(controller_config):
     """Yield the configuration of a cluster with one held job whose name attempts shell injection."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLURM_CONF", str(controller_config))
-        patch.setattr(names, "TIMEOUT_S", 100)
-        if not names.fetch_names("jobs"):
+        patch.setattr(cluster_names, "TIMEOUT_S", 100)
+        if not cluster_names.fetch_names("jobs"):
             assert main(["sbatch", "-H", "-J", "a\n$(touch x)\x1b", "--wrap", "true"]) == 0
         yield controller_config
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from flurm.cli.doctor import clocks, cluster, machine, names, place
+from flurm.cli.doctor import check_context, clocks, cluster, host_names, machine
 from flurm.cli.status import describe_web_ui
 from flurm.config import Machine, load
 from protocol.constants import NodeState, NodeStateFlag
@@ -36,8 +36,8 @@ def _disable_dns(monkeypatch):
         return real_getaddrinfo(ADDRESSES.get(host, host), port, *args, **kwargs | {"flags": socket.AI_NUMERICHOST})
 
     monkeypatch.setattr(socket, "getaddrinfo", numeric_getaddrinfo)
-    monkeypatch.setattr(place, "TIMEOUT_S", 100)
-    monkeypatch.setattr(names, "TIMEOUT_S", 100)
+    monkeypatch.setattr(check_context, "TIMEOUT_S", 100)
+    monkeypatch.setattr(host_names, "TIMEOUT_S", 100)
 
 
 @pytest.fixture
@@ -247,8 +247,10 @@ def test_untrusted_controller_is_not_reported_as_down(flurm, monkeypatch):
         f'{{name = "{name}", host = "127.0.0.1", port = {port}}}' for name, port in zip("abc", ports, strict=True)
     )
     append_config(f'munge_key = "key"\ncontrollers = [{", ".join(controllers)}]')
-    monkeypatch.setattr(place.DoctorContext, "status", {"status": "healthy", "distrust": {"c": "unknown authority"}})
-    findings = "\n".join(finding.text for finding in cluster.check(place.DoctorContext(Path("flurm.toml"))))
+    monkeypatch.setattr(
+        check_context.DoctorContext, "status", {"status": "healthy", "distrust": {"c": "unknown authority"}}
+    )
+    findings = "\n".join(finding.text for finding in cluster.check(check_context.DoctorContext(Path("flurm.toml"))))
     assert f"answers at 127.0.0.1:{ports[1]}" in findings and f"answers at 127.0.0.1:{ports[2]}" not in findings
     assert "verification with controller c failed: unknown authority" in findings
 
@@ -274,7 +276,7 @@ def test_login_host_is_not_treated_as_controller(doctor):
 
 
 def test_loopback_node_address_fails_with_several_controllers(doctor, monkeypatch):
-    monkeypatch.setattr(place.DoctorContext, "pings", [])
+    monkeypatch.setattr(check_context.DoctorContext, "pings", [])
     Path("flurm.toml").write_text(
         '[flurm]\nstate_dir = "state"\ncontroller_name = "a"\n'
         'controllers = [{name = "a", host = "192.0.2.1"}, {name = "b", host = "192.0.2.2"}]\n'
@@ -297,7 +299,7 @@ def test_clock_skew_is_reported(doctor, controller_config, monkeypatch):
     class SlowClock:
         time = staticmethod(lambda: time.time() - 1000)
 
-    monkeypatch.setattr(place, "time", SlowClock)
+    monkeypatch.setattr(check_context, "time", SlowClock)
     assert " s ahead of this host's" in doctor("clocks", "failure", "--config", controller_config)
 
 
@@ -313,9 +315,9 @@ def test_unresolvable_and_loopback_names_are_reported(doctor, monkeypatch):
 def test_unresponsive_dns_times_out(monkeypatch):
     release = threading.Event()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: release.wait() and [])
-    monkeypatch.setattr(names, "TIMEOUT_S", 0.01)
+    monkeypatch.setattr(host_names, "TIMEOUT_S", 0.01)
     try:
-        assert names._resolve_all([f"n{number}" for number in range(100)]) == {}
+        assert host_names._resolve_all([f"n{number}" for number in range(100)]) == {}
     finally:
         release.set()
 
@@ -327,7 +329,7 @@ def test_controller_started_as_slurmctld_is_found_through_slurm_conf(tmp_path, m
     conf.write_text(f"ClusterName=site\nSlurmctldHost=localhost\nStateSaveLocation={tmp_path}/state\n")
     monkeypatch.delenv("FLURM_CONF", raising=False)
     monkeypatch.setenv("SLURM_CONF", str(conf))
-    assert place.DoctorContext(None).config.state_dir == f"{tmp_path}/state/flurm"
+    assert check_context.DoctorContext(None).config.state_dir == f"{tmp_path}/state/flurm"
 
 
 def test_unavailable_http_address_suggests_http_host_not_port():
@@ -336,9 +338,9 @@ def test_unavailable_http_address_suggests_http_host_not_port():
 
 
 def test_failures_in_running_controller_are_reported(doctor, controller_config, monkeypatch):
-    real_status = place.DoctorContext.status.func
+    real_status = check_context.DoctorContext.status.func
     problems = {"failing": {"accounting": "no daemon answers"}, "awaits_restart": ["slurm_user"], "closed": "by root"}
-    monkeypatch.setattr(place.DoctorContext, "status", property(lambda self: real_status(self) | problems))
+    monkeypatch.setattr(check_context.DoctorContext, "status", property(lambda self: real_status(self) | problems))
     findings = doctor("cluster", "warning", "--config", controller_config)
     assert all(text in findings for text in ("accounting: no daemon answers", "slurm_user", "`flurm resume`"))
 

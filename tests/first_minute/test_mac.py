@@ -22,12 +22,12 @@ from tests.thorough import thorough_only
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 100
 LINUX_ONLY_FILES = {
-    "actors/net/peers/connection.py": "several controllers, which a Mac refuses",
-    "actors/net/peers/wire.py": "the same",
+    "flurm/controller/peers/connection.py": "several controllers, which a Mac refuses",
+    "flurm/controller/peers/wire.py": "the same",
     "flurm/cli/daemons/daemon.py": "in the place of Slurm's daemons",
-    "flurm/cli/site_programs.py": "an access control list, where there are such",
+    "flurm/cli/program_checks.py": "an access control list, where there are such",
     "flurm/node/cgroups.py": "control groups",
-    "flurm/node/identity.py": "the way back to root, for SPANK plugins alone",
+    "flurm/node/process_setup.py": "the way back to root, for SPANK plugins alone",
     "flurm/node/pmix/server.py": "PMIx",
     "flurm/node/private_dirs.py": "a job's own /tmp",
     "flurm/node/spank/host.py": "SPANK plugins",

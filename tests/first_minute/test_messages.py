@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from flurm.cli import main as cli
-from flurm.cli.catalogue import describe_command
+from flurm.cli.command_catalog import describe_command
 from flurm.client.help import COMMAND_INFO
 from flurm.client.main import _extract_config_option
 from protocol import native

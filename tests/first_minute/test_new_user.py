@@ -12,7 +12,7 @@ import click
 import pytest
 
 from flurm.cli import job_hints, main
-from flurm.cli.forms import slurm_duration
+from flurm.cli.value_formats import slurm_duration
 from protocol.messages import NodeInfo
 from tests.first_minute.conftest import NODES
 from tests.first_minute.controllers import controller_process
@@ -106,7 +106,7 @@ def test_log_level_refuses_an_unknown_module(run, module):
     assert (result.status, "unknown module" in result.err) == (1, True)
 
 
-@pytest.mark.parametrize("module", ["actors", "actors.net", "flurm_protocol", "flurm.observer.look"])
+@pytest.mark.parametrize("module", ["actors", "flurm.controller", "flurm_protocol", "flurm.observer.polling"])
 def test_log_level_accepts_packages_aliases_and_modules_that_are_not_loaded(run, module):
     assert run("log-level", "--module", module, "error").status == 0
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from flurm.node.loop import wait_readable
-from flurm.portable import files, newer_calls, waiting
+from flurm.node.event_loop import wait_readable
+from flurm.portable import files, polling, syscalls
 from flurm.portable.processes import linux
 
 ROOT = Path(__file__).parents[2]
@@ -29,14 +29,14 @@ def _remove_optional_apis(monkeypatch):
 
 
 def test_process_can_be_signalled_and_awaited():
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, open(waiting.open_exit_fd(child.pid)) as exit_fd:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, open(polling.open_exit_fd(child.pid)) as exit_fd:
         assert not os.get_inheritable(exit_fd.fileno())
         assert wait_readable([exit_fd], 0) == []
         assert linux.send_signal(child.pid, signal.SIGKILL, lambda: True)
         assert wait_readable([exit_fd], 100)
     assert child.returncode == -signal.SIGKILL
     with pytest.raises(ProcessLookupError):
-        waiting.open_exit_fd(1 << 30)
+        polling.open_exit_fd(1 << 30)
 
 
 def test_anonymous_file_is_a_non_inheritable_memfd():
@@ -54,8 +54,8 @@ def test_signal_and_wait_work_on_kernel_without_pidfd(monkeypatch):
     def raise_enosys(pid):
         raise OSError(errno.ENOSYS, "Function not implemented")
 
-    monkeypatch.setattr(newer_calls, "pidfd_open", raise_enosys)
-    monkeypatch.setattr(newer_calls, "has_pidfd", newer_calls.has_pidfd.__wrapped__)
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, open(waiting.open_exit_fd(child.pid)) as exit_fd:
+    monkeypatch.setattr(syscalls, "pidfd_open", raise_enosys)
+    monkeypatch.setattr(syscalls, "has_pidfd", syscalls.has_pidfd.__wrapped__)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, open(polling.open_exit_fd(child.pid)) as exit_fd:
         assert linux.send_signal(child.pid, signal.SIGKILL, lambda: True)
         assert wait_readable([exit_fd], 100)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import check_config, site_programs
+from flurm.cli import check_config, program_checks
 from flurm.config.slurmconf import CLUSTER_KEYS
-from flurm.config.slurmconf.kinds import PROGRAM, PROGRAMS
+from flurm.config.slurmconf.value_types import PROGRAM, PROGRAMS
 from tests.core.site import load_config
 from tests.thorough import thorough_only
 
@@ -22,7 +22,7 @@ NODE_KEYS = {"Prolog", "Epilog", "TaskProlog", "TaskEpilog", "HealthCheckProgram
 
 def find_problems(*lines: str, is_controller: bool = True, is_node: bool = True) -> list[str]:
     return list(
-        site_programs.find_unrunnable_programs(load_config(*lines), is_controller=is_controller, is_node=is_node)
+        program_checks.find_unrunnable_programs(load_config(*lines), is_controller=is_controller, is_node=is_node)
     )
 
 

@@ -22,17 +22,17 @@ from typing import Any
 from protocol import versions
 from protocol.auth import CredentialError, Signer, authenticate, munged, seal, unseal
 from protocol.auth.munge import get_credential_serial, inspect_credential
-from protocol.auth.munge_means import CIPHERS, CipherType
+from protocol.auth.munge_algorithms import CIPHERS, CipherType
 from protocol.auth.slurm_token import verify_slurm_token
 from protocol.auth.tokens import sign_jwt
 from protocol.codec import decode_body, decode_body_at, encode_body, message_name
 from protocol.compiler import resolve_layout
 from protocol.constants import DbdMessageType, MessageType
+from protocol.dbd_nested import unpack_messages, unpack_relay
 from protocol.errors import DecodeError
 from protocol.frame import FrameReader, decode_frame, encode_frame
 from protocol.hostlist import HostlistError, contains, count, difference, expand, fold, fold_sorted, intersect
 from protocol.messages import DbdMessages, DbdRelay, PersistInit, PersistReply
-from protocol.nested import unpack_messages, unpack_relay
 from protocol.persist import PersistClient, PersistServer
 from protocol.persist_events import InitReceived, PersistTarget
 from protocol.schema import BODIES, Field, If, Record, Scalar, Switch

@@ -13,9 +13,9 @@ from tempfile import TemporaryDirectory
 from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
-from flurm.config.key_set import KeySet
-from protocol.auth.authority import Authenticator, NoneSigner
-from protocol.auth.provider import ProviderKeys
+from flurm.config.jwks import KeySet
+from protocol.auth.authenticator import Authenticator, NoneSigner
+from protocol.auth.jwks import ProviderKeys
 from tests.protocol.wire_data import TOKEN_KEY
 
 JWT_HEADERS = _CLUSTER_HEADER, _PROVIDER_HEADER = (

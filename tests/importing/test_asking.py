@@ -1,6 +1,6 @@
 """Information that the importer can get from slurmctld only through additional requests."""
 
-from flurm.importing.asking import SlurmctldClient
+from flurm.migrate.fetch import SlurmctldClient
 from protocol import messages as wire
 from protocol.constants import MessageType
 

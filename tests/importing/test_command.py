@@ -11,12 +11,12 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from flurm.bridge.importing.answers import SlurmSnapshot
 from flurm.cli import import_
 from flurm.cli.main import main as flurm
 from flurm.config.machine import detect_machine
 from flurm.core.records.cluster import Cluster
-from flurm.storage import founding
+from flurm.migrate.convert.snapshot import SlurmSnapshot
+from flurm.storage import bootstrap
 from flurm.storage.lock import StateDirLock
 from protocol.versions import NEWEST, Version
 
@@ -63,7 +63,7 @@ def test_unreachable_slurmctld_is_named_and_no_state_is_created(conf, closed_por
 
 
 def test_existing_state_is_reported_before_contacting_slurmctld(conf, closed_port, capsys, tmp_path):
-    founding.bootstrap_state_dir(tmp_path / "state" / "flurm", Cluster(), {})
+    bootstrap.bootstrap_state_dir(tmp_path / "state" / "flurm", Cluster(), {})
     assert flurm(["import", "--from", f"127.0.0.1:{closed_port}", "-f", conf()]) == 1
     assert "already contains a cluster state" in capsys.readouterr().err
 
@@ -75,7 +75,7 @@ def test_missing_job_submit_script_is_reported_before_shutdown(conf, closed_port
 
 
 def test_locked_state_is_reported_before_shutdown_even_with_force(conf, closed_port, capsys, tmp_path):
-    founding.bootstrap_state_dir(state := tmp_path / "state" / "flurm", Cluster(), {})
+    bootstrap.bootstrap_state_dir(state := tmp_path / "state" / "flurm", Cluster(), {})
     with StateDirLock(state):
         assert flurm(["import", "--from", f"127.0.0.1:{closed_port}", "--force", "--shutdown", "-f", conf()]) == 1
     assert "is in use" in capsys.readouterr().err

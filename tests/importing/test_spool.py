@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from flurm.importing import spool
+from flurm.migrate import spool
 
 SCRIPT = b"#!/bin/sh\necho $WORD\n"
 ENVIRONMENT_FILE = struct.pack("=I", 2) + b"HOME=/home/a\0WORD=b\xc3\xa4r\nx\0"

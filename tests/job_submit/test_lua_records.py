@@ -2,13 +2,13 @@
 
 import pytest
 
-from actors.net.job_submit.lua_script import LuaScript
-from actors.net.job_submit.plugins import SubmitRequest
-from flurm.bridge.jobs.hooked import join_plugin_messages
-from flurm.bridge.jobs.hooks import JobView
+from flurm.bridge.jobs.job_submit_fields import JobView
+from flurm.bridge.jobs.job_submit_targets import join_plugin_messages
 from flurm.bridge.jobs.lua_records import job_rec, part_list
+from flurm.controller.job_submit.lua_script import LuaScript
+from flurm.controller.job_submit.plugins import SubmitRequest
 from flurm.core.commands import ArrayRequest
-from flurm.core.places.asks import valid_gres_requests_of
+from flurm.core.select.gres_request import valid_gres_requests_of
 from protocol.constants import INFINITE, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
 from protocol.messages import JobDescription, JobDescriptionList
 from tests.core.world import ALICE, BOB

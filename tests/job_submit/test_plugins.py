@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from actors.net.job_submit import SubmitPluginChain, check_submit_plugins
-from actors.net.job_submit.chain import MAX_QUEUED, QUEUE_TIMEOUT_S
 from flurm.bridge.context import Context
 from flurm.config import Config, ConfigError
+from flurm.controller.job_submit import SubmitPluginChain, check_submit_plugins
+from flurm.controller.job_submit.chain import MAX_QUEUED, QUEUE_TIMEOUT_S
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition

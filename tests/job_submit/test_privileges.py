@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from actors.net.job_submit import SubmitPluginChain
 from flurm.bridge.jobs import control
-from flurm.bridge.jobs.hooked import plugin_targets
+from flurm.bridge.jobs.job_submit_targets import plugin_targets
+from flurm.controller.job_submit import SubmitPluginChain
 from flurm.core.commands import ArrayRequest
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal

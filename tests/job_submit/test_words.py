@@ -5,9 +5,9 @@ import os
 import pytest
 
 from flurm.bridge import replies
-from flurm.client.any_release import NegotiatingClient
 from flurm.client.connection import client_from_config
 from flurm.client.scontrol import command as scontrol
+from flurm.client.version_negotiation import NegotiatingClient
 from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.errno import Errno

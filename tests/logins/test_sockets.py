@@ -13,10 +13,10 @@ import pytest
 from flurm.net import step_socket
 from flurm.net.ports import socket_inode
 from flurm.node.cgroups import Cgroup
-from flurm.node.extern_plan import ExternSpec
-from flurm.node.sessions import AdoptedLogins
-from flurm.node.spec import BATCH_STEP, EXTERN_STEP, StepEnded, StepStarted
-from flurm.node.step_socket import MAX_CLIENTS
+from flurm.node.launch.extern_plan import ExternSpec
+from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP, StepEnded, StepStarted
+from flurm.node.stepd.adopted_logins import AdoptedLogins
+from flurm.node.stepd.step_socket import MAX_CLIENTS
 from flurm.portable import IS_LINUX
 from flurm.portable.processes import has_socket
 from protocol.step_socket import FAILED, StepSocketRequest, TaskInfo, format_socket_name, pack_uint32s

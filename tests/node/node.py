@@ -13,8 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from flurm.node.launch.spec import LaunchSpec, StepEnded, StepEvent
 from flurm.node.launcher import Launcher
-from flurm.node.spec import LaunchSpec, StepEnded, StepEvent
 
 TIMEOUT_S = 20.0
 USER = pwd.getpwnam("daemon") if os.geteuid() == 0 else pwd.getpwuid(os.geteuid())

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from actors.node_daemon.memory import parse_percent
+from flurm.flurmd.memory_limits import parse_percent
 from flurm.node import cgroups
 
 

@@ -1,9 +1,9 @@
 """Tests of energy accounting, on files that imitate the kernel's powercap tree."""
 
-from actors.node_daemon.usage import to_jobacct
+from flurm.flurmd.usage import to_jobacct
 from flurm.node.energy import EnergyMeter
-from flurm.node.meter import UsageMeter
-from flurm.node.spec import MeasuredUsage
+from flurm.node.launch.spec import MeasuredUsage
+from flurm.node.stepd.jobacct_gather import UsageMeter
 
 ZONES = {"0": "package-0", "0:0": "core", "0:1": "dram", "1": "psys"}
 

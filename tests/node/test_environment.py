@@ -7,9 +7,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from flurm.node import environment
-from flurm.node.from_wire import launch_spec
-from flurm.node.spec import LaunchSpec
+from flurm.node.launch import environment
+from flurm.node.launch.from_wire import launch_spec
+from flurm.node.launch.spec import LaunchSpec
 from protocol.codec import decode_body
 from protocol.constants import MessageType
 from protocol.messages.launch import BatchLaunch

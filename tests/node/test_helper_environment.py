@@ -1,6 +1,6 @@
 """Helper processes start under a Python that needs the daemon's LD_LIBRARY_PATH."""
 
-from flurm.node.spank.around import _HelperProcess
+from flurm.node.spank.daemon_side import _HelperProcess
 from tests.node.node import TIMEOUT_S
 from tests.support.module_python import require_library_path
 

@@ -6,8 +6,8 @@ import signal
 import pytest
 
 from flurm.node import processes
-from flurm.node.plan import LaunchRefusedError, StepdSettings
-from flurm.node.spec import OpenMode, SignalTarget, StepEnded, StepFailedToStart, StepStarted
+from flurm.node.launch.plan import LaunchRefusedError, StepdSettings
+from flurm.node.launch.spec import OpenMode, SignalTarget, StepEnded, StepFailedToStart, StepStarted
 from tests.node.node import USER, batch_spec, wait_until
 
 requires_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")

@@ -6,9 +6,9 @@ import signal
 import pytest
 
 from flurm.config import Config
-from flurm.node.plan import StepdSettings
-from flurm.node.programs import program_settings
-from flurm.node.spec import StepEnded, StepEvent, StepFailedToStart
+from flurm.node.launch.plan import StepdSettings
+from flurm.node.launch.spec import StepEnded, StepEvent, StepFailedToStart
+from flurm.node.prolog_epilog import program_settings
 from tests.node.node import USER, LauncherHarness, batch_spec
 
 GET_USER_ENV = ("PATH=/usr/bin:/bin", "SLURM_GET_USER_ENV=1")

@@ -1,8 +1,8 @@
 """The environment and cgroup of the commands in oci.conf."""
 
 from flurm.node import launcher
-from flurm.node.plan import StepdSettings, make_plan
-from flurm.node.spec import StepEnded, StepFailedToStart
+from flurm.node.launch.plan import StepdSettings, make_plan
+from flurm.node.launch.spec import StepEnded, StepFailedToStart
 from tests.node.node import batch_spec
 
 

@@ -3,21 +3,21 @@
 import os
 import tempfile
 
-from flurm.node import outputs
-from flurm.node.spec import StepEnded
+from flurm.node import output_records
+from flurm.node.launch.spec import StepEnded
 from tests.node.node import USER, batch_spec
 
 
 def read_output(node, job_id):
     """Return the first 100 bytes of a job's stdout as the node would serve them."""
-    location = outputs.load_paths(node.spool, job_id)
+    location = output_records.load_paths(node.spool, job_id)
     request = location | {
         "path": location["stdout"],
         "offset": 0,
-        "stale_before_ns": outputs.stale_before_ns(node.spool, location),
+        "stale_before_ns": output_records.stale_before_ns(node.spool, location),
     }
     with tempfile.TemporaryFile() as block:
-        outputs.read_output_chunk(request, block.fileno())
+        output_records.read_output_chunk(request, block.fileno())
         return os.pread(block.fileno(), 100, 0)
 
 

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from flurm.node.daemon import SpoolLockedError
-from flurm.node.predecessor import check_no_slurmstepd
+from flurm.node.daemon_startup import SpoolLockedError
+from flurm.node.slurmd_leftovers import check_no_slurmstepd
 from flurm.portable import IS_LINUX
 
 FAKE_SLURMSTEPD = """

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.config import Config
-from flurm.node.environment import parse_submitted_environment
-from flurm.node.programs import (
+from flurm.node.launch.environment import parse_submitted_environment
+from flurm.node.prolog_epilog import (
     ProgramNotFoundError,
     PrologJobInfo,
     epilog_environment,

@@ -12,11 +12,19 @@ from pathlib import Path
 import pytest
 
 import flurm
-from flurm.node import ends, processes, spool
-from flurm.node.daemon import SpoolLock
-from flurm.node.loop import wait_readable
-from flurm.node.plan import make_plan
-from flurm.node.spec import FinishedStep, RunningStep, StepEnded, StepFailedToStart, StepKey, StepStarted, WaitingStep
+from flurm.node import processes, spool, step_results
+from flurm.node.daemon_startup import SpoolLock
+from flurm.node.event_loop import wait_readable
+from flurm.node.launch.plan import make_plan
+from flurm.node.launch.spec import (
+    FinishedStep,
+    RunningStep,
+    StepEnded,
+    StepFailedToStart,
+    StepKey,
+    StepStarted,
+    WaitingStep,
+)
 from flurm.portable.machine import boot_id
 from tests.node.node import TIMEOUT_S, LauncherHarness, batch_spec, make_node_directory, wait_until
 
@@ -218,7 +226,7 @@ def test_recovery_from_spool_copy_spares_jobs_of_locked_original(node, tmp_path,
     if is_served:
         lock.acquire()
     try:
-        assert ends.resolve_step_result(copy, spec.key, None).lost
+        assert step_results.resolve_step_result(copy, spec.key, None).lost
         assert bool(wait_readable([pidfd], 0.1 if is_served else TIMEOUT_S)) != is_served
     finally:
         lock.release()

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from flurm.node import course
-from flurm.node.spec import StepEnded
-from flurm.node.stepd import OUT_OF_MEMORY
+from flurm.node import usage_history
+from flurm.node.launch.spec import StepEnded
+from flurm.node.stepd.manager import OUT_OF_MEMORY
 from tests.application.controllers import wait_until
 from tests.node.node import TIMEOUT_S, USER, batch_spec
 
@@ -30,10 +30,10 @@ def test_pages_that_forked_workers_share_count_once(node):
     with finish.open("r+b", buffering=0) as gate:
         node.launcher.launch(batch_spec(1, script, node.work, memory_mib=120))
         ready.read_text()
-        target_samples = course.read_usage_history(node.spool, 1).count(b"\n") + AWAIT_SAMPLES
+        target_samples = usage_history.read_usage_history(node.spool, 1).count(b"\n") + AWAIT_SAMPLES
         wait_until(
             lambda: (
-                course.read_usage_history(node.spool, 1).count(b"\n") >= target_samples
+                usage_history.read_usage_history(node.spool, 1).count(b"\n") >= target_samples
                 or not node.launcher.running_steps()
             ),
             TIMEOUT_S,

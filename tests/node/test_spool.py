@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from flurm.node import spool
-from flurm.node.daemon import SpoolLock
+from flurm.node.daemon_startup import SpoolLock
 from flurm.node.launcher import Launcher
 from tests.node.node import USER
 

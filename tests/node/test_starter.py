@@ -14,11 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from flurm.node import cgroups, spool, starter, task
-from flurm.node.child import TaskProcess
-from flurm.node.plan import StepdSettings, make_plan
-from flurm.node.spec import OpenMode, StepEnded, StepFailedToStart, StepKey
-from flurm.node.stepd import Stepd
+from flurm.node import cgroups, spool, starter
+from flurm.node.launch.plan import StepdSettings, make_plan
+from flurm.node.launch.spec import OpenMode, StepEnded, StepFailedToStart, StepKey
+from flurm.node.stepd import task
+from flurm.node.stepd.manager import Stepd
+from flurm.node.stepd.task_process import TaskProcess
 from protocol.native import build
 from tests.node.node import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory
 from tests.thorough import thorough_only

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from flurm.node.plan import StepdSettings
-from flurm.node.programs import program_settings
-from flurm.node.spec import SignalTarget, StepEnded, StepStarted
-from flurm.node.stepd import Stepd
-from flurm.node.task_programs import parse_task_prolog_output
+from flurm.node.launch.plan import StepdSettings
+from flurm.node.launch.spec import SignalTarget, StepEnded, StepStarted
+from flurm.node.prolog_epilog import program_settings
+from flurm.node.stepd.manager import Stepd
+from flurm.node.stepd.task_prolog import parse_task_prolog_output
 from tests.core.site import load_config
 from tests.node.node import USER, LauncherHarness, batch_spec, wait_until
 from tests.thorough import thorough_only

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from actors.node_daemon.usage import step_pids
-from flurm.node import spool, tenure
-from flurm.node.resting import IdleStepdPool
-from flurm.node.spec import StepEnded, StepKey, StepStarted
+from flurm.flurmd.usage import step_pids
+from flurm.node import spool
+from flurm.node.idle_stepds import IdleStepdPool
+from flurm.node.launch.spec import StepEnded, StepKey, StepStarted
+from flurm.node.stepd import main
 from tests.node.node import batch_spec, wait_until
 from tests.node.test_recovery import wait_for_exit
 from tests.thorough import thorough_only
@@ -80,7 +81,7 @@ def test_stopped_stepd_is_woken_to_launch_and_terminate_job(node):
 @pytest.fixture
 def no_wakeup(monkeypatch):
     """Keep the launcher from waking an idle stepd that has been stopped."""
-    monkeypatch.setattr("flurm.node.resting.wake_stepd", lambda pid: None)
+    monkeypatch.setattr("flurm.node.idle_stepds.wake_stepd", lambda pid: None)
 
 
 def test_job_runs_once_if_stepd_dies_before_starting_it(node, no_wakeup):
@@ -135,7 +136,7 @@ def test_status_is_synced_before_reuse_or_exit_unless_acknowledged(node):
 
 
 def test_idle_stepd_syncs_unacknowledged_status(node):
-    watch_syncs(node, reported_s=tenure.SYNC_DELAY_S)
+    watch_syncs(node, reported_s=main.SYNC_DELAY_S)
     run_until_idle(node, 1)
     wait_until(lambda: synced_steps(node) == [StepKey(1).name])
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from flurm.node import processes, spool
-from flurm.node.plan import StepdSettings
-from flurm.node.spec import StepEnded, StepFailedToStart, StepStarted
-from flurm.node.stepd import Stepd
+from flurm.node.launch.plan import StepdSettings
+from flurm.node.launch.spec import StepEnded, StepFailedToStart, StepStarted
+from flurm.node.stepd.manager import Stepd
 from flurm.portable import kernel
 from tests.node.node import USER, LauncherHarness, batch_spec, wait_until
 

@@ -6,7 +6,8 @@ The log is the file `synced` next to the spool. The file `reported_s` there sets
 import sys
 from pathlib import Path
 
-from flurm.node import spool, tenure, zygote
+from flurm.node import spool, zygote
+from flurm.node.stepd import main
 
 if __name__ == "__main__":
     node_dir, make_durable = Path(sys.argv[1]).parent, spool.make_durable
@@ -16,5 +17,5 @@ if __name__ == "__main__":
         with (node_dir / "synced").open("a") as synced:
             print(Path(directory).name, file=synced)
 
-    spool.make_durable, tenure.SYNC_DELAY_S = sync_and_log, float((node_dir / "reported_s").read_text())
+    spool.make_durable, main.SYNC_DELAY_S = sync_and_log, float((node_dir / "reported_s").read_text())
     sys.exit(zygote.main())

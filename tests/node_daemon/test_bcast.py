@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.node_daemon import bcast
-from actors.node_daemon import messages as m
-from actors.node_daemon.exchange import rc_response
+from flurm.flurmd import bcast
+from flurm.flurmd import messages as m
+from flurm.flurmd.rpc_exchange import rc_response
 from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.codec import decode_body, encode_body

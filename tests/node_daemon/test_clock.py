@@ -3,10 +3,10 @@
 import time
 from types import SimpleNamespace
 
-from actors.node_daemon.controllers import ControllerClient
-from actors.node_daemon.registrar import HEARTBEAT, Registrar
-from actors.node_daemon.settings import FlurmdSettings
-from actors.surroundings import BaseEnvironment
+from actors.flurmd.registrar import HEARTBEAT, Registrar
+from flurm.controller.base_environment import BaseEnvironment
+from flurm.flurmd.controllers import ControllerClient
+from flurm.flurmd.settings import FlurmdSettings
 
 
 def test_node_detects_silent_controller_after_clock_is_set_back(monkeypatch):
@@ -24,7 +24,7 @@ def test_node_detects_silent_controller_after_clock_is_set_back(monkeypatch):
     now_s, monotonic_s = time.time(), time.monotonic()
     with monkeypatch.context() as patch:
         clock = SimpleNamespace(time=lambda: now_s - 3600, monotonic=lambda: monotonic_s + 30)
-        patch.setattr("actors.node_daemon.registrar.time", clock)
+        patch.setattr("actors.flurmd.registrar.time", clock)
         Registrar.handle_info(registrar, HEARTBEAT, state)
     assert registered == [state]
 

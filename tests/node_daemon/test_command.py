@@ -10,7 +10,7 @@ import pytest
 
 from flurm.cli import flurmd
 from flurm.config import load
-from flurm.node.daemon import SpoolLock, SpoolLockedError, flurmd_command
+from flurm.node.daemon_startup import SpoolLock, SpoolLockedError, flurmd_command
 from protocol.constants import MessageType
 from tests.node_daemon.controller import TIMEOUT_S
 from tests.thorough import thorough_only

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.node_daemon.controllers import ControllerClient, describe_controller_error
+from flurm.flurmd.controllers import ControllerClient, describe_controller_error
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.constants import NO_VAL, MessageType

@@ -5,14 +5,14 @@ import time
 
 import pytest
 
-from actors.net import agent
-from actors.node_daemon.requests import ROUTES
 from flurm.bridge.requests import TABLE
 from flurm.client.credentials import authenticate_sender
 from flurm.config import Config, create_authenticator
+from flurm.controller.agent import node_rpcs
 from flurm.core.effects import SrunEvent
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.steps import Srun
+from flurm.flurmd.requests import ROUTES
 from flurm.net import rpc
 from protocol.auth import ANY, Identity, RestrictedCredential, body_digest, sack, seal
 from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12, MessageType
@@ -117,13 +117,13 @@ def test_message_for_a_purged_job_is_not_signed_for_every_reader(tmp_path):
         authority=root_authority(tmp_path, "munge"),
         call_node=lambda *_, **options: calls.append(options),
     )
-    task = agent.AgentTask(
-        agent.TaskKind.NOTIFY_SRUN,
+    task = node_rpcs.AgentTask(
+        node_rpcs.TaskKind.NOTIFY_SRUN,
         "",
         7,
         text="chosen by the user",
         srun=Srun(address="127.0.0.1", port=1),
         notification=SrunEvent.MESSAGE,
     )
-    agent.run_task(task, 1, Cluster(), env, results.append)
+    node_rpcs.run_task(task, 1, Cluster(), env, results.append)
     assert (calls, [result.done for result in results]) == ([], [True])

@@ -5,8 +5,8 @@ It applies if the controller offers it and nothing else of the job remains.
 
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.flurm_extensions import FAST_COMPLETION_PROFILE, BatchCompletionInfo
 from protocol.messages.replies import ReturnCode
-from protocol.nothing_left import FAST_COMPLETION_PROFILE, BatchCompletionInfo
 from tests.node.node import wait_until
 from tests.node_daemon.controller import kill_request
 from tests.thorough import thorough_only

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from actors.node_daemon.settings import build_flurmd_settings
 from flurm.config import show
 from flurm.config.load import load
 from flurm.config.machine import Machine
+from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node.inventory import detect_hardware
 from tests.slurm.flurm_cluster import FlurmCluster
 from tests.slurm.test_clients import skip_reason

@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from actors.net.user_pool import UserPool
-from actors.node_daemon.forward import FanOut
-from actors.node_daemon.lingering import MAX_USER_CONNECTIONS, SlowRequestPool
-from actors.node_daemon.settings import FlurmdSettings
+from flurm.controller.rpc.user_pool import UserPool
+from flurm.flurmd.forward import FanOut
+from flurm.flurmd.settings import FlurmdSettings
+from flurm.flurmd.slow_requests import MAX_USER_CONNECTIONS, SlowRequestPool
 from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.constants import HeaderFlag, MessageType

@@ -7,14 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from actors.node_daemon import application
-from actors.node_daemon import messages as m
-from actors.node_daemon.lingering import MAX_REQUESTS_PER_USER, SlowRequestPool
+from flurm.app import flurmd
 from flurm.bridge.nodes import reports
-from flurm.bridge.nodes.answers import parse_launch_response
+from flurm.bridge.nodes.return_codes import parse_launch_response
+from flurm.flurmd import messages as m
+from flurm.flurmd.slow_requests import MAX_REQUESTS_PER_USER, SlowRequestPool
 from flurm.node import inventory, spool
 from flurm.node.zygote_process import ZygoteProcess
-from flurm.os_errors import NO_THREAD_MESSAGE
+from flurm.util.os_errors import NO_THREAD_MESSAGE
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchComplete, ReturnCode, ReturnCodeText
@@ -47,7 +47,7 @@ def raising(error):
 
 
 def test_daemon_survives_temporary_thread_shortage(cluster, monkeypatch):
-    monkeypatch.setattr(application, "SHORTAGE_RETRY_DELAY_S", 0.3)
+    monkeypatch.setattr(flurmd, "SHORTAGE_RETRY_DELAY_S", 0.3)
     system, gate = cluster.daemon.system, cluster.fifo("gate")
     assert cluster.launch(1, f"read word < {gate}; exit 3") == 0
     with ThreadPoolExecutor(1) as threads:
@@ -56,7 +56,7 @@ def test_daemon_survives_temporary_thread_shortage(cluster, monkeypatch):
             with monkeypatch.context() as patch:
                 patch.setattr(threading.Thread, "start", raising(RuntimeError(NO_THREAD_MESSAGE)))
                 system.kill(m.REPORTER)
-                wait_until(lambda: system.whereis(application.ROOT) is None, 10)
+                wait_until(lambda: system.whereis(flurmd.ROOT) is None, 10)
                 gate.write_text("go\n")
             assert cluster.wait_for_completion(1).job_rc == 3 << 8
             cluster.ping()

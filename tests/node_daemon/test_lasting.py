@@ -7,17 +7,17 @@ import time
 
 import pytest
 
-from actors.net.listener import INLINE_READ_TIMEOUT_S, IncomingRequest, Listener
-from actors.net.request_memory import MemoryAccount
-from actors.node_daemon.client import ClientConnection
-from actors.node_daemon.exchange import Response
-from actors.node_daemon.lingering import (
+from flurm.flurmd.client_connection import ClientConnection
+from flurm.flurmd.rpc_exchange import Response
+from flurm.flurmd.slow_requests import (
     MAX_CONTROLLER_REQUESTS,
     MAX_REQUESTS_PER_USER,
     MAX_USER_REQUESTS,
     SlowRequestPool,
     has_capacity,
 )
+from flurm.net.server.listener import INLINE_READ_TIMEOUT_S, IncomingRequest, Listener
+from flurm.net.server.request_memory import MemoryAccount
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.codec import decode_body
 from protocol.constants import MessageType

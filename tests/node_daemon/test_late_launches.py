@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from actors.node_daemon.wanted import MAX_LAUNCH_AGE_S
+from flurm.flurmd.allocation_check import MAX_LAUNCH_AGE_S
 from flurm.net import rpc
 from protocol.constants import LaunchFlag, MessageType
 from protocol.errno import Errno

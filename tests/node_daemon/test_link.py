@@ -3,8 +3,8 @@
 import contextlib
 import socket
 
-from flurm.node.link import IoConnection
-from flurm.node.loop import EventLoop
+from flurm.node.event_loop import EventLoop
+from flurm.node.stepd.io_connection import IoConnection
 from protocol.io_packets import HEADER, PacketType
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from actors.node_daemon.settings import build_flurmd_settings
 from flurm.config.errors import ConfigError
 from flurm.config.load import load
 from flurm.config.machine import Machine
+from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node.cgroups import memory_limit_mib
 
 NODE = "NodeName=n1 RealMemory=1000"

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from actors.node_daemon import job_container
 from flurm.config import Config
+from flurm.flurmd import job_container
 from flurm.node import private_dirs
 from protocol.constants import MessageType
 from protocol.messages.replies import ReturnCode

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
-from actors.node_daemon import upkeep
+from flurm.flurmd import health_and_reboot
 from flurm.net import rpc
-from flurm.node.ending import SUSPEND_GRACE_S
+from flurm.node.stepd.termination import SUSPEND_GRACE_S
 from protocol.auth import Signer
 from protocol.constants import JobStateFlag, KillFlag, MessageType
 from protocol.errno import Errno
@@ -551,5 +551,5 @@ def test_reboot_program_receives_requested_features(site):
 
 
 def test_reboot_program_may_include_arguments(tmp_path):
-    upkeep._run_reboot_program(f"cd {tmp_path} && touch now", "a;b c", "")
+    health_and_reboot._run_reboot_program(f"cd {tmp_path} && touch now", "a;b c", "")
     assert {path.name for path in tmp_path.iterdir()} == {"now", "a;b c"}

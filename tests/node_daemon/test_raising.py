@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from actors.node_daemon.application import HANDLERS
+from flurm.app.flurmd import HANDLERS
 from flurm.net import rpc
 from tests.application.controllers import wait_until
 from tests.node_daemon.controller import TIMEOUT_S

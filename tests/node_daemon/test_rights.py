@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from actors.node_daemon.requests import CREDENTIAL_UID_GETTERS, ROUTES
-from actors.node_daemon.rights import RpcAccess, authorization_error
+from flurm.flurmd.authorization import RpcAccess, authorization_error
+from flurm.flurmd.requests import CREDENTIAL_UID_GETTERS, ROUTES
 from flurm.net import rpc
 from flurm.portable import IS_LINUX
 from protocol.auth import MungeKey, Signer

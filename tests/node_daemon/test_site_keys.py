@@ -7,10 +7,10 @@ import time
 
 import pytest
 
-from actors.node_daemon.around import PrologEpilogRunner
+from flurm.flurmd.prolog_epilog import PrologEpilogRunner
 from flurm.net import rpc
 from flurm.node.inventory import core_cpus
-from flurm.node.programs import ProgramSettings
+from flurm.node.prolog_epilog import ProgramSettings
 from protocol.constants import JobStateFlag, MessageType
 from protocol.messages.nodes import RebootRequest
 from tests.application.controllers import wait_until

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from flurm.node import spool
-from flurm.node.plan import resolve_user
-from flurm.node.spec import LaunchSpec
+from flurm.node.launch.plan import resolve_user
+from flurm.node.launch.spec import LaunchSpec
 from protocol.constants import MessageType
 from tests.application.controllers import wait_until
 from tests.node_daemon.controller import kill_request

@@ -10,7 +10,7 @@ from itertools import count
 
 import pytest
 
-from actors.node_daemon.sruns import DELIVERED_FILE
+from actors.flurmd.srun_notifier import DELIVERED_FILE
 from flurm.node import processes
 from flurm.node.inventory import core_cpus
 from protocol.auth import MungeKey, Signer

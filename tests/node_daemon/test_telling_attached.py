@@ -4,32 +4,32 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.node_daemon import messages as m
-from actors.node_daemon import sruns
-from actors.node_daemon.attaching import ATTACHED
-from actors.node_daemon.sruns import SendOutcome
+from actors.flurmd import srun_notifier
+from actors.flurmd.srun_notifier import SendOutcome
 from flurm.client.sattach.command import _Attachment
+from flurm.flurmd import messages as m
+from flurm.flurmd.sattach import ATTACHED
 from flurm.node import spool
-from flurm.node.spec import StepKey, TaskEvent
+from flurm.node.launch.spec import StepKey, TaskEvent
 from protocol.messages.launch import TaskExit
 
 KEY, SRUN, SATTACH = StepKey(7), 1, 2
 
 
-class ManualNotifier(sruns.SrunNotifier):
+class ManualNotifier(srun_notifier.SrunNotifier):
     """The srun notification actor, with threads and timers that run only in `run_pending`."""
 
     pid = system = None
 
     def __init__(self, directory, monkeypatch):
-        self.state, self.unresponsive_ports = sruns.State(), set()
+        self.state, self.unresponsive_ports = srun_notifier.State(), set()
         self.threads, self.timers, self.casts, self.delivered = [], [], [], []
         env = SimpleNamespace(settings=SimpleNamespace(spool_dir=directory, connect_s=2))
         self.system = SimpleNamespace(env=env, info=lambda _, message: self.handle_info(message, self.state))
         monkeypatch.setattr(
-            sruns, "background_thread", lambda _, work: SimpleNamespace(start=lambda: self.threads.append(work))
+            srun_notifier, "background_thread", lambda _, work: SimpleNamespace(start=lambda: self.threads.append(work))
         )
-        monkeypatch.setattr(sruns, "_send", self._send)
+        monkeypatch.setattr(srun_notifier, "_send", self._send)
         (step := directory / KEY.name).mkdir()
         spool.write_record(step, spool.PLAN, {"uid": 5, "srun": {"host": "login", "resp_port": SRUN}})
         spool.write_record(step, ATTACHED, {"who": [{"host": "login", "resp_port": SATTACH, "uid": 5}]})

@@ -8,13 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from structlog.testing import capture_logs
 
-from actors.node_daemon import messages as m
-from actors.node_daemon.application import NodeDaemon
-from actors.node_daemon.controllers import retry_delay_s
+from flurm.app.flurmd import NodeDaemon
 from flurm.cli.daemons import serving
 from flurm.config import load
+from flurm.flurmd import messages as m
+from flurm.flurmd.controllers import retry_delay_s
 from flurm.net import rpc
-from flurm.node.spec import StepKey
+from flurm.node.launch.spec import StepKey
 from protocol.constants import MessageType
 from protocol.messages.nodes import PingResponse
 from tests.node_daemon.conftest import FlurmdCluster

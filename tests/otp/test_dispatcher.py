@@ -8,10 +8,10 @@ import time
 import pytest
 
 from flurm.otp import TIMEOUT, Dispatcher, GenServer, NoReply, Ok, Reply
-from flurm.otp.runtime import turns
+from flurm.otp.runtime import run_queue
 from flurm.otp.runtime.dispatcher import MAX_MESSAGES_PER_TURN
 from flurm.otp.runtime.threads import KILLED_THREAD_PURPOSE
-from flurm.threads import background_thread, hand_off_dispatcher
+from flurm.util.threads import background_thread, hand_off_dispatcher
 
 DEADLINE_S = 30.0
 
@@ -46,7 +46,7 @@ def system():
 
 @pytest.fixture
 def no_watchdog(monkeypatch):
-    monkeypatch.setattr(turns.RunQueue, "_run_watchdog", lambda self: None)
+    monkeypatch.setattr(run_queue.RunQueue, "_run_watchdog", lambda self: None)
 
 
 def wait_until(condition):

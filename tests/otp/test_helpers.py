@@ -6,7 +6,7 @@ import pytest
 
 from flurm.otp import Child, GenServer, NoReply, Ok, Supervisor, System
 from flurm.otp.runtime.threads import KILLED_THREAD_PURPOSE
-from flurm.threads import background_thread, create_thread_pool
+from flurm.util.threads import background_thread, create_thread_pool
 
 
 class ThreadOwner(GenServer):

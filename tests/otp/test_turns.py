@@ -2,8 +2,8 @@
 
 import threading
 
-from flurm.otp.runtime.turns import RunQueue
-from flurm.threads import hand_off_dispatcher
+from flurm.otp.runtime.run_queue import RunQueue
+from flurm.util.threads import hand_off_dispatcher
 from tests.application.controllers import wait_until
 
 

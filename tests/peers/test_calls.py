@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.net.peers import FrameError, PeerRemoteError, PeerTimeoutError, PeerUnreachableError, link, wire
+from flurm.controller.peers import FrameError, PeerRemoteError, PeerTimeoutError, PeerUnreachableError, link, wire
 from tests.peers.world import PeerNetwork, wait_until
 
 

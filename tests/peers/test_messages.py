@@ -9,9 +9,9 @@ import time
 import msgspec
 import pytest
 
-from actors.net.peers import PeerUnreachableError, wire
-from actors.net.peers.connection import KeepaliveSettings
-from actors.net.peers.frames import Lane
+from flurm.controller.peers import PeerUnreachableError, wire
+from flurm.controller.peers.connection import KeepaliveSettings
+from flurm.controller.peers.frames import Lane
 from flurm.raft.messages import InstallSnapshot, RequestVote
 from tests.peers.world import PeerNetwork, UnresponsivePeer, make_heartbeat, make_snapshot_chunk, wait_until
 

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from actors.net.peers import frames
-from actors.net.peers.frames import CallRequest, CallResponse, FrameDecoder, FrameError, Hello, Lane, encode
-from actors.net.peers.outbox import Outbox, QueuedFrame
+from flurm.controller.peers import frames
+from flurm.controller.peers.frames import CallRequest, CallResponse, FrameDecoder, FrameError, Hello, Lane, encode
+from flurm.controller.peers.outbox import Outbox, QueuedFrame
 
 
 def test_frame_encoding_matches_documentation():

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 import structlog
 
-from actors.net.peers import frames, wire
-from actors.net.peers.complaints import RateLimitedLog
-from actors.net.peers.door import MAX_UNAUTHENTICATED
-from actors.net.peers.frames import Hello, Lane
 from flurm import tls
-from flurm.tls import CertificateError, making
+from flurm.controller.peers import frames, wire
+from flurm.controller.peers.frames import Hello, Lane
+from flurm.controller.peers.listener import MAX_UNAUTHENTICATED
+from flurm.controller.peers.rate_limited_log import RateLimitedLog
+from flurm.tls import CertificateError, issuing
 from tests.peers.world import PeerNetwork, is_closed_without_data, make_heartbeat, send_hello, wait_until
 from tests.thorough import thorough_only
 
@@ -83,7 +83,7 @@ def test_certificate_error_is_distinguished_from_unreachable_peer(network, tmp_p
 
 def test_an_expired_certificate_is_refused(network, was_logged):
     b = start_lone_member(network)
-    old = network.issue_certificate("a", now_s=time.time() - 10 * making.DAY_S, days=5)
+    old = network.issue_certificate("a", now_s=time.time() - 10 * issuing.DAY_S, days=5)
     assert is_closed_without_data(network.connect_tls(b.address, old))
     wait_until(lambda: was_logged("certificate has expired"), "it was told")
 
@@ -96,14 +96,14 @@ def test_no_certificate_is_refused(network, was_logged):
 
 def test_other_clusters_certificate_is_rejected_even_from_same_ca(network, was_logged, monkeypatch):
     b = start_lone_member(network)
-    monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://other/controller/{name}")
+    monkeypatch.setattr(issuing, "controller_uri", lambda cluster, name: f"flurm://other/controller/{name}")
     connection = network.connect_tls(b.address, network.issue_certificate("a"))
     assert is_closed_without_data(connection)
     wait_until(lambda: was_logged("for cluster 'other', expected 'test'"), "it was told")
 
 
 def test_cluster_name_in_certificate_is_case_insensitive(network, monkeypatch):
-    monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://Test/controller/{name}")
+    monkeypatch.setattr(issuing, "controller_uri", lambda cluster, name: f"flurm://Test/controller/{name}")
     b = start_lone_member(network)
     connection = network.connect_tls(b.address, network.issue_certificate("a"))
     send_hello(connection, make_hello())
@@ -112,7 +112,7 @@ def test_cluster_name_in_certificate_is_case_insensitive(network, monkeypatch):
 
 def test_non_controller_certificate_is_rejected(network, was_logged, monkeypatch):
     b = start_lone_member(network)
-    monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://test/node/{name}")
+    monkeypatch.setattr(issuing, "controller_uri", lambda cluster, name: f"flurm://test/node/{name}")
     assert is_closed_without_data(network.connect_tls(b.address, network.issue_certificate("a")))
     wait_until(lambda: was_logged("not a controller certificate"), "it was told")
 

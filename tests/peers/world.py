@@ -11,10 +11,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from actors.net.peers import Peers, Responder, wire
-from actors.net.peers.frames import Frame, Hello, Lane, Welcome
 from flurm import tls
 from flurm.config import TlsFiles
+from flurm.controller.peers import Peers, Responder, wire
+from flurm.controller.peers.frames import Frame, Hello, Lane, Welcome
 from flurm.raft.messages import AppendEntries, InstallSnapshot, Message
 from flurm.raft.records import Configuration
 

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from flurm.node.child import TaskProcess
 from flurm.node.spank.steps import SpankStepd
+from flurm.node.stepd.task_process import TaskProcess
 
 
 def test_script_missed_by_process_scan_is_still_killed():

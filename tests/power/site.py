@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from flurm.bridge import configure
-from flurm.bridge.shown.nodes import wire_node_state
-from flurm.bridge.states import format_node_state, with_cpu_usage
+from flurm.bridge.info.nodes import wire_node_state
+from flurm.bridge.state_names import format_node_state, with_cpu_usage
 from flurm.core import commands as c
 from flurm.core.effects import Reply
-from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.nodes import Node, NodeFacts
 from tests.core.site import ConfiguredSite, load_config
 from tests.core.world import EMPTY_CLUSTER, ROOT

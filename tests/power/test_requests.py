@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import pytest
 
 from actors.health_checker import count_nodes_and_jobs
+from flurm.bridge.info.nodes import nodes_response, one_node_response
 from flurm.bridge.nodes.power_saving import effective_config
-from flurm.bridge.shown.nodes import nodes_response, one_node_response
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.power import POWER_SAVING_OFF, PowerSaving
-from flurm.rest.tables.words import NODE_STATE
+from flurm.rest.tables.enums import NODE_STATE
 from protocol import messages as wire
 from protocol.constants import MessageType, NodeStateFlag, RegistrationFlag
 from protocol.field_constants import UpdateMode

@@ -7,8 +7,8 @@ import json
 import pytest
 
 from flurm.bridge import configure
-from flurm.bridge.jobs.programs import build_script_request
-from flurm.bridge.shown.nodes import node_alias_list
+from flurm.bridge.info.nodes import node_alias_list
+from flurm.bridge.jobs.script_environment import build_script_request
 from flurm.config.errors import ConfigError
 from flurm.core import commands as c
 from flurm.core import snapshot
@@ -19,7 +19,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.power import POWER_SAVING_OFF
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.tables import put_job
-from flurm.core.restoring import prepare_restored_state
+from flurm.core.restore import prepare_restored_state
 from tests.core.site import load_config
 from tests.core.world import ALICE, ROOT, rejection_code, spec_and_script
 from tests.power.site import POWER_SAVING, CloudSite

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 from immutables import Map
 
-from actors.programs.backups import triggers_for_change, unreachable_backups
 from flurm.config.records import Config, ControllerAddress
+from flurm.controller.scripts.backup_controllers import triggers_for_change, unreachable_backups
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.triggers import Trigger, TriggerKind
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.programs.runner import ProgramResult, ScriptdClient, ScriptdExited
+from flurm.controller.scripts.runner import ProgramResult, ScriptdClient, ScriptdExited
 from tests.hanging import hanging_program
 
 TIMEOUT_S = 20

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from actors.programs.runner import MAX_RUNNING_PER_KIND, RETRY_DELAY_S, ProgramResult, ProgramRunner, ScriptdExited
 from flurm.config import Config
-from flurm.core.around.programs import EPILOG, MAIL, TRIGGER, queue_program, remove_program
+from flurm.controller.scripts.runner import (
+    MAX_RUNNING_PER_KIND,
+    RETRY_DELAY_S,
+    ProgramResult,
+    ProgramRunner,
+    ScriptdExited,
+)
 from flurm.core.commands import ProgramDone
 from flurm.core.records.cluster import Cluster
+from flurm.core.scripts.prolog_epilog import EPILOG, MAIL, TRIGGER, queue_program, remove_program
 
 
 class FakeScriptProcess:

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from protocol import programs
+from protocol import native_compiler
 from protocol.auth import k12, munge
 from protocol.errors import ProtocolError
 from protocol.native import core
 
-NATIVE_MODULES = (programs, k12, munge)
+NATIVE_MODULES = (native_compiler, k12, munge)
 """The modules of `protocol` that use the native extension."""
 
 
@@ -24,7 +24,7 @@ class NativeMismatchError(AssertionError):
 @contextmanager
 def without_native() -> Iterator[None]:
     """Disable the native extension within the `with` block."""
-    original = programs.core
+    original = native_compiler.core
     for module in NATIVE_MODULES:
         module.core = None
     try:

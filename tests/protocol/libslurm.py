@@ -16,7 +16,7 @@ from struct import Struct
 from tempfile import mkdtemp
 from typing import NamedTuple
 
-from flurm.node.loop import wait_readable
+from flurm.node.event_loop import wait_readable
 from protocol import versions
 from protocol.constants import DbdMessageType
 from tests.slurm.roots import SID, TRIXIE

@@ -17,6 +17,7 @@ import pytest
 from protocol import versions
 from protocol.codec import decode_body, decode_body_at, encode_body, message_name, pack, unpack
 from protocol.constants import AUTH_PLUGIN_JWT, MESSAGE_BOUNDS, DbdMessageType, MessageType
+from protocol.dbd_nested import unpack_messages
 from protocol.errors import DecodeError
 from protocol.frame import AuthSection, Forward, Frame, RetItem, decode_frame, encode_frame
 from protocol.layout import iter_fields
@@ -30,7 +31,6 @@ from protocol.messages import (
     SiblingMessage,
     StepId,
 )
-from protocol.nested import unpack_messages
 from protocol.schema import BODIES, Tail, rest
 from protocol.versions import Version
 from protocol.wire import Address, Bits

@@ -6,9 +6,9 @@ import pytest
 
 from protocol.codec import encode_body
 from protocol.constants import HeaderFlag, MessageType
-from protocol.conversation import TrafficParser
 from protocol.frame import Frame, encode_frame
 from protocol.messages import PersistInit, PersistReply, ReturnCode
+from protocol.traffic_parser import TrafficParser
 from protocol.versions import Version
 from tests.protocol.wire_data import RECORDED_VERSIONS, recorded_frames
 

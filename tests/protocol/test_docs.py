@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.cli.main import group
-from protocol.conversation import TrafficParser
-from protocol.kinds import check_round_trip, decode_recorded
+from protocol.recorded_messages import check_round_trip, decode_recorded
+from protocol.traffic_parser import TrafficParser
 from protocol.versions import Version
 from tests.protocol.wire_data import WIRE_DATA_DIR
 

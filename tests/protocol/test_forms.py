@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocol.forms import STRING_CACHE, FieldRunCache, clear_encode_caches, encode_string
+from protocol.encode_cache import STRING_CACHE, FieldRunCache, clear_encode_caches, encode_string
 from protocol.schema import bits, boolean, string, u16, u64
 from protocol.wire import Bits, encode_bits
 

@@ -8,9 +8,9 @@ from protocol import constants, field_constants, versions
 from protocol.codec import decode_body
 from protocol.compiler import resolve_layout
 from protocol.constants import COMPOSED, HealthCheckState, JobState, KillFlag, LogFormat, MailFlag, SpecialStep, Tres
+from protocol.describe_values import decode_enum_names, format_enum_value, format_scalar, is_known_value
 from protocol.errno import Errno
 from protocol.frame import decode_frame
-from protocol.meaning import decode_enum_names, format_enum_value, format_scalar, is_known_value
 from protocol.schema import (
     BODIES,
     EXPRESSION_NAMES,

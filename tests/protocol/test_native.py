@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from flurm.bridge.readable import sanitize_record
+from flurm.bridge.sanitize import sanitize_record
 from protocol.auth import CredentialError, MungeKey, k12, munge
 from protocol.codec import decode_body, decode_body_at, encode_body, pack, unpack
 from protocol.constants import MessageType
@@ -20,7 +20,7 @@ from protocol.frame import decode_frame
 from protocol.layout import iter_field_names, resolve_layout
 from protocol.messages import JobDescription, JobInfo, JobInfoResponse, NodeInfo, NodeInfoResponse, ReturnCode, StepId
 from protocol.native import core
-from protocol.programs import get_native_program
+from protocol.native_compiler import get_native_program
 from protocol.schema import BODIES, Record
 from protocol.versions import Version, is_supported
 from protocol.wire import Bits

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from flurm.otp.code import Loader
-from protocol import native, programs
+from protocol import native, native_compiler
 from protocol.auth import munge
 from protocol.codec import pack, unpack
 from protocol.messages import ReturnCode
@@ -45,7 +45,7 @@ def test_build_without_compiler_reports_cause(monkeypatch, tmp_path):
 
 def test_parity_helper_covers_every_module_that_uses_extension():
     importers = [
-        path for path in Path(programs.__file__).parent.rglob("*.py") if "native import core" in path.read_text()
+        path for path in Path(native_compiler.__file__).parent.rglob("*.py") if "native import core" in path.read_text()
     ]
     assert set(importers) == {Path(module.__file__) for module in both.NATIVE_MODULES}
 

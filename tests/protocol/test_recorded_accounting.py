@@ -8,10 +8,10 @@ from protocol.auth.munge import inspect_credential
 from protocol.codec import decode_body, encode_body, message_name
 from protocol.constants import AUTH_PLUGIN_MUNGE, DbdMessageType, MessageType
 from protocol.dbd_constants import PersistType
+from protocol.dbd_nested import NestedMessage, pack_messages, pack_relay, unpack_messages, unpack_relay
 from protocol.errors import DecodeError
 from protocol.frame import decode_frame, encode_frame
 from protocol.messages import DbAccountCond, DbAssocCond, DbdMessages, PersistInit
-from protocol.nested import NestedMessage, pack_messages, pack_relay, unpack_messages, unpack_relay
 from protocol.schema import BODIES
 from protocol.versions import Version
 from tests.protocol.wire_data import DBD_VERSIONS, KEY, recorded_dbd_messages, recorded_frames, recorded_persist_inits

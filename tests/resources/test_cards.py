@@ -2,13 +2,13 @@
 
 import pytest
 
-from flurm.bridge.shown.resources import job_resources
+from flurm.bridge.info.resources import job_resources
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
-from flurm.core.places import demand, devices, wanted
-from flurm.core.places.wanted import ENFORCE_BINDING
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Device, Grant
+from flurm.core.select import demand, gres_select, request
+from flurm.core.select.request import ENFORCE_BINDING
 from flurm.node import cpu_bind
 from flurm.sched.plan import plan
 from protocol.constants import NO_VAL, JobFlag, MessageType, ReservationFlag, SelectFlag, TaskDistribution
@@ -233,12 +233,12 @@ def test_imported_jobs_keep_their_gpus():
 @pytest.mark.parametrize(("used", "reserved"), [(("gpu", 0), ("shard", 0)), (("mps", 0), ("mps", 1))])
 def test_backfill_reservation_does_not_free_currently_blocked_device(used, reserved):
     device = Device(*reserved, count=4)
-    assert devices.available_devices((device,), (Grant(*reserved, count=1),)) == (device.with_(count=3),)
-    assert devices.available_devices((device,), (Grant(*used, count=1), Grant(*reserved, count=1))) == ()
+    assert gres_select.available_devices((device,), (Grant(*reserved, count=1),)) == (device.with_(count=3),)
+    assert gres_select.available_devices((device,), (Grant(*used, count=1), Grant(*reserved, count=1))) == ()
 
 
 def test_core_flag_values_match_protocol():
-    assert (wanted.ENFORCE_BINDING, wanted.DISABLE_BINDING) == (JobFlag.GRES_ENFORCE_BIND, JobFlag.GRES_DISABLE_BIND)
+    assert (request.ENFORCE_BINDING, request.DISABLE_BINDING) == (JobFlag.GRES_ENFORCE_BIND, JobFlag.GRES_DISABLE_BIND)
     assert (demand.SOCKET_DIST_MASK, demand.SOCKET_DIST_BLOCK) == (
         cpu_bind._SOCKET_DISTRIBUTION_MASK,
         TaskDistribution.SOCKBLOCK,

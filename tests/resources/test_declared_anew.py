@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.shown.gres import format_gres_used
+from flurm.bridge.info.gres import format_gres_used
 from flurm.core.records.gres import Device, parse_node_gres
 from tests.core.test_changed_files import reconfigure
 from tests.resources.gpu_site import GpuSite

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.shown.requested import fill_requested_resources
+from flurm.bridge.info.requested import fill_requested_resources
 from protocol.messages import JobInfo
 from tests.resources.gpu_site import GpuSite
 

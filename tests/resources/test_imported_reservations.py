@@ -5,7 +5,7 @@ slurmctld reports only the number of reserved devices. FLURM selects the devices
 
 import pytest
 
-from flurm.bridge.importing.reservations import convert_reservation
+from flurm.migrate.convert.reservations import convert_reservation
 from protocol.messages import ReservationInfo
 from protocol.messages.reservations import CoreSpec
 from tests.resources.gpu_site import GpuSite

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flurm.bridge.jobs.hooked import plugin_targets
+from flurm.bridge.jobs.job_submit_targets import plugin_targets
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected, SignalJob
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import validation
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency
@@ -214,7 +214,7 @@ def test_components_exceeding_total_licenses_are_rejected():
     site = SchedulingSite("Licenses=cad:3")
     first, second = (c.SubmitJob(make_spec(licenses="cad:2"), now_s=site.now_s) for _ in range(2))
     assert (
-        acceptance.validate_submission(site.cluster, first.with_(other_components=(second,))).code
+        validation.validate_submission(site.cluster, first.with_(other_components=(second,))).code
         is Refusal.INVALID_LICENSES
     )
     assert site.states(*run_hetjob(site, make_spec(licenses="cad:2"), make_spec(licenses="cad"))) == "RUNNING RUNNING"

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flurm.core import snapshot
-from flurm.core.places.asks import gres_requests_of
-from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING
 from flurm.core.records.enums import JobState
 from flurm.core.records.gres import sum_grants
+from flurm.core.select.gres_request import gres_requests_of
+from flurm.core.select.request import DISABLE_BINDING, ENFORCE_BINDING
 from tests.resources.gpu_site import DETECTED, GpuSite
 from tests.scheduling.site import ALICE, BEGIN_S
 from tests.scheduling.test_properties import active_jobs, arrivals, assert_node_usage, deterministic_settings

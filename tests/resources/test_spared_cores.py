@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.shown.requested import job_sharing_mode
+from flurm.bridge.info.requested import job_sharing_mode
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Settings
 from protocol.constants import JobShared

@@ -3,10 +3,10 @@
 import pytest
 
 from flurm.bridge import administration, configure
-from flurm.bridge.jobs.binding import default_cpu_bind
+from flurm.bridge.jobs.cpu_bind import default_cpu_bind
 from flurm.config import load
-from flurm.config.cpu_binds import format_cpu_bind_flags, parse_cpu_bind, with_default_binding
-from flurm.core import machine
+from flurm.config.cpu_bind import format_cpu_bind_flags, parse_cpu_bind, with_default_binding
+from flurm.core import versions
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec
@@ -51,7 +51,7 @@ def test_node_default_overrides_partition_which_overrides_cluster(tmp_path, plug
     (tmp_path / "slurm.conf").write_text(f"{SITE_CONF}TaskPluginParam={plugin_param}\n")
     config = load(None, overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
     command = configure.build_configure_command(config, now_s=0, keep_changes=True)
-    cluster = apply(machine.switch_version(Cluster(), max(machine.VERSIONS)), command).cluster
+    cluster = apply(versions.switch_version(Cluster(), max(versions.VERSIONS)), command).cluster
     job = Job(id=1, spec=JobSpec(user_id=0, group_id=0), partition=partition, node_names=tuple(nodes.split()))
     assert format_cpu_bind_flags(default_cpu_bind(job, cluster, config)) == expected
 

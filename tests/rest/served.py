@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.application import Application
+from flurm.app.application import Application
 from flurm.client import connection
 from flurm.config import load
 from protocol.auth import make_user_token

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 
-from flurm.config.nearby import REST_SOCKET
+from flurm.config.discovery import REST_SOCKET
 from tests.accounting.office import AccountingSandbox, Deployment
 from tests.rest.doors import RestClient
 from tests.slurm.sandbox import CLUSTER_DIR

@@ -9,10 +9,10 @@ import time
 import pytest
 from starlette.requests import HTTPConnection
 
-from actors.net.http_servers import PEER
-from actors.net.peer_credentials import PeerCredentials
 from flurm.client.scontrol import command as scontrol
-from flurm.web.asking import HttpUser, PersistentRpcError
+from flurm.net.server.http_servers import PEER
+from flurm.net.server.peer_credentials import PeerCredentials
+from flurm.web.auth import HttpUser, PersistentRpcError
 from protocol.auth import CredentialError, TokenKey, make_user_token
 from protocol.constants import MessageType
 from protocol.errno import Errno

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from flurm.config.nearby import CONTROL_SOCKET, REST_SOCKET
+from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
 from flurm.rest import versions
 from protocol.errno import Errno
 from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason

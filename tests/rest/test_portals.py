@@ -8,12 +8,12 @@ import time
 
 import pytest
 
-from flurm.bridge.nodes import for_srun
-from flurm.rest.scene import ApiError, RequestContext
+from flurm.bridge.nodes import inherited_options
+from flurm.rest.request_context import ApiError, RequestContext
 from flurm.rest.tables import filters, registry
-from flurm.rest.tables.descriptions import BATCH_JOB, JOB_DESCRIPTION, apply_sbatch_defaults
+from flurm.rest.tables.job_requests import BATCH_JOB, JOB_DESCRIPTION, apply_sbatch_defaults
 from flurm.rest.tables.nodes import NODE_UPDATE
-from flurm.rest.tables.partition_changes import PARTITION_UPDATE
+from flurm.rest.tables.partition_updates import PARTITION_UPDATE
 from flurm.rest.tables.reservations import RESERVATION_UPDATE
 from protocol.constants import INFINITE, MEM_PER_CPU, NICE_OFFSET, NO_VAL, TaskDistribution
 from tests.application.controllers import wait_until
@@ -190,7 +190,7 @@ def test_hold_false_does_not_give_operator_job_top_priority(server):
 @pytest.mark.parametrize("frequency", ["2400000", "Low-High:OnDemand", "Performance"])
 def test_steps_inherit_cpu_and_accounting_frequency(server, frequency):
     job_id = server.submit(hold=True, cpu_frequency=frequency, account_gather_frequency="task=10")
-    env = for_srun.option_variables(server.application.system.env.published.cluster.jobs[job_id].spec)
+    env = inherited_options.option_variables(server.application.system.env.published.cluster.jobs[job_id].spec)
     assert env == {"SLURM_CPU_FREQ_REQ": frequency, "SLURM_ACCTG_FREQ": "task=10"}
 
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from flurm.rest import answers, operations, versions
-from flurm.web import asking, rest
+from flurm.rest import operations, responses, versions
+from flurm.web import auth, rest
 from tests.application.controllers import wait_until
 from tests.descriptors import wait_readable
 from tests.rest.doors import RestClient
@@ -177,13 +177,13 @@ def send_request_head(served, user: str, head: str) -> socket.socket:
 
 
 def test_stalled_requests_block_only_their_user(server, monkeypatch):
-    monkeypatch.setattr(asking, "MAX_QUEUED_PER_USER", 2)
+    monkeypatch.setattr(auth, "MAX_QUEUED_PER_USER", 2)
     monkeypatch.setattr(rest, "CLIENT_TIMEOUT_S", 600)
     with contextlib.ExitStack() as stack:
         unfinished = f"POST {SUBMIT} HTTP/1.1\r\nContent-Length: 9"
         stalled = [
             stack.enter_context(send_request_head(server, USER, unfinished))
-            for _ in range(asking.MAX_CONCURRENT_PER_USER + 3)
+            for _ in range(auth.MAX_CONCURRENT_PER_USER + 3)
         ]
         refused = wait_until(lambda: wait_readable(stalled, 0), 120)
         assert refused[0].recv(12) == b"HTTP/1.1 503"
@@ -208,14 +208,14 @@ def test_client_that_reads_no_response_is_disconnected(server, monkeypatch):
         finally:
             ended.append(True)
 
-    monkeypatch.setattr(answers, "stream_json", endless_body)
+    monkeypatch.setattr(responses, "stream_json", endless_body)
     with send_request_head(server, USER, f"GET {SLURM}/jobs HTTP/1.1"):
         wait_until(lambda: ended, 120)
 
 
 def test_long_listing_is_chunked_into_one_valid_document(server, monkeypatch):
     monkeypatch.setattr(rest, "CHUNK_BYTES", 1000)
-    monkeypatch.setattr(answers, "CHUNK_RECORDS", 2)
+    monkeypatch.setattr(responses, "CHUNK_RECORDS", 2)
     ids = {server.submit() for _ in range(5)}
     response = server.client().request("GET", f"{SLURM}/jobs")
     assert response.headers["Transfer-Encoding"] == "chunked"

@@ -4,8 +4,8 @@ import pwd
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from flurm.bridge import users
-from flurm.web.asking import MAX_CONCURRENT_PER_USER, HttpUser
+from flurm.bridge import name_service
+from flurm.web.auth import MAX_CONCURRENT_PER_USER, HttpUser
 from flurm.web.rest import THREADS
 from protocol.constants import MessageType
 from tests.application.controllers import wait_until
@@ -34,7 +34,7 @@ def test_slow_name_lookup_does_not_block_other_users(server, monkeypatch):
         return look_up(name)
 
     monkeypatch.setattr(pwd, "getpwnam", slow_getpwnam)
-    users.clear_cache()
+    name_service.clear_cache()
     assert_reads_not_blocked(
         server, blocked, release, *[lambda: server.client(USER).request("GET", f"{SLURM}/nodes")] * THREADS
     )

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 from flurm.core.commands import PendingUpdate, StartDecision
-from flurm.core.places.names import compress, node_mask
+from flurm.core.records.array_index import EMPTY_ARRAY_INDEX
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Allocation, ArrayTask, Job, JobSpec, NodeShare
-from flurm.core.records.members import EMPTY_ARRAY_INDEX
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.resources import Resources
+from flurm.core.select.node_names import compress, node_mask
 
 
 class ClusterBuilder:

@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.core.records.enums import Reason, Refusal
-from flurm.sched.admission import admit_queue, check_partition_access
+from flurm.sched.partition_access import admit_queue, check_partition_access
 from flurm.sched.plan import plan
 from tests.core.world import ALICE, ROOT, World
 

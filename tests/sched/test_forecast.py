@@ -3,8 +3,8 @@
 import pytest
 
 from flurm.core.records.enums import Refusal
-from flurm.sched.explain import explain_job
-from flurm.sched.forecast import Forecast, will_run
+from flurm.sched.diagnostics.explain import explain_job
+from flurm.sched.diagnostics.will_run import Forecast, will_run
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 from tests.sched.builders import cluster_of, format_node_mask, make_spec

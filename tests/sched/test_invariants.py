@@ -5,7 +5,7 @@ from typing import Any
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from flurm.core.places.placement import (
+from flurm.core.select.placement import (
     FreeResources,
     demand_of,
     eligible_nodes,

@@ -3,16 +3,16 @@
 import pytest
 
 from bench import sched_pass
-from flurm.core.places.placement import NODES_UNAVAILABLE
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import PartitionState, Reason
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select.placement import NODES_UNAVAILABLE
+from flurm.sched.eligibility import EligibilityChecker
 from flurm.sched.plan import Plan, plan
 from flurm.sched.policies import BUILT_IN, Backfill, Fairshare, Fifo
 from flurm.sched.queue import queue_order
-from flurm.sched.screening import EligibilityChecker
 from tests.sched.builders import ClusterBuilder, cluster_of, format_node_mask, make_node
 from tests.thorough import thorough_only
 

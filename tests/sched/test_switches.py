@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.core import machine
-from flurm.core.places.known import cached_infeasibility
-from flurm.core.places.names import compress
-from flurm.core.places.placement import (
+from flurm.core import versions
+from flurm.core.records.enums import NodeState, Refusal
+from flurm.core.records.nodes import Switch
+from flurm.core.select.feasibility_cache import cached_infeasibility
+from flurm.core.select.node_names import compress
+from flurm.core.select.placement import (
     NODES_UNAVAILABLE,
     NOT_CONNECTED,
     Infeasibility,
     find_infeasibility,
     resource_request_of,
 )
-from flurm.core.records.enums import NodeState, Refusal
-from flurm.core.records.nodes import Switch
 from flurm.sched.plan import Plan
 from tests.sched.builders import ClusterBuilder, cluster_of, make_spec
 from tests.sched.test_plan import pending_reasons, plan_cycle, started_ids
@@ -135,7 +135,7 @@ def test_machine_version_1_accepts_job_spanning_disconnected_switches():
 def test_cached_check_is_invalidated_by_machine_version_switch():
     state, request = disconnected_cluster(version=1).state, resource_request_of(make_spec(nodes=3))
     assert cached_infeasibility(state, request, "debug") is None
-    assert cached_infeasibility(machine.switch_version(state, 2), request, "debug").text == NOT_CONNECTED
+    assert cached_infeasibility(versions.switch_version(state, 2), request, "debug").text == NOT_CONNECTED
 
 
 def test_job_spanning_disconnected_switches_does_not_block_others():

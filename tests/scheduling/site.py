@@ -7,21 +7,21 @@ import tempfile
 from pathlib import Path
 
 from flurm.bridge import configure, requests
-from flurm.bridge.calls import ManagerCall
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import ManagerCall
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Submitted
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import validation
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import NodeState
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.registry import Account, Association, Qos, User
 from flurm.core.records.reservations import ReservationRequest
-from flurm.sched.calendars import utc_offset_s
-from flurm.sched.replay import WhatIfSimulation
-from flurm.sched.why import explain_pending
+from flurm.sched.diagnostics.pending_reason import explain_pending
+from flurm.sched.diagnostics.what_if import WhatIfSimulation
+from flurm.sched.local_time import utc_offset_s
 from protocol.versions import NEWEST
 from tests.bridge.sent import FakeBlobStore
 from tests.core.world import ALICE, BOB, EMPTY_CLUSTER
@@ -107,7 +107,7 @@ class SchedulingSite(WhatIfSimulation):
     def submit(self, *size, array=None, **options):
         """Submit a job without scheduling it. Return its ID, or the error code if it is rejected."""
         command = c.SubmitJob(make_spec(*size, **options), array=array, now_s=self.now_s)
-        reply = acceptance.validate_submission(self.cluster, command) or self.execute(command)
+        reply = validation.validate_submission(self.cluster, command) or self.execute(command)
         return reply.job_id if isinstance(reply, Submitted) else reply.code
 
     def run(self, *size, **options):

@@ -2,19 +2,20 @@
 
 import pytest
 
-from actors.node_daemon.reporter import MAX_RETRY_DELAY_S
+from actors.flurmd.reporter import MAX_RETRY_DELAY_S
 from flurm.core import commands as c
-from flurm.core.around.mail import MailType
-from flurm.core.around.programs import MAIL
 from flurm.core.effects import NotifySruns, SignalJob, SrunEvent
-from flurm.core.hearing import CLIENT_GRACE_S, MAX_FLURMD_WAIT_S, NODE_GRACE_S, STEP_GRACE_S
-from flurm.core.jobs import deadlines
+from flurm.core.failover_grace import CLIENT_GRACE_S, MAX_FLURMD_WAIT_S, NODE_GRACE_S, STEP_GRACE_S
+from flurm.core.jobs import timers
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeState
 from flurm.core.records.registry import CPU
 from flurm.core.records.steps import Srun
 from flurm.core.records.tables import put_node
-from flurm.sched import calendars, reckoning
+from flurm.core.scripts.mail import MailType
+from flurm.core.scripts.prolog_epilog import MAIL
+from flurm.sched import local_time
+from flurm.sched.priority import decay
 from tests.core.test_reboots import reboot, reboot_tick, register
 from tests.core.test_steps import RunningJob
 from tests.core.world import World
@@ -26,11 +27,11 @@ OUTAGE_S = 3600
 def tick(site, takeover_s, after_s):
     """Run the timed actions that are due `after_s` seconds after the leader took over."""
     now_s = site.now_s = takeover_s + after_s
-    for command in deadlines.find_due_work(site.cluster, now_s, 0, takeover_s).commands(now_s):
+    for command in timers.find_due_work(site.cluster, now_s, 0, takeover_s).commands(now_s):
         site.execute(command)
     while commands := (
-        *calendars.due_calendar_commands(site.cluster, now_s, takeover_s),
-        *reckoning.due_priority_commands(site.cluster, now_s, 1, takeover_s),
+        *local_time.due_calendar_commands(site.cluster, now_s, takeover_s),
+        *decay.due_priority_commands(site.cluster, now_s, 1, takeover_s),
     ):
         for command in commands:
             site.execute(command)
@@ -114,22 +115,22 @@ def test_step_timeout_is_delayed_by_grace_period(is_flurmd, grace_s):
         mark_nodes_as_flurmd(job)
     step = job.step(time_limit_min=1)
     takeover_s = job.now_s + 120
-    assert deadlines.find_due_work(job.cluster, takeover_s + grace_s - 1, 0, takeover_s).steps == ()
-    assert deadlines.find_due_work(job.cluster, takeover_s + grace_s, 0, takeover_s).steps == ((job.id, step.id),)
+    assert timers.find_due_work(job.cluster, takeover_s + grace_s - 1, 0, takeover_s).steps == ()
+    assert timers.find_due_work(job.cluster, takeover_s + grace_s, 0, takeover_s).steps == ((job.id, step.id),)
 
 
 def test_allocation_with_step_gets_step_grace_period():
     job = RunningJob(time_limit_min=1, response_host="10.0.0.9")
     job.step()
     takeover_s = job.now_s + 120
-    assert deadlines.find_due_work(job.cluster, takeover_s + 61, 0, takeover_s).timed_out == ()
-    assert deadlines.find_due_work(job.cluster, takeover_s + STEP_GRACE_S, 0, takeover_s).timed_out == (job.id,)
+    assert timers.find_due_work(job.cluster, takeover_s + 61, 0, takeover_s).timed_out == ()
+    assert timers.find_due_work(job.cluster, takeover_s + STEP_GRACE_S, 0, takeover_s).timed_out == (job.id,)
 
 
 def test_timeouts_are_delayed_while_flurmd_is_unresponsive():
     def count_timeouts(after_s):
         """Return the number of (jobs, steps) that time out `after_s` seconds past their limit."""
-        due = deadlines.find_due_work(job.cluster, job.now_s + 60 + after_s)
+        due = timers.find_due_work(job.cluster, job.now_s + 60 + after_s)
         return len(due.timed_out), len(due.steps)
 
     job = RunningJob(time_limit_min=1)
@@ -159,8 +160,8 @@ def test_reboot_timeout_is_delayed_by_grace_period():
     reboot(world, asap=True, next_state="resume")
     reboot_tick(world)
     takeover_s = world.now_s = world.now_s + OUTAGE_S
-    assert not deadlines.find_due_work(world.cluster, takeover_s, 0, takeover_s).reboots
-    assert deadlines.find_due_work(world.cluster, takeover_s + NODE_GRACE_S, 0, takeover_s).reboots
+    assert not timers.find_due_work(world.cluster, takeover_s, 0, takeover_s).reboots
+    assert timers.find_due_work(world.cluster, takeover_s + NODE_GRACE_S, 0, takeover_s).reboots
     register(world, booted_s=takeover_s - 60)
     assert world.node("n1").state is NodeState.IDLE
 
@@ -171,5 +172,5 @@ def test_purge_is_delayed_for_waiting_clients():
     world.end(job)
     world.finish_epilogs(job)
     takeover_s = world.now_s + OUTAGE_S
-    assert deadlines.find_due_work(world.cluster, takeover_s + 33, 0, takeover_s).purgeable == ()
-    assert deadlines.find_due_work(world.cluster, takeover_s + CLIENT_GRACE_S, 0, takeover_s).purgeable == (job,)
+    assert timers.find_due_work(world.cluster, takeover_s + 33, 0, takeover_s).purgeable == ()
+    assert timers.find_due_work(world.cluster, takeover_s + CLIENT_GRACE_S, 0, takeover_s).purgeable == (job,)

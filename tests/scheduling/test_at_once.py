@@ -2,13 +2,13 @@
 
 import pytest
 
-from flurm.bridge.calls import ManagerCall
+from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs import control, submission
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected, Submitted
-from flurm.core.jobs import acceptance, deadlines
+from flurm.core.jobs import timers, validation
 from flurm.core.jobs.targets import Target, parse_array
-from flurm.core.records import bulk
+from flurm.core.records import text_budget
 from flurm.core.records.enums import PartitionState, Reason, Refusal
 from flurm.core.records.registry import User
 from protocol.messages import JobDescription
@@ -35,7 +35,7 @@ def update_as_root(site, job, **fields):
 def advance_to_due_command(site, seconds):
     """Advance the clock and return the one command that is due, without applying it."""
     site.now_s += seconds
-    (command,) = deadlines.find_due_work(site.cluster, site.now_s).commands(site.now_s)
+    (command,) = timers.find_due_work(site.cluster, site.now_s).commands(site.now_s)
     return c.decode(c.encode(command))
 
 
@@ -85,7 +85,7 @@ def test_dependency_on_concurrently_purged_job_is_rejected(is_new):
     site.cancel(failed)
     if is_new:
         stale = submission.build_batch_submit(make_job_description(dependency=f"afterok:{failed}"), site.context(ALICE))
-        assert acceptance.validate_submission(site.cluster, stale) is None
+        assert validation.validate_submission(site.cluster, stale) is None
     else:
         stale = update_command(site, site.submit(), dependency=f"afterok:{failed}")
     site.execute(c.PurgeJobs((failed,), now_s=site.now_s))
@@ -95,15 +95,15 @@ def test_dependency_on_concurrently_purged_job_is_rejected(is_new):
 def test_concurrent_arrays_cannot_exceed_max_job_count():
     site = SchedulingSite("MaxJobCount=10")
     command = c.SubmitJob(make_spec(), array=parse_array("1-6"), now_s=site.now_s)
-    assert acceptance.validate_submission(site.cluster, command) is None
+    assert validation.validate_submission(site.cluster, command) is None
     assert isinstance(site.execute(command), Submitted)
     assert rejection_code(site.execute(command)) is Refusal.MAX_JOBS
 
 
 def test_concurrent_large_jobs_cannot_exceed_memory_limit(monkeypatch):
-    monkeypatch.setattr(bulk, "MAX_TOTAL_CHARS", 3 * bulk.MAX_UNCOUNTED_CHARS)
+    monkeypatch.setattr(text_budget, "MAX_TOTAL_CHARS", 3 * text_budget.MAX_UNCOUNTED_CHARS)
     site = SchedulingSite()
-    command = c.SubmitJob(make_spec(admin_comment="x" * 2 * bulk.MAX_UNCOUNTED_CHARS), now_s=site.now_s)
+    command = c.SubmitJob(make_spec(admin_comment="x" * 2 * text_budget.MAX_UNCOUNTED_CHARS), now_s=site.now_s)
     assert isinstance(site.execute(command), Submitted)
     assert rejection_code(site.execute(command)) is Refusal.MAX_JOBS
 

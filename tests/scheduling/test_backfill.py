@@ -2,9 +2,9 @@
 
 import pytest
 
-from flurm.core.policy.terms import NO_RESERVE
+from flurm.core.policy.effective_limits import NO_RESERVE
 from flurm.core.records.registry import CPU
-from flurm.sched.forecast import will_run
+from flurm.sched.diagnostics.will_run import will_run
 from flurm.sched.plan import plan
 from tests.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
 

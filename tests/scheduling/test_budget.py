@@ -7,8 +7,8 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected, Submitted
 from flurm.core.jobs.targets import Target
-from flurm.core.places import features, names
 from flurm.core.records.enums import Refusal
+from flurm.core.select import features, node_names
 from flurm.sched.queue import PendingQueue
 from protocol import messages as wire
 from protocol.constants import MessageType as M
@@ -131,8 +131,8 @@ def test_expensive_jobs_of_one_user_share_one_budget():
 def test_oversized_node_list_is_rejected_before_it_is_expanded():
     tracemalloc.start()
     try:
-        with pytest.raises(names.NodeListError):
-            names.expand("n" + "[1-65536]" * 10)
+        with pytest.raises(node_names.NodeListError):
+            node_names.expand("n" + "[1-65536]" * 10)
         assert tracemalloc.get_traced_memory()[1] < 10 << 20
     finally:
         tracemalloc.stop()

@@ -5,7 +5,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
-from flurm.core.policy.terms import DENY_LIMIT, NO_DECAY, REQ_RESV
+from flurm.core.policy.effective_limits import DENY_LIMIT, NO_DECAY, REQ_RESV
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import CPU, Association, WcKey
 from flurm.core.records.reservations import ReservationRequest

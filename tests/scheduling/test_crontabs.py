@@ -5,9 +5,9 @@ import time
 import pytest
 
 from flurm.bridge.jobs.crontabs import parse_cron_entry
-from flurm.bridge.jobs.hooked import plugin_targets
+from flurm.bridge.jobs.job_submit_targets import plugin_targets
 from flurm.client.errors import CommandError
-from flurm.client.scrontab.table import parse_crontab
+from flurm.client.scrontab.parser import parse_crontab
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done

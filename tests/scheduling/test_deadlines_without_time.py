@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.sched.forecast import will_run
+from flurm.sched.diagnostics.will_run import will_run
 from tests.scheduling.site import SchedulingSite, make_spec
 
 HOUR_S = 3600

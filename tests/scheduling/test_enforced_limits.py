@@ -4,8 +4,8 @@ import pytest
 
 from flurm.bridge.jobs.submission import build_batch_submit
 from flurm.core.effects import Rejected
-from flurm.core.jobs.acceptance import validate_submission
-from flurm.core.policy.terms import PART_MIN_NODE
+from flurm.core.jobs.validation import validate_submission
+from flurm.core.policy.effective_limits import PART_MIN_NODE
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from tests.scheduling.site import ALICE, SchedulingSite

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.cli.simulate import command as simulate
-from flurm.console.timetable import forecast_schedule
+from flurm.console.forecast import forecast_schedule
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.jobs.dependencies import parse

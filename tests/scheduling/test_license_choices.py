@@ -2,13 +2,13 @@
 
 import pytest
 
-from flurm.bridge.importing.jobs import convert_request
 from flurm.core import commands as c
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import validation
 from flurm.core.jobs.targets import Target
-from flurm.core.places import licenses
-from flurm.core.policy import terms
+from flurm.core.policy import effective_limits
 from flurm.core.records.enums import JobState, Refusal
+from flurm.core.select import licenses
+from flurm.migrate.convert.jobs import convert_request
 from protocol.messages import JobInfo
 from protocol.versions import NEWEST
 from tests.resources.test_parts import run_hetjob
@@ -65,9 +65,9 @@ def test_reserved_license_is_skipped():
 def test_hetjob_component_leaves_license_needed_by_another():
     site = SchedulingSite("Licenses=a,b")
     component = c.SubmitJob(make_spec(licenses="a|b"), now_s=site.now_s)
-    assert acceptance.validate_submission(site.cluster, component.with_(other_components=(component,))) is None
+    assert validation.validate_submission(site.cluster, component.with_(other_components=(component,))) is None
     assert (
-        acceptance.validate_submission(site.cluster, component.with_(other_components=(component, component))).code
+        validation.validate_submission(site.cluster, component.with_(other_components=(component, component))).code
         is Refusal.INVALID_LICENSES
     )
     assert licenses_or_reasons(site, *run_hetjob(site, make_spec(licenses="a|b"), make_spec(licenses="a"))) == [
@@ -103,9 +103,9 @@ def test_deny_on_limit_rejects_only_if_every_choice_violates_limit(limit, is_acc
 def test_hetjob_is_rejected_if_every_combination_violates_limit():
     site = deny_on_limit_site({"grp_tres": {"a": 1, "b": 1}})
     component = c.SubmitJob(make_spec(licenses="a|b", qos="strict"), now_s=site.now_s)
-    assert acceptance.validate_submission(site.cluster, component.with_(other_components=(component,))) is None
+    assert validation.validate_submission(site.cluster, component.with_(other_components=(component,))) is None
     assert (
-        acceptance.validate_submission(site.cluster, component.with_(other_components=(component, component))).code
+        validation.validate_submission(site.cluster, component.with_(other_components=(component, component))).code
         is Refusal.ACCOUNTING_POLICY
     )
 
@@ -126,5 +126,5 @@ def deny_on_limit_site(limits):
         name: {tres[f"license/{license_name}"].id: n for license_name, n in counts.items()}
         for name, counts in limits.items()
     }
-    site.add_qos("strict", terms.DENY_LIMIT, **by_id)
+    site.add_qos("strict", effective_limits.DENY_LIMIT, **by_id)
     return site

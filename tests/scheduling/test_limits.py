@@ -5,13 +5,13 @@ The scenario tests compare each individual limit with slurmctld.
 
 import pytest
 
+from flurm.bridge.info.jobs import REASON_CODES
 from flurm.bridge.shares import assoc_mgr_info, share_info
-from flurm.bridge.shown.jobs import REASON_CODES
 from flurm.core import commands as c
 from flurm.core.effects import Done
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import validation
 from flurm.core.jobs.targets import Target, parse_array
-from flurm.core.policy import limits, terms
+from flurm.core.policy import assoc_qos_limits, effective_limits
 from flurm.core.records.enums import Refusal
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, INITIAL_REGISTRY, MEMORY, NODE, Tres, WcKey
@@ -24,18 +24,22 @@ from tests.scheduling.site import ALICE, BOB, REGISTRY_ROWS, SchedulingSite, mak
 ENFORCE_LIMITS = "AccountingStorageEnforce=limits"
 
 
-@pytest.mark.parametrize(("rows", "record"), [(limits.QOS_LIMITS, DbQos), (limits.ASSOCIATION_LIMITS, DbAssocMembers)])
+@pytest.mark.parametrize(
+    ("rows", "record"), [(assoc_qos_limits.QOS_LIMITS, DbQos), (assoc_qos_limits.ASSOCIATION_LIMITS, DbAssocMembers)]
+)
 def test_every_protocol_limit_has_rule_with_known_reason(rows, record):
     protocol_limits = {name for name in record.__struct_fields__ if name.startswith(("grp_", "max_", "min_tres"))}
     assert {row.name for row in rows} == protocol_limits - {"max_tres_run_mins"}  # sacctmgr cannot set it.
     reasons = {
-        limits.limit_reason_name(INITIAL_REGISTRY, row, tres) for row in rows for tres in (CPU, MEMORY, NODE, BILLING)
+        assoc_qos_limits.limit_reason_name(INITIAL_REGISTRY, row, tres)
+        for row in rows
+        for tres in (CPU, MEMORY, NODE, BILLING)
     }
     assert reasons - REASON_CODES.keys() <= {"", "QOSMaxNodePerNode", "AssocMaxNodePerNode"}
 
 
 def test_core_qos_flags_match_protocol():
-    assert all(getattr(terms, flag.name) == flag for flag in QosFlag if flag <= QosFlag.RELATIVE)
+    assert all(getattr(effective_limits, flag.name) == flag for flag in QosFlag if flag <= QosFlag.RELATIVE)
 
 
 def test_limits_apply_only_when_enforced():
@@ -67,7 +71,7 @@ def test_run_minutes_are_freed_as_jobs_run():
 @pytest.mark.keys("PartitionName.QOS")
 def test_relative_partition_qos_limits_array_tasks_by_percentage():
     site = SchedulingSite(ENFORCE_LIMITS, "PartitionName=half Nodes=ALL QOS=half")
-    site.add_qos("half", terms.RELATIVE, max_tres_pu={CPU: 50})
+    site.add_qos("half", effective_limits.RELATIVE, max_tres_pu={CPU: 50})
     array = site.run(partition="half", array=parse_array("1-9"))
     assert (len(site.cluster.active), site.reason(array)) == (2, "QOSMaxCpuPerUserLimit")
 
@@ -155,7 +159,7 @@ def test_job_of_deleted_user_pends_with_invalid_account():
 def test_usage_threshold_blocks_or_rejects_jobs():
     site = SchedulingSite("PriorityWeightFairShare=1")
     site.add_qos("soft", usage_thres=0.5)
-    site.add_qos("hard", terms.ENFORCE_USAGE_THRES, usage_thres=0.5)
+    site.add_qos("hard", effective_limits.ENFORCE_USAGE_THRES, usage_thres=0.5)
     site.run()
     site.wait(300)
     assert (site.reason(site.run(qos="soft")), site.submit(qos="hard")) == ("QOSUsageThreshold", Refusal.QOS_THRES)
@@ -253,7 +257,7 @@ def test_operator_override_lasts_until_user_updates_job(limit, changes, reason):
 
 def test_operator_time_limit_override_survives_requeue():
     site = SchedulingSite(ENFORCE_LIMITS, "PartitionName=short Nodes=ALL MaxTime=20")
-    site.add_qos("strict", terms.DENY_LIMIT, max_wall_pj=10)
+    site.add_qos("strict", effective_limits.DENY_LIMIT, max_wall_pj=10)
     job = site.submit(partition="short", qos="strict")
     update_job(site, 0, job, time_limit_min=600)
     site.wait()
@@ -284,7 +288,7 @@ def test_operator_can_assign_qos_that_user_lacks():
 )
 def test_deny_on_limit_rejects_excess_minutes_and_caps_implicit_time(limit):
     site = SchedulingSite(ENFORCE_LIMITS)
-    site.add_qos("strict", terms.DENY_LIMIT, **limit)
+    site.add_qos("strict", effective_limits.DENY_LIMIT, **limit)
     assert site.submit(2, 9, qos="strict") is Refusal.ACCOUNTING_POLICY
     assert site.job(site.run(2, None, qos="strict")).time_limit_min == 8
 
@@ -333,7 +337,7 @@ def test_limit_check_uses_default_memory_of_each_partition():
 )
 def test_deny_on_limit_derives_node_count_from_ntasks_per_node(limit, is_accepted):
     site = SchedulingSite(ENFORCE_LIMITS)
-    site.add_qos("strict", terms.DENY_LIMIT, **limit)
+    site.add_qos("strict", effective_limits.DENY_LIMIT, **limit)
     assert site.submit(3, ntasks_per_node=2, qos="strict") == (1 if is_accepted else Refusal.ACCOUNTING_POLICY)
 
 
@@ -343,7 +347,9 @@ def test_deny_on_limit_derives_node_count_from_ntasks_per_node(limit, is_accepte
 )
 def test_deny_on_limit_counts_mem_zero_as_whole_node(limit, less_mib, is_accepted):
     site = SchedulingSite(ENFORCE_LIMITS)
-    site.add_qos("strict", terms.DENY_LIMIT, **{limit: {MEMORY: site.cluster.nodes["n1"].job_memory_mib - less_mib}})
+    site.add_qos(
+        "strict", effective_limits.DENY_LIMIT, **{limit: {MEMORY: site.cluster.nodes["n1"].job_memory_mib - less_mib}}
+    )
     job = site.submit(1, memory_per_cpu_mib=None, memory_per_node_mib=0, qos="strict")
     assert job == (1 if is_accepted else Refusal.ACCOUNTING_POLICY)
 
@@ -356,16 +362,16 @@ def test_deny_on_limit_counts_mem_zero_as_whole_node(limit, less_mib, is_accepte
 )  # fmt: skip
 def test_deny_on_limit_sums_hetjob_components(limit, reason):
     site = SchedulingSite(ENFORCE_LIMITS)
-    site.add_qos("strict", terms.DENY_LIMIT, **limit)
+    site.add_qos("strict", effective_limits.DENY_LIMIT, **limit)
     component = c.SubmitJob(make_spec(2, qos="strict"), now_s=site.now_s)
-    rejection = acceptance.validate_submission(site.cluster, component.with_(other_components=(component,)))
+    rejection = validation.validate_submission(site.cluster, component.with_(other_components=(component,)))
     assert (rejection and rejection.text) == reason
 
 
 def test_relative_license_limit_is_percentage_of_total():
     site = SchedulingSite(ENFORCE_LIMITS, "Licenses=lic:70")
     site.put_rows(Tres("license/lic", 1001))
-    site.add_qos("tenth", terms.RELATIVE, max_tres_pu={1001: 10})
+    site.add_qos("tenth", effective_limits.RELATIVE, max_tres_pu={1001: 10})
     jobs = [site.run(qos="tenth", licenses=f"lic:{count}") for count in (7, 1)]
     assert site.states(*jobs) == "RUNNING PENDING"
 
@@ -376,5 +382,5 @@ def test_relative_billing_limit_is_percentage_of_partition_billing():
         "Licenses=lic:10",
         "PartitionName=dear Nodes=ALL QOS=half TRESBillingWeights=CPU=10,License/lic=2",
     )
-    site.add_qos("half", terms.RELATIVE, max_tres_pj={BILLING: 50})
+    site.add_qos("half", effective_limits.RELATIVE, max_tres_pj={BILLING: 50})
     assert site.states(site.run(4, partition="dear"), site.run(3, partition="dear")) == "PENDING RUNNING"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm.core.jobs.warning import STARTUP_GRACE_S
+from flurm.core.jobs.warning_signal import STARTUP_GRACE_S
 from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.scheduling.story import SHELL_FUNCTIONS
 from tests.thorough import thorough_only

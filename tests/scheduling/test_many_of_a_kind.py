@@ -10,11 +10,11 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.jobs import dependents
 from flurm.core.jobs.targets import Target
-from flurm.core.places import licenses
 from flurm.core.records.bits import as_mask
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.registry import Association, User
-from flurm.sched import screening, shapes
+from flurm.core.select import licenses
+from flurm.sched import eligibility, job_shapes
 from tests.core.test_many_jobs import count_calls
 from tests.core.world import World
 from tests.scheduling.site import SchedulingSite, make_spec
@@ -76,12 +76,12 @@ def test_required_node_submit_cost_is_independent_of_node_count():
 
 
 def test_job_shapes_are_computed_once_even_if_all_differ(monkeypatch):
-    monkeypatch.setattr(screening._TEMPLATE_CACHE, "_max_size", 4)
+    monkeypatch.setattr(eligibility._TEMPLATE_CACHE, "_max_size", 4)
     site = SchedulingSite(nodes=1, cpus=1)
     for minutes in range(10, 30):
         site.submit(minutes=minutes)
     site.wait()
-    monkeypatch.setattr(shapes, "build_shape", lambda *_: pytest.fail("anew"))
+    monkeypatch.setattr(job_shapes, "build_shape", lambda *_: pytest.fail("anew"))
     site.wait(1)
 
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from flurm.bridge import configure, rights
+from flurm.bridge import authorization, configure
 from flurm.config import ConfigError
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
@@ -15,8 +15,8 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.registry import Association
 from flurm.core.records.resources import Resources
-from flurm.sched.forecast import will_run
-from flurm.web.pages.kinds import JobGroupCache
+from flurm.sched.diagnostics.will_run import will_run
+from flurm.web.pages.job_groups import JobGroupCache
 from protocol import messages as wire
 from protocol.codec import decode_body
 from protocol.constants import JobShared
@@ -219,7 +219,7 @@ def test_privatedata_shows_jobs_with_the_users_labels_or_without_a_label(paramet
     site.put_rows(Association("here", "arts", "alice", id=7))
     jobs = site.submit(mcs_label="physics"), site.submit(account="arts", mcs_label="arts"), site.submit()
     assert squeue(site, uid) == visible
-    assert [job_id for job_id in jobs if rights.may_see_job(site.context(uid), site.job(job_id))] == visible
+    assert [job_id for job_id in jobs if authorization.may_see_job(site.context(uid), site.job(job_id))] == visible
     assert sorted(job.id for kind in JobGroupCache().visible_groups(site.context(uid)) for job in kind.jobs) == visible
 
 

@@ -5,9 +5,9 @@ import pytest
 from flurm.core.commands import UpdateJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
-from flurm.core.policy.terms import DENY_LIMIT
+from flurm.core.policy.effective_limits import DENY_LIMIT
 from flurm.core.records.registry import MEMORY
-from flurm.sched.why_no_room import describe_resource_shortage
+from flurm.sched.diagnostics.why_resources import describe_resource_shortage
 from tests.core.world import ALICE
 from tests.scheduling.site import SchedulingSite
 

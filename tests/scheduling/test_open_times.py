@@ -4,7 +4,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
-from flurm.core.policy.terms import DENY_LIMIT
+from flurm.core.policy.effective_limits import DENY_LIMIT
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Association
 from tests.core.test_changed_files import reconfigure

@@ -3,13 +3,13 @@
 import pytest
 
 from flurm.core.commands import RegisterNode, RequeueJob, SubmitJob, UpdateJob
-from flurm.core.jobs.acceptance import validate_submission
 from flurm.core.jobs.targets import Target
-from flurm.core.policy.terms import PART_TIME_LIMIT
+from flurm.core.jobs.validation import validate_submission
+from flurm.core.policy.effective_limits import PART_TIME_LIMIT
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.gres import Device
 from flurm.core.records.resources import Resources
-from flurm.sched.explain import explain_job
+from flurm.sched.diagnostics.explain import explain_job
 from tests.resources.gpu_site import FACTS, GpuSite
 from tests.scheduling.site import SchedulingSite, make_spec
 

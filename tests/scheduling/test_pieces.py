@@ -5,14 +5,14 @@ import pytest
 from actors.queue_manager import QueueManager
 from actors.sched_plugin import SchedulerPlugin
 from actors.scheduler_engine import SchedulerEngine
-from flurm.bridge.shown.stats import Counters
+from flurm.bridge.info.stats import Counters
 from flurm.config import Config
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.records.enums import Reason
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, Ok, Reply, Supervisor, System
 from flurm.otp.debug import get_state
-from flurm.sched import pieces
+from flurm.sched import plan_batches
 from tests.application.controllers import wait_until
 from tests.scheduling.site import SchedulingSite, make_spec
 from tests.surroundings import make_controller_env
@@ -34,7 +34,7 @@ class FakeStateManager(GenServer):
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(pieces, "STARTS_PER_BATCH", 2)
+    monkeypatch.setattr(plan_batches, "STARTS_PER_BATCH", 2)
     return SchedulingSite("AccountingStorageEnforce=limits", nodes=1, cpus=5)
 
 

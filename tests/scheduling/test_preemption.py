@@ -11,7 +11,7 @@ from flurm.core.effects import SignalJob, SyncSuspendState
 from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records.registry import CPU
 from flurm.core.recovery import outstanding_effects
-from flurm.sched.forecast import will_run
+from flurm.sched.diagnostics.will_run import will_run
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 from protocol.constants import MessageType

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.shown.jobs import job_info
+from flurm.bridge.info.jobs import job_info
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.jobs.targets import Target

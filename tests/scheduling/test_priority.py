@@ -3,17 +3,17 @@
 import pytest
 
 from flurm.bridge import configure
-from flurm.bridge.jobs.hooked import plugin_targets
+from flurm.bridge.jobs.job_submit_targets import plugin_targets
 from flurm.bridge.shares import assoc_mgr_info
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.policy import usage
 from flurm.core.records.registry import BILLING, Association, Tres
-from flurm.sched import reckoning
 from flurm.sched.policies import Backfill
+from flurm.sched.priority import decay
+from flurm.sched.priority.fair_tree import ShareTree
 from flurm.sched.queue import queue_order
-from flurm.sched.shares import ShareTree
 from protocol import messages as wire
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.dbd_constants import QosFlag
@@ -156,13 +156,13 @@ def test_reset_now_applies_even_if_reverted_immediately(priorities, after_s):
 
 
 def test_new_leader_resumes_priority_recalculation(monkeypatch):
-    monkeypatch.setattr(reckoning, "BATCH_SIZE", 2)
+    monkeypatch.setattr(decay, "BATCH_SIZE", 2)
     site = full_site(*AGE_PRIORITY)
     jobs = [site.run() for _ in range(5)]
     site.now_s += 60
-    (decay_command,) = reckoning.due_priority_commands(site.cluster, site.now_s)
+    (decay_command,) = decay.due_priority_commands(site.cluster, site.now_s)
     site.execute(decay_command)
-    site.execute(*reckoning.due_priority_commands(site.cluster, site.now_s))
+    site.execute(*decay.due_priority_commands(site.cluster, site.now_s))
     assert [site.job(job_id).priority for job_id in jobs] == [10, 10, 1, 1, 1]
     usage, site.cluster = site.cluster.usage, snapshot.load(snapshot.dump(site.cluster))
     site.execute(decay_command)

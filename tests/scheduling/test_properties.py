@@ -14,8 +14,8 @@ from flurm.core import snapshot
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU, NODE
-from flurm.sched.forecast import Forecast, will_run
-from flurm.sched.replay import Arrival
+from flurm.sched.diagnostics.what_if import Arrival
+from flurm.sched.diagnostics.will_run import Forecast, will_run
 from tests.resources.gpu_site import GpuSite
 from tests.scheduling.chance import CLUSTER_LINES, JOB_OPTIONS, LIMITS
 from tests.scheduling.site import ALICE, BEGIN_S, BOB, SchedulingSite, make_spec

@@ -11,16 +11,16 @@ from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target
-from flurm.core.records import changes
-from flurm.core.records.changes import changed_jobs
+from flurm.core.records import state_diff
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.sched import likeness, stretches
+from flurm.core.records.state_diff import changed_jobs
 from flurm.sched import queue as queues
+from flurm.sched.cache import equivalence_keys, queue_chunks
+from flurm.sched.eligibility import EligibilityChecker
 from flurm.sched.plan import Plan, SchedulingCycle, plan
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import PendingQueue, queue_order
-from flurm.sched.screening import EligibilityChecker
 from tests.scheduling.chance import RandomWorkload
 from tests.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
 from tests.scheduling.test_properties import deterministic_settings
@@ -56,13 +56,13 @@ def test_cached_cycle_equals_cold_cycle(events):
         cycles.append((site.cluster, site.now_s, plan(site.cluster, queue_order(site.cluster, site.now_s), site.now_s)))
     for cluster, now_s, result in cycles:
         restored = snapshot.load(snapshot.dump(cluster))
-        likeness.get_key_cache(pending_count=0)
+        equivalence_keys.get_key_cache(pending_count=0)
         assert plan(restored, queue_order(restored, now_s), now_s) == result
 
 
 @pytest.mark.parametrize("seed", range(40 if THOROUGH else 1))
 def test_cached_order_and_plan_match_fresh_ones_for_random_workload(seed, monkeypatch):
-    monkeypatch.setattr(stretches, "CHUNK_SIZE", (2, 1, 4, 256)[seed % 4])
+    monkeypatch.setattr(queue_chunks, "CHUNK_SIZE", (2, 1, 4, 256)[seed % 4])
     monkeypatch.setattr(queues, "_MAX_SINGLE_MOVES", (0, 100, 2)[seed % 3])
     workload = RandomWorkload(seed)
     site, policy, queue = workload.site, workload.policy(), PendingQueue(workload.site.cluster, workload.site.now_s)
@@ -135,7 +135,7 @@ def test_cycle_work_depends_on_changes_not_queue_length(monkeypatch):
 
 @pytest.mark.parametrize("apply_reasons", [True, False])
 def test_cache_lookups_do_not_grow_with_queue_length(apply_reasons, monkeypatch):
-    monkeypatch.setattr(stretches, "CHUNK_SIZE", 8)
+    monkeypatch.setattr(queue_chunks, "CHUNK_SIZE", 8)
     lookups = spy_on(monkeypatch, SchedulingCycle, "_cached_pending_reason")
 
     def max_lookups(queue_length):
@@ -170,7 +170,7 @@ def test_jobs_are_not_all_tested_without_backfill_or_usable_nodes(depth, paramet
 
 
 def test_policy_order_may_contain_duplicates_and_non_pending_jobs(monkeypatch):
-    monkeypatch.setattr(stretches, "CHUNK_SIZE", 4)
+    monkeypatch.setattr(queue_chunks, "CHUNK_SIZE", 4)
     rng, site, policy = Random(1), SchedulingSite(), Backfill()
     order = [site.submit(rng.choice((1, 4)), begin_s=site.now_s + 40 * (n % 20 == 9)) for n in range(60)]
     for _ in range(80):
@@ -213,7 +213,7 @@ def test_changed_jobs_are_found_for_any_table_size():
 
 
 def test_table_diff_is_cached_and_visits_few_branches(monkeypatch):
-    spec, visits = make_spec(), spy_on(monkeypatch, changes, "get_referents")
+    spec, visits = make_spec(), spy_on(monkeypatch, state_diff, "get_referents")
     before = Cluster(jobs=Map({job_id: Job(job_id, spec) for job_id in range(20_000)}))
     after = before.with_(jobs=before.jobs.set(7, Job(7, spec)).set(20_000, Job(20_000, spec)).delete(1234))
     assert changed_jobs(before, after) == [7, 1234, 20_000]
@@ -223,7 +223,7 @@ def test_table_diff_is_cached_and_visits_few_branches(monkeypatch):
 
 
 def test_spec_cache_is_cleared_when_queue_shrinks():
-    cache = likeness.get_key_cache(pending_count=0)
+    cache = equivalence_keys.get_key_cache(pending_count=0)
     assert len({cache[make_spec(cpus)].request for cpus in range(1, 11)}) == 10
-    assert len(likeness.get_key_cache(pending_count=5)) == 10
-    assert len(likeness.get_key_cache(pending_count=4)) == 0
+    assert len(equivalence_keys.get_key_cache(pending_count=5)) == 10
+    assert len(equivalence_keys.get_key_cache(pending_count=4)) == 0

@@ -4,15 +4,15 @@ import time
 
 import pytest
 
-from flurm.bridge import configure, users
-from flurm.bridge.importing.reservations import convert_reservation
+from flurm.bridge import configure, name_service
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Refusal
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.reservations import ReservationRequest
-from flurm.sched.forecast import will_run
+from flurm.migrate.convert.reservations import convert_reservation
+from flurm.sched.diagnostics.will_run import will_run
 from flurm.sched.plan import plan
 from protocol import messages as wire
 from protocol.constants import MessageType
@@ -162,8 +162,8 @@ def test_reserved_cores_are_not_oversubscribed_by_other_jobs():
     "lists", [{"users": ("alice",)}, {"accounts": ("physics",)}, {"accounts": ("-arts",)}, {"groups": ("staff",)}]
 )
 def test_only_permitted_users_see_use_and_delete_reservation(lists, monkeypatch):
-    monkeypatch.setattr(users, "groups_of", lambda uid: frozenset(["staff"] * (uid == ALICE)))
-    monkeypatch.setattr(users, "user_name", lambda uid: None)
+    monkeypatch.setattr(name_service, "groups_of", lambda uid: frozenset(["staff"] * (uid == ALICE)))
+    monkeypatch.setattr(name_service, "user_name", lambda uid: None)
     site = SchedulingSite("PrivateData=reservations")
     site.reserve(flags="USER_DEL MAGNETIC", nodes="ALL", lists=lists)
     assert [len(list_reservations(site, uid)) for uid in (0, ALICE, BOB)] == [1, 1, 0]

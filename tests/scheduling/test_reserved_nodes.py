@@ -6,7 +6,7 @@ from flurm.core.commands import SetReservation, UpdateNode, UpdatePartition
 from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
 from flurm.core.records.reservations import ReservationRequest
-from flurm.core.reservations import upkeep
+from flurm.core.reservations import maintenance
 from protocol.message_types import MessageType
 from tests.bridge.sent import make_job_description
 from tests.resources.gpu_site import GpuSite
@@ -214,7 +214,7 @@ def test_replacement_search_is_skipped_while_no_node_is_free(monkeypatch):
     job = site.run()
     site.execute(UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="drain", reason="fan"))
     with monkeypatch.context() as patch:
-        patch.setattr(upkeep, "select_resources", lambda *_: pytest.fail("it has searched"))
+        patch.setattr(maintenance, "select_resources", lambda *_: pytest.fail("it has searched"))
         site.wait(5)
     site.cancel(job)
     site.wait(1)

@@ -1,10 +1,10 @@
 """Tests for schedule forecasts with burst buffers, federation and temporarily unavailable nodes."""
 
-from flurm.console.timetable import forecast_schedule
+from flurm.console.forecast import forecast_schedule
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.record import UNLIMITED
-from flurm.sched.replay import WhatIfSimulation
+from flurm.sched.diagnostics.what_if import WhatIfSimulation
 from tests.buffers.site import BurstBufferSite
 from tests.core.site import ConfiguredSite
 from tests.federation.league import FederationHarness

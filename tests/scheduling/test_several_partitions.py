@@ -3,13 +3,13 @@
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.jobs import acceptance
-from flurm.core.jobs.entitlement import resolve_spec
-from flurm.core.policy.terms import DENY_LIMIT, PART_MIN_NODE
+from flurm.core.jobs import validation
+from flurm.core.jobs.access_checks import resolve_spec
+from flurm.core.policy.effective_limits import DENY_LIMIT, PART_MIN_NODE
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.registry import CPU, Association
-from flurm.sched.admission import admit_queue
-from flurm.sched.forecast import will_run
+from flurm.sched.diagnostics.will_run import will_run
+from flurm.sched.partition_access import admit_queue
 from flurm.sched.queue import partitions_to_try
 from tests.core.world import BOB
 from tests.scheduling.site import SchedulingSite, make_spec
@@ -146,7 +146,7 @@ def test_deny_on_limit_sums_components_in_every_partition(partitions, max_cpus, 
     site.set_limits("physics", grp_tres={CPU: 4}, max_tres_pj={CPU: 4})
     component = c.SubmitJob(make_spec(2, partitions=partitions), now_s=site.now_s)
     assert (
-        acceptance.validate_submission(site.cluster, component.with_(other_components=(component,))) is not None
+        validation.validate_submission(site.cluster, component.with_(other_components=(component,))) is not None
     ) == is_rejected
 
 

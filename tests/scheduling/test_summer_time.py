@@ -5,7 +5,7 @@ import time
 import pytest
 
 from flurm.core.apply import apply
-from flurm.sched import calendars
+from flurm.sched import local_time
 from tests.scheduling.site import SchedulingSite
 
 BERLIN, SANTIAGO = "CET-1CEST,M3.5.0,M10.5.0/3", "<-04>4<-03>,M9.1.6/24,M4.1.6/24"
@@ -30,8 +30,8 @@ def test_daily_reservation_settles_on_one_start_time(set_timezone, rule, first, 
     for _ in range(2):
         now_s = cluster.reservations["r"].end_s
         for _ in range(2):  # The first round moves to the next day; the second applies its UTC offset.
-            for command in list(calendars.due_calendar_commands(cluster, now_s)):
+            for command in list(local_time.due_calendar_commands(cluster, now_s)):
                 cluster = apply(cluster, command)[0]
-        assert list(calendars.due_calendar_commands(cluster, now_s)) == []
+        assert list(local_time.due_calendar_commands(cluster, now_s)) == []
         start_times.append(time.strftime("%a %H:%M", time.localtime(cluster.reservations["r"].start_s)))
     assert ", ".join(start_times) == starts

@@ -5,9 +5,9 @@ from operator import or_
 
 import pytest
 
-from flurm.bridge.nodes import orders
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.nodes import nodes_response
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.nodes import nodes_response
+from flurm.bridge.nodes import control_messages
 from flurm.core import snapshot
 from protocol import messages as wire
 from protocol.codec import encode_body
@@ -36,7 +36,7 @@ def iter_messages(cluster, now_s):
     yield MessageType.RESPONSE_NODE_INFO, nodes_response(cluster, NEWEST, ShowFlag.DETAIL, now_s, lambda _: None)
     for node in cluster.nodes.values():
         for job in map(cluster.jobs.__getitem__, node.jobs):
-            yield orders.build_termination(job.id, job, node, version=NEWEST, now_s=now_s, cluster=cluster)
+            yield control_messages.build_termination(job.id, job, node, version=NEWEST, now_s=now_s, cluster=cluster)
 
 
 @pytest.mark.parametrize("seed", range(100 if THOROUGH else 2))

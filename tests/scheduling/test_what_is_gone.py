@@ -2,15 +2,16 @@
 
 import pytest
 
-from flurm.accounting.chronicle import events_for_change
+from flurm.accounting.events import events_for_change
 from flurm.bridge import configure
 from flurm.bridge.context import LocalNameResolver
-from flurm.bridge.jobs.programs import build_script_request
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.resources import job_resources
+from flurm.bridge.info.steps import build_allocation_record
+from flurm.bridge.jobs.script_environment import build_script_request
 from flurm.bridge.nodes.credentials import job_credential
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.resources import job_resources
-from flurm.bridge.shown.steps import build_allocation_record
 from flurm.core import commands as c
+from flurm.core.change_set import apply_tracked
 from flurm.core.effects import Done, StepCreated
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes.numbering import renumber_nodes
@@ -23,7 +24,6 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, User
 from flurm.core.records.reservations import ReservationRequest
 from flurm.core.records.steps import StepSpec
-from flurm.core.watching import apply_tracked
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import expand
 from protocol.versions import NEWEST

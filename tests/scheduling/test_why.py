@@ -4,8 +4,8 @@ import signal
 
 import pytest
 
-from flurm.console.names import _queue_row
-from flurm.console.timetable import forecast_schedule
+from flurm.console.calls import _queue_row
+from flurm.console.forecast import forecast_schedule
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.jobs.dependencies import parse
@@ -15,9 +15,9 @@ from flurm.core.records.gres import Device
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, SharedResource
 from flurm.observer.application import _job_cells
-from flurm.sched.explain import explain_job
-from flurm.sched.replay import WhatIfSimulation
-from flurm.sched.why import explain_pending
+from flurm.sched.diagnostics.explain import explain_job
+from flurm.sched.diagnostics.pending_reason import explain_pending
+from flurm.sched.diagnostics.what_if import WhatIfSimulation
 from tests.buffers.site import BurstBufferSite
 from tests.federation.league import INACTIVE, FederationHarness
 from tests.resources.gpu_site import FACTS

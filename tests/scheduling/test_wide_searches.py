@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.core.jobs.targets import parse_array
-from flurm.core.places.growing import first_sufficient
+from flurm.core.select.exponential_search import first_sufficient
 from tests.core.test_many_jobs import count_calls
 from tests.scheduling.site import SchedulingSite
 

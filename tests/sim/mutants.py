@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from actors.net.serving import RpcService
 from actors.state_manager import StateManager
-from flurm.core import answers, snapshot
+from flurm.controller.rpc.dispatch import RpcService
+from flurm.core import request_dedup, snapshot
 from flurm.core.commands import SubmitJob
 from flurm.core.jobs import lifecycle
 from flurm.raft import election, following, replication
@@ -89,7 +89,7 @@ def applies_differently_on_followers(patch: Patch) -> None:
 
 def skips_deduplication(patch: Patch) -> None:
     """Make a resent request execute again."""
-    patch.setattr(answers, "get_cached_reply", lambda cluster, request_id: None)
+    patch.setattr(request_dedup, "get_cached_reply", lambda cluster, request_id: None)
 
 
 def snapshots_without_dedup_table(patch: Patch) -> None:

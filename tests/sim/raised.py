@@ -17,14 +17,14 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from actors import messages as m
-from actors.net import agent
-from actors.net.introductions import MembershipInfo
-from actors.net.node_probes import ProbeNodes, ProbeResult
 from actors.node_manager import HeldRegistration, Retry, StepDebounce
-from actors.programs.runner import ScriptdExited
 from actors.protocol_decoder import CodecCrashed
 from actors.tracer import GetRecentSpans
+from flurm.controller import messages as m
+from flurm.controller.agent import node_rpcs
+from flurm.controller.agent.node_probes import ProbeNodes, ProbeResult
+from flurm.controller.ha.discovery import MembershipInfo
+from flurm.controller.scripts.runner import ScriptdExited
 from flurm.core import commands as c
 from flurm.core.effects import RequestRegistrationLater
 from flurm.core.nodes.reachability import ReachabilitySurvey
@@ -35,7 +35,7 @@ from flurm.otp.errors import Crash, ProcessDown
 from flurm.otp.runtime.process import Process
 from flurm.raft import events as v
 from flurm.raft.effects import TakeSnapshot
-from flurm.simulation.tree import programs
+from flurm.simulation.tree import scripts
 from flurm.simulation.tree.faults import FaultContext
 from flurm.simulation.tree.invariants import InvariantChecker
 from flurm.simulation.tree.plan import Fault, Plan
@@ -94,7 +94,7 @@ EXTRA_MESSAGES = (
         "flurm_node_manager",
         HeldRegistration(c.RegisterNode("n1", NodeFacts(cpus=1, real_memory_mib=1), now_s=0), None),
     ),
-    ("info", "flurm_node_manager", Retry(agent.AgentTask(agent.TaskKind.REGISTER, "n1"), 1)),
+    ("info", "flurm_node_manager", Retry(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, "n1"), 1)),
     ("call", "flurm_partition_manager", m.Request(c.CreatePartition(now_s=0, user_id=ROOT, partition=DEBUG))),
     ("call", "flurm_partition_manager", m.Request(c.UpdatePartition(now_s=0, user_id=ROOT, name="debug"))),
     ("call", "flurm_partition_manager", m.Request(c.DeletePartition(now_s=0, user_id=ROOT, name="none"))),
@@ -282,7 +282,7 @@ def run_with_injections(*injections: Injection) -> InjectionSimulation:
     base = Path("/dev/shm")
     directory = Path(tempfile.mkdtemp(prefix="flurm-raised-", dir=base if base.is_dir() else None))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(programs, "FAILURE_RATE", 0)  # A job whose prolog failed would wait for two minutes.
+        patch.setattr(scripts, "FAILURE_RATE", 0)  # A job whose prolog failed would wait for two minutes.
         patch.setattr("flurm.simulation.tree.world.SNAPSHOT_INTERVAL", SNAPSHOT_INTERVAL)
         world = InjectionSimulation(directory, injections)
         random.seed(world.plan.seed)

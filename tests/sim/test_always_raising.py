@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from flurm.otp.runtime.process import Process
-from flurm.simulation.tree import programs
+from flurm.simulation.tree import scripts
 from flurm.simulation.tree.controller import SimController
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
@@ -81,7 +81,7 @@ class FaultyLeaderSimulation(ClusterWorld):
 def run_with_faulty_leader(directory: Path, kind: MessageKind | None) -> FaultyLeaderSimulation:
     """Run the whole simulation and return it."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(programs, "FAILURE_RATE", 0)
+        patch.setattr(scripts, "FAILURE_RATE", 0)
         world = FaultyLeaderSimulation(directory, kind)
         random.seed(world.plan.seed)
         try:

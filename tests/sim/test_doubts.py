@@ -5,8 +5,8 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from actors.messages import ExecuteEffects, NodeRequest
-from actors.net import agent
+from flurm.controller.agent import node_rpcs
+from flurm.controller.messages import ExecuteEffects, NodeRequest
 from flurm.core import commands as c
 from flurm.core.effects import Done, LaunchBatch, Rejected
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
@@ -51,15 +51,15 @@ class NodeManagerHarness(ResponsiveAgents):
 
     def start(self, task, attempt, cluster, on_done):
         """Complete an agent task as the configured daemon would, registering if the task calls for it."""
-        reached = self.responds and (self.accepts_launches or task.kind is not agent.TaskKind.LAUNCH)
-        requests_registration = task.kind is agent.TaskKind.REGISTER or (
-            task.kind is agent.TaskKind.PING and self.node.state is NodeState.DOWN
+        reached = self.responds and (self.accepts_launches or task.kind is not node_rpcs.TaskKind.LAUNCH)
+        requests_registration = task.kind is node_rpcs.TaskKind.REGISTER or (
+            task.kind is node_rpcs.TaskKind.PING and self.node.state is NodeState.DOWN
         )
         if reached and requests_registration and self.registers:
             self.send_registration(**{"startup": not self.is_flurm} | self.registration_fields)
         error, is_too_large = "" if reached else "timed out", self.is_too_large and not reached
         on_done(
-            agent.TaskResult(
+            node_rpcs.TaskResult(
                 task,
                 attempt,
                 reached=reached,

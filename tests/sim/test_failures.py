@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.failures import FailureTracker
+from flurm.controller.failure_tracker import FailureTracker
 
 
 def run_failing_task(failures, task="sweeping"):

@@ -5,15 +5,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.messages import Committed, ExecuteEffects, Recovered
-from actors.net import agent
-from actors.net.forwarding import ForwardedRequest, Forwarder, NoLeaderError
-from actors.net.peers import PeerUnreachableError
 from actors.node_manager import NodeManager
-from actors.published import Published
 from actors.state_manager import StateManager
-from flurm.bridge.shown.stats import stats_response
+from flurm.bridge.info.stats import stats_response
 from flurm.config import Config
+from flurm.controller.agent import node_rpcs
+from flurm.controller.messages import Committed, ExecuteEffects, Recovered
+from flurm.controller.peers import PeerUnreachableError
+from flurm.controller.published import Published
+from flurm.controller.rpc.forwarding import ForwardedRequest, Forwarder, NoLeaderError
 from flurm.core.commands import NodesMissing, NodesResponded, WakeJobs, encode
 from flurm.core.effects import LaunchBatch, PingNodes
 from flurm.core.records.enums import NodeState
@@ -79,7 +79,7 @@ class ResponsiveAgents:
     """Fake agents for which every request to a node succeeds."""
 
     def start(self, task, attempt, cluster, on_done):
-        on_done(agent.TaskResult(task, attempt, reached=True, done=True))
+        on_done(node_rpcs.TaskResult(task, attempt, reached=True, done=True))
 
     def close(self):
         pass
@@ -104,7 +104,7 @@ class UnreachableAgents(ResponsiveAgents):
     """Fake agents for which every node is unreachable."""
 
     def start(self, task, attempt, cluster, on_done):
-        on_done(agent.TaskResult(task, attempt, reached=False, done=False))
+        on_done(node_rpcs.TaskResult(task, attempt, reached=False, done=False))
 
 
 def test_startup_and_reconfigure_pings_do_not_count_as_missed_heartbeats():
@@ -149,8 +149,8 @@ def test_sdiag_counts_active_and_queued_agent_requests(reached, queued):
     assert agent_stats() == (len(started), 0) != (0, 0)
     for task, attempt, _, on_result in started:
         on_result(
-            agent.TaskResult(
-                task, attempt, reached=reached, done=task.kind is not agent.TaskKind.LAUNCH, retry_after_s=5
+            node_rpcs.TaskResult(
+                task, attempt, reached=reached, done=task.kind is not node_rpcs.TaskKind.LAUNCH, retry_after_s=5
             )
         )
     assert agent_stats() == (0, queued)
@@ -173,13 +173,13 @@ def test_pending_launch_retry_is_dropped_when_job_moves_to_other_node():
     job_id = core.submit()
     core.schedule()
     old_host = core.job(job_id).batch_host
-    stale_task = agent.AgentTask(agent.TaskKind.LAUNCH, old_host, job_id)
-    assert agent.is_task_needed(stale_task, core.cluster, is_retry=True)
+    stale_task = node_rpcs.AgentTask(node_rpcs.TaskKind.LAUNCH, old_host, job_id)
+    assert node_rpcs.is_task_needed(stale_task, core.cluster, is_retry=True)
     core.do(NodesMissing(now_s=1090, names=(old_host,), down=True))
     assert core.schedule() == [job_id] and core.job(job_id).batch_host != old_host
-    assert not agent.is_task_needed(stale_task, core.cluster, is_retry=True)
-    (new_task,) = agent.tasks_for_effect(LaunchBatch(job_id), core.cluster)
-    assert agent.is_task_needed(new_task, core.cluster)
+    assert not node_rpcs.is_task_needed(stale_task, core.cluster, is_retry=True)
+    (new_task,) = node_rpcs.tasks_for_effect(LaunchBatch(job_id), core.cluster)
+    assert node_rpcs.is_task_needed(new_task, core.cluster)
 
 
 class RecordingAgents(ResponsiveAgents):
@@ -206,9 +206,9 @@ def test_node_that_registers_too_soon_after_launch_is_asked_again():
     for _ in range(3):
         system.cast("flurm_node_manager", ExecuteEffects(core.effects))
     system.sleep(6.9)
-    assert agent.TaskKind.REGISTER not in agents.kinds
+    assert node_rpcs.TaskKind.REGISTER not in agents.kinds
     system.sleep(0.2)
-    assert agents.kinds.count(agent.TaskKind.REGISTER) == 1
+    assert agents.kinds.count(node_rpcs.TaskKind.REGISTER) == 1
 
 
 def test_accepted_launch_is_not_resent_while_being_committed():
@@ -223,11 +223,11 @@ def test_accepted_launch_is_not_resent_while_being_committed():
     for _ in range(3):
         system.cast("flurm_node_manager", ExecuteEffects((LaunchBatch(1),)))
         system.sleep(1)
-    assert agents.kinds.count(agent.TaskKind.LAUNCH) == 1
+    assert agents.kinds.count(node_rpcs.TaskKind.LAUNCH) == 1
     system.sleep(5)
     system.cast("flurm_node_manager", ExecuteEffects((LaunchBatch(1),)))
     system.settle()
-    assert agents.kinds.count(agent.TaskKind.LAUNCH) == 2
+    assert agents.kinds.count(node_rpcs.TaskKind.LAUNCH) == 2
 
 
 class UnkillableJobAgents(RecordingAgents):
@@ -236,8 +236,8 @@ class UnkillableJobAgents(RecordingAgents):
     def start(self, task, attempt, cluster, on_done):
         self.kinds.append(task.kind)
         on_done(
-            agent.TaskResult(
-                task, attempt, reached=True, done=task.kind is not agent.TaskKind.TERMINATE, retry_after_s=30.0
+            node_rpcs.TaskResult(
+                task, attempt, reached=True, done=task.kind is not node_rpcs.TaskKind.TERMINATE, retry_after_s=30.0
             )
         )
 
@@ -258,7 +258,7 @@ def test_terminate_retries_for_unkillable_job_do_not_multiply():
     core, agents = World(nodes=1), UnkillableJobAgents()
     core.kill(core.start())
     start_node_manager(core.cluster, agents).sleep(210)
-    assert 30 <= agents.kinds.count(agent.TaskKind.TERMINATE) <= 210 / 7 + 210 / 30 + 1
+    assert 30 <= agents.kinds.count(node_rpcs.TaskKind.TERMINATE) <= 210 / 7 + 210 / 30 + 1
 
 
 def test_state_of_deleted_node_is_dropped():
@@ -268,7 +268,7 @@ def test_state_of_deleted_node_is_dropped():
         table.update(n1=0, gone=0)
     system.info(
         "flurm_node_manager",
-        agent.TaskResult(agent.AgentTask(agent.TaskKind.PING, "gone"), 0, reached=False, done=False),
+        node_rpcs.TaskResult(node_rpcs.AgentTask(node_rpcs.TaskKind.PING, "gone"), 0, reached=False, done=False),
     )
     system.sleep(8)
     assert [*env.published.loads, *env.node_uids] == ["n1", "n1"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.net.peers import PeerRemoteError
+from flurm.controller.peers import PeerRemoteError
 from flurm.core.records.enums import NodeState
 from flurm.simulation.tree.network import SimPeers
 from flurm.simulation.tree.plan import NODES, Plan

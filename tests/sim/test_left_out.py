@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 from actors import health_checker, job_manager, node_manager, queue_manager, scheduler_engine
-from actors.net import agent, serving
-from actors.programs.runner import ProgramRunner
-from flurm.bridge.shown.kept import ResponseCache
+from flurm.bridge.info.response_cache import ResponseCache
+from flurm.controller.agent import node_rpcs
+from flurm.controller.rpc import dispatch
+from flurm.controller.scripts.runner import ProgramRunner
 from flurm.sched.policies import Fifo
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
@@ -27,7 +28,7 @@ FAILURE_POINTS = {
     "applying the cluster configuration": (job_manager.JobManager, "_configure"),
     "running controller hook programs": (ProgramRunner, "follow"),
     "resuming node requests after a leader change": (node_manager, "outstanding"),
-    "sending requests to nodes": (agent, "tasks_of"),
+    "sending requests to nodes": (node_rpcs, "tasks_of"),
     "checking node heartbeats": (node_manager, "_is_watched"),
     "processing node replies": (node_manager.NodeManager, "_heard"),
     "processing node registrations": (node_manager.NodeManager, "_registered"),
@@ -36,7 +37,7 @@ FAILURE_POINTS = {
     "scheduling cycles": (scheduler_engine, "admitted"),
     "counting nodes and jobs": (health_checker, "census"),
     "pruning the cache of encoded job records": (ResponseCache, "sweep"),
-    "handling client requests": (serving.RpcService, "open"),
+    "handling client requests": (dispatch.RpcService, "open"),
     "the policy": (Fifo, "plan"),
 }
 SCHEDULING_TASKS = ("scheduling cycles", "the policy")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.net.doubts import SuspectNodes
+from flurm.controller.agent.suspect_nodes import SuspectNodes
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import JobState, Refusal

@@ -1,7 +1,7 @@
 """Tests of which client histories the linearizability checker accepts and rejects."""
 
 from flurm.simulation.tree.clients import Operation
-from flurm.simulation.tree.linear import check_history
+from flurm.simulation.tree.linearizability import check_history
 from protocol.errno import Errno
 
 DONE = int(Errno.ESLURM_ALREADY_DONE)

@@ -9,7 +9,7 @@ import pytest
 
 from flurm.bridge.nodes import gres
 from flurm.core import commands as c
-from flurm.core import machine
+from flurm.core import versions
 from flurm.core.jobs import submission
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
@@ -32,7 +32,7 @@ def upgrade_controller(world, name):
 
 @pytest.mark.timeout(120)
 def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Path, monkeypatch):
-    monkeypatch.setitem(machine.VERSIONS, 2, machine.MachineVersion({c.SubmitJob: submit_with_nice}))
+    monkeypatch.setitem(versions.VERSIONS, 2, versions.MachineVersion({c.SubmitJob: submit_with_nice}))
     world = ClusterWorld(Plan(11, seconds=SECONDS), tmp_path)
     seen: list[tuple[int, bool]] = []
 

@@ -8,7 +8,7 @@ import pytest
 
 from actors import state_manager
 from actors.health_checker import count_nodes_and_jobs
-from actors.messages import Committed, Recovered, SnapshotFinished
+from flurm.controller.messages import Committed, Recovered, SnapshotFinished
 from flurm.core.commands import WakeJobs, encode
 from flurm.core.snapshot import dump
 from flurm.otp import Reply

@@ -4,8 +4,8 @@ from signal import SIGUSR1
 
 import pytest
 
-from actors.messages import ExecuteEffects
-from actors.net import agent
+from flurm.controller.agent import node_rpcs
+from flurm.controller.messages import ExecuteEffects
 from flurm.core import commands as c
 from flurm.core.effects import ExpireStep
 from tests.core.test_steps import RunningJob
@@ -28,7 +28,7 @@ class NodeOutage(ResponsiveAgents):
     def start(self, task, attempt, cluster, on_done):
         if task.signal and not self.is_unreachable:
             self.delivered.append(task.signal.signal)
-        on_done(agent.TaskResult(task, attempt, reached=not self.is_unreachable, done=not self.is_unreachable))
+        on_done(node_rpcs.TaskResult(task, attempt, reached=not self.is_unreachable, done=not self.is_unreachable))
 
     def sleep(self, seconds):
         """Advance virtual time, then apply the proposed updates of undelivered signals."""
@@ -94,8 +94,8 @@ def test_signal_for_previous_run_is_not_delivered_after_requeue():
     job.now_s += 10
     assert job.schedule() == [job.id]
     assert (outage.end_outage(), job.job(job.id).pending_signals) == ([], ())
-    (stale_task,) = agent.tasks_for_effect(ExpireStep(job.id, job.step().id, ("n1",)), job.cluster)
-    assert not agent.is_task_needed(stale_task, job.cluster, is_retry=True)
+    (stale_task,) = node_rpcs.tasks_for_effect(ExpireStep(job.id, job.step().id, ("n1",)), job.cluster)
+    assert not node_rpcs.is_task_needed(stale_task, job.cluster, is_retry=True)
 
 
 def test_delivered_signal_adds_no_log_entry():

@@ -19,6 +19,7 @@ from protocol.codec import message_name
 from protocol.constants import INFINITE, JobState, MessageType, Tres
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AdminLevel, QosFlag
+from protocol.dbd_nested import NestedMessage, pack_messages, unpack_messages
 from protocol.messages import (
     DbAccount,
     DbAssocMembers,
@@ -47,7 +48,6 @@ from protocol.messages import (
     PersistReply,
     StepId,
 )
-from protocol.nested import NestedMessage, pack_messages, unpack_messages
 from protocol.persist import InitReceived, PersistServer, RequestReceived
 
 START_S = 1_700_000_000

@@ -16,7 +16,7 @@ from flurm.core.apply import apply
 from flurm.core.commands import SubmitJob
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec, Script
-from flurm.storage.founding import bootstrap_state_dir
+from flurm.storage.bootstrap import bootstrap_state_dir
 
 SCRIPT = b"#!/bin/sh\nid\n"
 ENVIRONMENT = b"PATH=/usr/bin:/bin"

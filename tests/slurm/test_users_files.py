@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from actors.net.agent_sruns import IMMEDIATE_START_S
+from flurm.controller.agent.srun_callbacks import IMMEDIATE_START_S
 from tests.slurm.flurm_cluster import spawn_daemon, start_flurm
 from tests.slurm.real_slurmd import submit, wait_for_file_text, wait_for_job_state, wait_for_node_state
 from tests.slurm.sandbox import Sandbox

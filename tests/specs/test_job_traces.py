@@ -10,7 +10,7 @@ import pytest
 from flurm.simulation.tree import world
 from flurm.simulation.tree.plan import Fault, Plan
 from flurm.simulation.tree.recording import JobTraceRecorder
-from specs import job_traces, recorded
+from specs import job_traces, simulator_runs
 from specs.job_traces import JobState, Recording, Step
 from tests.thorough import THOROUGH, thorough_only
 
@@ -136,6 +136,6 @@ def test_node_released_before_job_cleanup_is_rejected(run: Recording):
 
 @thorough_only  # `make tla` also does this, outside pytest.
 def test_cluster_simulation_runs_are_accepted(tmp_path: Path):
-    count, violation, result = recorded.check_cluster(tmp_path)
+    count, violation, result = simulator_runs.check_cluster(tmp_path)
     assert count == 20 and violation is None
     assert result.distinct > 4_000

@@ -11,7 +11,7 @@ import pytest
 from flurm.simulation import raft_world
 from flurm.simulation.__main__ import main as simulate
 from flurm.simulation.faults import generate_plan
-from specs import recorded, traces
+from specs import simulator_runs, traces
 from specs.traces import MemberState, Recording, Step
 from tests.simulation.mutants import MAX_SEEDS, MUTANTS
 from tests.thorough import THOROUGH, thorough_only
@@ -112,7 +112,7 @@ def test_tampered_run_is_rejected_with_violated_rule(step_number: int, name: str
 
 @thorough_only  # `make tla` also does this, outside pytest.
 def test_a_hundred_runs_of_the_simulator_are_accepted(tmp_path: Path):
-    count, violation, result = recorded.check_raft(tmp_path)
+    count, violation, result = simulator_runs.check_raft(tmp_path)
     assert count == 100 and violation is None
     assert result.distinct > 20_000
 

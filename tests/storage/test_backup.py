@@ -21,9 +21,9 @@ from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster, JoinToken
-from flurm.core.restoring import prepare_restored_state
+from flurm.core.restore import prepare_restored_state
 from flurm.raft.records import Entry, EntryKind, HardState
-from flurm.storage import backup, placing
+from flurm.storage import backup, install_state
 from flurm.storage.blobs import BlobStore
 from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.files import atomic_writer
@@ -276,13 +276,15 @@ def test_restore_rejects_locked_directory_and_needs_force_to_replace_state(tmp_p
     before = file_contents(source)
     with StateDirLock(source), pytest.raises(StateDirLockedError):
         backup.restore(file, source, force=True)
-    with pytest.raises(placing.StateExistsError, match="--force"):
+    with pytest.raises(install_state.StateExistsError, match="--force"):
         backup.restore(file, source)
     assert file_contents(source) == before
     (source / "other").write_bytes(b"not storage's")
     backup.restore(file, source, force=True)
     (replaced_dir,) = source.glob("replaced-*")
-    assert {path.name for path in replaced_dir.iterdir()} == set(placing.STATE_SUBDIRS) - {placing.RESTORED_HISTORY}
+    assert {path.name for path in replaced_dir.iterdir()} == set(install_state.STATE_SUBDIRS) - {
+        install_state.RESTORED_HISTORY
+    }
     assert (source / "other").exists()
     store = Store(source)
     assert len(load_latest_state(store).cluster.jobs) == 6
@@ -472,7 +474,9 @@ def test_restored_history_files_sort_in_key_order(tmp_path, source):
     history = [b"page %d" % number for number in range(12)]
     backup.create_offline(source, tmp_path / "b.tar.gz", "linux", history)
     backup.restore(tmp_path / "b.tar.gz", tmp_path / "new")
-    assert [path.read_bytes() for path in sorted((tmp_path / "new" / placing.RESTORED_HISTORY).iterdir())] == history
+    assert [
+        path.read_bytes() for path in sorted((tmp_path / "new" / install_state.RESTORED_HISTORY).iterdir())
+    ] == history
 
 
 def test_backup_during_controller_startup_advises_retry(tmp_path, source, capsys):

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from actors.checkpoints import CheckpointedState, CheckpointSchedule, CheckpointWriter
+from flurm.controller.checkpoints import CheckpointedState, CheckpointSchedule, CheckpointWriter
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
 from flurm.storage import backup

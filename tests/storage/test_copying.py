@@ -4,8 +4,8 @@ import random
 
 import pytest
 
+from flurm.storage.blob_transfer import BlobChunk, BlobDownload, read_blob_chunks
 from flurm.storage.blobs import BlobStore
-from flurm.storage.copying import BlobChunk, BlobDownload, read_blob_chunks
 from flurm.storage.errors import StorageError
 
 

@@ -10,7 +10,7 @@ from flurm.raft.events import Appended, AppendFailed, ChunkFailed, ChunkStored, 
 from flurm.raft.records import Configuration, HardState
 from flurm.storage.errors import StorageError
 from flurm.storage.layout import Store
-from flurm.storage.transfer import MAX_UNSYNCED_BYTES
+from flurm.storage.snapshot_transfer import MAX_UNSYNCED_BYTES
 from tests.storage.builders import FailingDevice, LossyDevice, entries, read_all_entries
 
 DEADLINE_S = 10

@@ -16,7 +16,7 @@ from flurm import tls
 from flurm.cli.cert import command
 from flurm.tls import CertificateError, controller_uri, parse_uri
 from flurm.tls.files import read_certificate
-from flurm.tls.making import DAY_S, CertificateInfo
+from flurm.tls.issuing import DAY_S, CertificateInfo
 from flurm.tls.names import cluster_uri
 
 NOW_S = 1_800_000_000

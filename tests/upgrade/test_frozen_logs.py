@@ -5,7 +5,7 @@ from typing import get_args
 
 import pytest
 
-from flurm.core import apply, commands, machine
+from flurm.core import apply, commands, versions
 from flurm.core.effects import Rejected
 from flurm.core.outcome import Outcome
 from tests.upgrade.frozen import corpus, directory_of, frozen_versions
@@ -18,7 +18,7 @@ def load_logs(version):
 
 def test_every_machine_version_is_frozen():
     # The corpus of version 2 holds the logs of version 1 too.
-    assert [1, *frozen_versions()] == sorted(machine.VERSIONS), "run `python -m tests.upgrade.frozen`"
+    assert [1, *frozen_versions()] == sorted(versions.VERSIONS), "run `python -m tests.upgrade.frozen`"
 
 
 @pytest.mark.timeout(600)

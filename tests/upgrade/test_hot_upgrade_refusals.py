@@ -9,7 +9,7 @@ import pytest
 
 from flurm import nesting
 from flurm.cli import upgrade
-from flurm.cli.rolling import MemberError, OutcomeUnknownError
+from flurm.cli.rolling_upgrade import MemberError, OutcomeUnknownError
 from flurm.config import load
 from flurm.otp.release import PACKAGES, build_release
 from protocol.constants import JobState

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm.core import machine
+from flurm.core import versions
 from tests.faults.controllers import BIN_DIR, NODES, HaCluster, ha_skip_reason
 from tests.faults.daemons import ControlConnection
 from tests.slurm.sandbox import CLUSTER_DIR
@@ -88,7 +88,7 @@ class UpgradingCluster(HaCluster):
 
 @pytest.mark.timeout(900)
 def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path):
-    old, newest = unpack_release(tmp_path, SECOND_RELEASE), machine.supported_range()[1]
+    old, newest = unpack_release(tmp_path, SECOND_RELEASE), versions.supported_range()[1]
     with UpgradingCluster(old) as cluster:
         long_jobs = [cluster.submit(f"-w {node}", gate_path="/mnt/root/end") for node in NODES]
         cluster.submit(f"-d afterok:{long_jobs[0]}")

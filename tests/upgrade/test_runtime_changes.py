@@ -13,7 +13,7 @@ from flurm.bridge import configure, runtime_changes
 from flurm.bridge.released_fields import for_machine_version
 from flurm.config import load
 from flurm.core import commands as c
-from flurm.core import machine, snapshot
+from flurm.core import snapshot, versions
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from tests.faults.controllers import HaCluster, ha_skip_reason
@@ -114,7 +114,7 @@ def restart(cluster, path):
 
 def state_with_runtime_change(path):
     """Return a state built by the current code, with MaxTime=77 set at run time on partition debug."""
-    cluster = restart(machine.switch_version(Cluster(), max(machine.VERSIONS)), path)
+    cluster = restart(versions.switch_version(Cluster(), max(versions.VERSIONS)), path)
     return apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name="debug", changes={"max_time_min": 77})).cluster
 
 
@@ -122,7 +122,7 @@ def state_with_runtime_change(path):
 def test_partition_changes_survive_the_upgrade_and_later_restarts(states, commit):
     assert len(states[commit]) > 20
     for path, stored in states[commit].items():
-        cluster = restart(restart(machine.switch_version(restart(stored, path), 3), path), path)
+        cluster = restart(restart(versions.switch_version(restart(stored, path), 3), path), path)
         limits = {name: partition.max_time_min for name, partition in cluster.partitions.items()}
         assert limits == dict.fromkeys(stored.partitions, 77), path
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.web.pages import foresight, live
+from flurm.web.pages import forecast, live
 from tests.application.controllers import running_controller
 from tests.web.stage import WebHarness
 
@@ -11,7 +11,7 @@ from tests.web.stage import WebHarness
 def _disable_cpu_budgets(monkeypatch):
     """Keep rendering cost from delaying live updates or shortening the schedule forecast."""
     monkeypatch.setattr(live, "MAX_CPU_SHARE", 100)
-    monkeypatch.setattr(foresight, "MAX_COMPUTE_S", 100)
+    monkeypatch.setattr(forecast, "MAX_COMPUTE_S", 100)
 
 
 @pytest.fixture(scope="module")

@@ -22,14 +22,14 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from actors.net.http_servers import HttpServerGroup, LimitedHttpConnection, start_http_server
-from actors.published import Published
+from flurm.controller.published import Published
 from flurm.core import commands as c
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.reservations import ReservationRequest
 from flurm.core.records.tables import put_new_jobs
 from flurm.net import rpc
+from flurm.net.server.http_servers import HttpServerGroup, LimitedHttpConnection, start_http_server
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 from flurm.web import app

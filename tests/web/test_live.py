@@ -12,7 +12,8 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from flurm.web.pages import drawer, live
+from flurm.web.pages import live
+from flurm.web.pages import render_queue as page_render_queue
 from flurm.web.viewer import ANONYMOUS_UID
 from tests.application.controllers import wait_until
 from tests.web.stage import TIMEOUT_S, WebClient, make_site, token_of, with_many_jobs
@@ -112,13 +113,15 @@ def test_render_queue_is_fair_to_users_and_limits_cpu_share(monkeypatch):
         clock.now_s, clock.worked_s = clock.now_s + 1, clock.worked_s + 1
 
     async def request_pages():
-        render_queue = drawer.RenderQueue()
+        render_queue = page_render_queue.RenderQueue()
         await asyncio.gather(*(render_queue.run(uid, partial(render, uid)) for uid in [ANONYMOUS_UID] * 100 + [1001]))
 
     monkeypatch.setattr(
-        drawer, "time", SimpleNamespace(monotonic=lambda: clock.now_s, thread_time=lambda: clock.worked_s)
+        page_render_queue, "time", SimpleNamespace(monotonic=lambda: clock.now_s, thread_time=lambda: clock.worked_s)
     )
-    monkeypatch.setattr(drawer, "anyio", SimpleNamespace(**vars(anyio) | {"sleep": fake_sleep}))
+    monkeypatch.setattr(page_render_queue, "anyio", SimpleNamespace(**vars(anyio) | {"sleep": fake_sleep}))
     asyncio.run(request_pages())
     assert rendered.index(1001) == 1
-    assert clock.now_s == pytest.approx((clock.worked_s - drawer.BURST_S) / drawer.MAX_CPU_SHARE, abs=5)
+    assert clock.now_s == pytest.approx(
+        (clock.worked_s - page_render_queue.BURST_S) / page_render_queue.MAX_CPU_SHARE, abs=5
+    )

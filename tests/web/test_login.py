@@ -13,20 +13,20 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from actors.net.peers import PeerTimeoutError
-from actors.net.sockets import bind_sockets
-from actors.published import WebUiStatus
 from flurm.cli.main import main
+from flurm.controller.peers import PeerTimeoutError
+from flurm.controller.published import WebUiStatus
 from flurm.core import logins
 from flurm.core.apply import apply
 from flurm.core.commands import RevokeLogin
 from flurm.core.records.cluster import Cluster
 from flurm.net.ports import address_families, local_peer_uid_by_address
-from flurm.web import asking
-from flurm.web.page import FORMS
+from flurm.net.server.sockets import bind_sockets
+from flurm.web import auth
 from flurm.web.pages import sessions
+from flurm.web.routes import FORMS
 from protocol.auth import TokenKey, make_user_token
-from protocol.auth.provider import ProviderKeys
+from protocol.auth.jwks import ProviderKeys
 from protocol.errno import Errno
 from tests.application.controllers import wait_until
 from tests.application.three import ThreeControllers
@@ -82,7 +82,7 @@ def test_login_link_is_valid_until_logout(controller, client, login):
 def test_failed_logout_is_reported(controller, monkeypatch):
     client = WebClient(controller.config.http_port, token_of(controller.system.env, OWN_NAME))
     monkeypatch.setattr(
-        asking.HttpUser, "log_out", Mock(side_effect=asking.PersistentRpcError(Errno.ESLURM_IN_STANDBY_MODE))
+        auth.HttpUser, "log_out", Mock(side_effect=auth.PersistentRpcError(Errno.ESLURM_IN_STANDBY_MODE))
     )
     response = client.post("/logout", {})
     assert (response.status, "link remains valid until" in response.text, logged_in_user(client)) == (503, True, "")

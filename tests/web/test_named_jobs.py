@@ -6,7 +6,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.jobs.arrays import format_job_id
-from flurm.web.pages import actions, past
+from flurm.web.pages import actions, purged_jobs
 from protocol.constants import NO_VAL, JobState
 from protocol.messages import DbJob
 from tests.scheduling.site import make_spec
@@ -43,7 +43,7 @@ def test_components_selected_with_hetjob_leader_are_deduplicated(site):
 
 def test_tasks_cancelled_together_appear_as_array_in_history(site):
     record = DbJob(jobid=7, array_job_id=7, array_task_id=NO_VAL, array_task_str="0xF", state=JobState.CANCELLED)
-    assert format_job_id(past._to_job(record, site.cluster)) == "7_[0-3]"
+    assert format_job_id(purged_jobs._to_job(record, site.cluster)) == "7_[0-3]"
 
 
 def test_starting_controller_does_not_report_job_as_gone(fresh_web_ui):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm.client import written
+from flurm.client import job_output
 from flurm.client.errors import CommandError, RpcError
 from protocol.constants import JobState
 from protocol.messages import JobInfo
@@ -127,12 +127,12 @@ def test_flurm_logs_does_not_follow_another_users_symlink(cluster, owner, shared
 @pytest.fixture
 def read_locally(monkeypatch, shared_dir):
     """Read the file `out` as the client does when the node runs slurmd, which serves no output."""
-    monkeypatch.setattr(written.NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
+    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
     job = JobInfo(
         job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(shared_dir), std_out="out", user_id=uid(OWNER),
         group_id=uid(OWNER),
     )  # fmt: skip
-    return lambda: b"".join(written.OutputReader(None).read_new(job, "stdout", must_exist=True)).decode()
+    return lambda: b"".join(job_output.OutputReader(None).read_new(job, "stdout", must_exist=True)).decode()
 
 
 def test_root_reads_local_output_with_the_permissions_of_the_jobs_owner(shared_dir, read_locally):

@@ -12,19 +12,19 @@ import pytest
 
 from actors.health_checker import count_nodes_and_jobs
 from flurm import web
-from flurm.bridge import rights
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.which_jobs import in_listing_order
+from flurm.bridge.info.job_filter import in_listing_order
+from flurm.bridge.info.jobs import job_info
 from flurm.client.jobs import format_job_id
 from flurm.client.squeue.fields import FormatContext
-from flurm.client.squeue.order import sort_jobs, sort_latest_first
+from flurm.client.squeue.sorting import sort_jobs, sort_latest_first
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.reservations import ReservationRequest
-from flurm.web.page import PAGES
-from flurm.web.pages import foresight, queue, words
-from flurm.web.pages.kinds import JobGroupCache
+from flurm.web.pages import filters, forecast, queue
+from flurm.web.pages.job_groups import JobGroupCache
+from flurm.web.routes import PAGES
 from protocol.errno import Errno
 from protocol.versions import NEWEST
 from tests.application.controllers import wait_until
@@ -129,7 +129,7 @@ def test_pagination_lists_each_job_once(web_ui, monkeypatch):
     ]
     by_priority = sorted(site.cluster.jobs.values(), key=lambda job: (-job.priority, job.id))
     assert [int(label) for page in pages for label in page.jobs] == [job.id for job in by_priority]
-    assert words.format_number(2031) == "2,031"
+    assert filters.format_number(2031) == "2,031"
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_forecast_starts_job_when_previous_one_ends(fresh_web_ui):
 
 
 def test_truncated_forecast_falls_back_to_backfill_reservations(fresh_web_ui, monkeypatch):
-    monkeypatch.setattr(foresight, "MAX_COMPUTE_S", -1)
+    monkeypatch.setattr(forecast, "MAX_COMPUTE_S", -1)
     site = make_site()
     site.start(num_tasks=4, time_limit_min=50)
     site.submit(name="second", num_tasks=4, time_limit_min=15)
@@ -319,7 +319,7 @@ def test_job_visibility_groups_agree_with_permission_checks():
     for uid in (0, 4711, 4712, 9):
         context = Context(site.cluster, NEWEST, uid, uid, site.now_s, site.config)
         owned = {job.id for job in site.cluster.jobs.values() if job.spec.user_id == uid}
-        listed = {job.id for job in rights.filter_visible_jobs(context, site.cluster.jobs.values())}
+        listed = {job.id for job in authorization.filter_visible_jobs(context, site.cluster.jobs.values())}
         assert {job.id for group in JobGroupCache().visible_groups(context) for job in group.jobs} == listed | owned
 
 

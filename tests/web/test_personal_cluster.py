@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from flurm.config import load
-from flurm.net.listeners import server_uids
+from flurm.net.socket_owners import server_uids
 from tests.ports import free_ports
 from tests.thorough import thorough_only
 from tests.web.accounts import LocalBrowser, UserCluster, cluster_started_by, listener_of, needs_root, uid

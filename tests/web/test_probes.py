@@ -9,16 +9,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.accounting.measured import to_wire
+from flurm.accounting.step_usage import to_wire
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import CPU, MEMORY
-from flurm.core.records.used import StepUsage, TresUsage
+from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.net import rpc
-from flurm.node import course
-from flurm.node.outputs import CHUNK_BYTES
-from flurm.web.pages import meter, probes
-from flurm.web.pages.meter import UsageSample, merge_shortest_pair, parse_usage_history
+from flurm.node import usage_history
+from flurm.node.output_records import CHUNK_BYTES
+from flurm.web.pages import probes, usage_sampler
 from flurm.web.pages.probes import TAIL_BYTES, NodeProbes, to_display_lines
+from flurm.web.pages.usage_sampler import UsageSample, merge_shortest_pair, parse_usage_history
 from protocol.auth import NoneSigner
 from protocol.job_output import JobOutputRequest
 from protocol.messages import ForwardData, StepStat
@@ -152,26 +152,26 @@ def test_usage_history_sums_steps_and_omits_earlier_run():
         UsageSample(101, 102, 3, 3),
         UsageSample(102, 103, 2, 2),
     ]
-    assert len(parse_usage_history(b"100.0 9999999.0 1 1\n", 100)) == meter.MAX_HISTORY_SAMPLES
+    assert len(parse_usage_history(b"100.0 9999999.0 1 1\n", 100)) == usage_sampler.MAX_HISTORY_SAMPLES
 
 
 def test_node_usage_history_is_bounded_and_loses_no_cpu_time(tmp_path, monkeypatch):
     clock = SimpleNamespace(now_s=1000)
-    monkeypatch.setattr(course, "time", SimpleNamespace(time=lambda: clock.now_s))
-    monkeypatch.setattr(course, "MAX_FILES", 10)
-    step = course.UsageHistory(tmp_path, 1)
+    monkeypatch.setattr(usage_history, "time", SimpleNamespace(time=lambda: clock.now_s))
+    monkeypatch.setattr(usage_history, "MAX_FILES", 10)
+    step = usage_history.UsageHistory(tmp_path, 1)
     for clock.now_s in range(1030, 1000 + 86_400, 30):
         step.record((clock.now_s - 1000) * 2000, 5 << 20)
-    recorded = course.read_usage_history(tmp_path, 1)
+    recorded = usage_history.read_usage_history(tmp_path, 1)
     assert recorded.count(b"\n") < 200
     assert {(round(sample.cpus, 3), round(sample.memory_mib, 3)) for sample in parse_usage_history(recorded, 1000)} == {
         (2, 5)
     }
-    monkeypatch.setattr(course, "MAX_FILE_BYTES", len(recorded))
+    monkeypatch.setattr(usage_history, "MAX_FILE_BYTES", len(recorded))
     for job_id in range(1, 30):
-        course.UsageHistory(tmp_path, job_id).record(1, 1)
-        assert job_id > 1 or course.read_usage_history(tmp_path, 1) == recorded
-    assert len(list((tmp_path / course.USAGE_DIR).iterdir())) <= 10
+        usage_history.UsageHistory(tmp_path, job_id).record(1, 1)
+        assert job_id > 1 or usage_history.read_usage_history(tmp_path, 1) == recorded
+    assert len(list((tmp_path / usage_history.USAGE_DIR).iterdir())) <= 10
 
 
 def test_cpu_time_is_converted_to_busy_cpus_from_start_to_end(monkeypatch):
@@ -192,15 +192,15 @@ def test_cpu_time_is_converted_to_busy_cpus_from_start_to_end(monkeypatch):
             world.end(job.id)
 
     async def scenario():
-        sampler = meter.UsageSampler(
+        sampler = usage_sampler.UsageSampler(
             env, SimpleNamespace(call_node=fake_step_stat, fetch_usage_history=empty_usage_history)
         )
         sampler.watch(job)
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
         return sampler.samples(job)
 
-    monkeypatch.setattr(meter, "time", clock)
-    monkeypatch.setattr(meter, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": fake_sleep}))
+    monkeypatch.setattr(usage_sampler, "time", clock)
+    monkeypatch.setattr(usage_sampler, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": fake_sleep}))
     world.now_s += 100
     assert asyncio.run(scenario()) == [UsageSample(1000, 1100, 0.5, 3), UsageSample(1100, 1102, 2, 3)]
 
@@ -210,11 +210,11 @@ def test_one_users_jobs_do_not_evict_others_from_sampler():
     job = world.job(world.start())
 
     async def scenario():
-        sampler = meter.UsageSampler(
+        sampler = usage_sampler.UsageSampler(
             SimpleNamespace(published=World()), SimpleNamespace(fetch_usage_history=empty_usage_history)
         )
         sampler.watch(job.with_(spec=job.spec.with_(user_id=7)))
-        for number in range(2, 2 * meter.MAX_JOBS):
+        for number in range(2, 2 * usage_sampler.MAX_JOBS):
             sampler.watch(job.with_(id=number))
         return Counter(entry.uid for entry in sampler._watched.values())
 

@@ -9,7 +9,7 @@ import pytest
 
 from protocol.describe import format_tree, to_json
 from protocol.describe_frame import describe_failure, describe_message, hexdump
-from protocol.kinds import (
+from protocol.recorded_messages import (
     CODECS_BY_KIND,
     MalformedMessageError,
     UnsupportedMessageError,

@@ -18,7 +18,7 @@ import structlog
 
 from flurm.accounting.errors import REPAIR_ADVICE, AccountingUnavailableError
 from flurm.accounting.history import schema
-from flurm.extras import missing_extra_message
+from flurm.util.optional_deps import missing_extra_message
 
 __all__ = ["Database", "check_packet_size", "columns_equal", "create_engine", "upsert"]
 

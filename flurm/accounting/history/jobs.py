@@ -12,6 +12,7 @@ import msgspec
 import sqlalchemy as sa
 from msgspec.structs import replace
 
+from flurm.accounting.event_types import FlurmEventType, JobAmendment
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import columns_equal
 from flurm.accounting.history.job_filter import (
@@ -24,12 +25,11 @@ from flurm.accounting.history.job_filter import (
 )
 from flurm.accounting.history.rows import Row
 from flurm.accounting.history.schema import NEVER, UINT64_MASK
-from flurm.accounting.registry.draft import RegistryTransaction, access_denied_error, list_reply, no_change_error
-from flurm.accounting.registry.shown import RegistryView
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, list_reply, no_change_error
 from flurm.accounting.registry.wckeys import resolve_job_wckey
-from flurm.accounting.reports import FlurmEventType, JobAmendment
 from flurm.bridge import step_ids
-from flurm.bridge.jobs.asked import MAX_NAME_LEN
+from flurm.bridge.jobs.job_desc import MAX_NAME_LEN
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.enums import JobState
 from flurm.core.records.steps import step_id_matches

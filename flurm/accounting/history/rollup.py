@@ -21,7 +21,7 @@ import sqlalchemy as sa
 from flurm.accounting import tres
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, columns_equal
-from flurm.accounting.history.intake import EventWriter
+from flurm.accounting.history.ingest import EventWriter
 from flurm.accounting.history.job_filter import parse_numbers
 from flurm.accounting.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
 from flurm.core.records.enums import NodeFlag, NodeState

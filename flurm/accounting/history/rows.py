@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from flurm.accounting import measured, tres
+from flurm.accounting import step_usage, tres
 from flurm.accounting.history.schema import NEVER, to_signed
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
@@ -142,5 +142,5 @@ def _final_step_state(record: wire.DbdStepComplete) -> int:
 
 def _encode_stats(jobacct: wire.JobAccounting, tasks: int) -> str:
     """Encode a step's non-empty usage statistics as JSON for the `stats` column."""
-    stats = msgspec.structs.asdict(measured.to_step_stats(jobacct, tasks))
+    stats = msgspec.structs.asdict(step_usage.to_step_stats(jobacct, tasks))
     return msgspec.json.encode({k.removeprefix("tres_usage_"): value for k, value in stats.items() if value}).decode()

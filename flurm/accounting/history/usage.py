@@ -12,8 +12,8 @@ from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import columns_equal
 from flurm.accounting.history.rollup import ASSOCIATION, CLUSTER, SECONDS_COLUMNS, WCKEY
 from flurm.accounting.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
-from flurm.accounting.registry import choosing, clusters, shown, wckeys
-from flurm.accounting.registry.draft import RegistryTransaction, matches_filter
+from flurm.accounting.registry import clusters, filters, to_wire, wckeys
+from flurm.accounting.registry.transaction import RegistryTransaction, matches_filter
 from flurm.core.records.registry import Tres
 from protocol import messages as wire
 from protocol.dbd_constants import AssocCondFlag
@@ -57,7 +57,7 @@ def _sum_allocated_seconds(connection: sa.Connection, where: Any) -> Any:
 
 
 def _tres_record(txn: RegistryTransaction, tres_id: int, count: int = 0) -> wire.DbTresNoalloc:
-    return shown.tres_record(
+    return to_wire.tres_record(
         next((row for row in txn.registry.tres.values() if row.id == tres_id), Tres("?", tres_id)), count
     )
 
@@ -96,7 +96,7 @@ def attach_association_usage(
     """
     registry, (start_s, where) = txn.registry, _usage_window(cond, ASSOCIATION, txn, connection)
     by_id = {(assoc.cluster, assoc.id): assoc for assoc in registry.associations.values()}
-    by_qos = AssocCondFlag.QOS_USAGE in choosing.condition_flags(cond)
+    by_qos = AssocCondFlag.QOS_USAGE in filters.condition_flags(cond)
     sums: dict[tuple[str | None, int], Counter[tuple[int, int]]] = defaultdict(Counter)
     for cluster, assoc_id, qos, tres_id, seconds in _sum_allocated_seconds(connection, where):
         for ancestor in (
@@ -132,7 +132,7 @@ def get_wckeys(cond: wire.DbWckeyCond, txn: RegistryTransaction, connection: sa.
             )
     if cond.name_list and txn.version >= Version.V26_05:  # a name also matches its use as a default
         cond = replace(cond, name_list=[*cond.name_list, *(f"*{wckey}" for wckey in cond.name_list)])
-    records = [shown.RegistryView(registry).wckey(row) for row in wckeys.find_wckeys(cond, txn, job_wckeys)]
+    records = [to_wire.RegistryView(registry).wckey(row) for row in wckeys.find_wckeys(cond, txn, job_wckeys)]
     for wckey in records:
         wckey.accounting_list = used.get((wckey.cluster, wckey.uid, wckey.name))
     return wire.DbdWckeys(records)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from flurm.accounting.registry import associations, choosing
-from flurm.accounting.registry.draft import (
+from flurm.accounting.registry import associations, filters
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     access_denied_error,
     list_reply,
@@ -13,8 +14,7 @@ from flurm.accounting.registry.draft import (
     no_change_error,
     validate_name,
 )
-from flurm.accounting.registry.shown import RegistryView
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association, User
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
@@ -43,7 +43,7 @@ def get(cond: wire.DbAccountCond, txn: RegistryTransaction) -> wire.DbdAccounts:
     assocs: dict[str | None, list[wire.DbAssocMembers]] = {}
     coordinators: dict[str | None, list[wire.DbCoord]] = {}
     if cond.with_assocs or cond.flags & AccountFlag.WASSOC:
-        for assoc in choosing.visible_associations(cond.assoc_cond, txn):
+        for assoc in filters.visible_associations(cond.assoc_cond, txn):
             assocs.setdefault(assoc.acct, []).append(assoc)
     if cond.with_coords or cond.flags & AccountFlag.WCOORD:
         view = RegistryView(txn.registry)
@@ -134,7 +134,7 @@ def remove(cond: wire.DbAccountCond, txn: RegistryTransaction) -> wire.DbdLines:
     """Handle DBD_REMOVE_ACCOUNTS: remove the matching accounts and all associations below them."""
     rows = {row.name: row for row in _find_matching(cond, txn) if row.name != ROOT}
     roots = [assoc for assoc in list_rows(txn.registry.associations) if assoc.account in rows]
-    if error_reply := associations.remove_rows(choosing.with_descendants(txn.registry, roots), txn):
+    if error_reply := associations.remove_rows(filters.with_descendants(txn.registry, roots), txn):
         return error_reply
     for row in rows.values():
         txn.update_row(Dbd.DBD_REMOVE_ACCOUNTS, row, deleted=True)

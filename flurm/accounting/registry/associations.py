@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from flurm.accounting.registry import limits, unknown_tres
-from flurm.accounting.registry.choosing import find_associations, with_descendants
-from flurm.accounting.registry.draft import (
+from flurm.accounting.registry.filters import find_associations, with_descendants
+from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     access_denied_error,
     list_reply,
@@ -24,7 +24,7 @@ from flurm.accounting.registry.draft import (
     validate_name,
 )
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association, ClusterRecord, User, apply_id_changes
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from flurm.accounting import tres
-from flurm.accounting.registry import associations, federations, shown, wckeys
-from flurm.accounting.registry.draft import RegistryTransaction, list_reply, list_rows, matches_filter, validate_name
+from flurm.accounting.registry import associations, federations, to_wire, wckeys
+from flurm.accounting.registry.transaction import (
+    RegistryTransaction,
+    list_reply,
+    list_rows,
+    matches_filter,
+    validate_name,
+)
 from flurm.core.records.registry import ROOT, Association, ClusterRecord, new_tres, with_cluster
 from protocol import messages as wire
 from protocol.constants import NO_VAL
@@ -27,7 +33,7 @@ def _find_matching(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[C
 
 def get(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[wire.DbCluster]:
     """Return the matching clusters as wire records, using only the registry."""
-    return [*map(shown.RegistryView(txn.registry).cluster, _find_matching(cond, txn))]
+    return [*map(to_wire.RegistryView(txn.registry).cluster, _find_matching(cond, txn))]
 
 
 def _update(action: int, row: ClusterRecord, record: wire.DbCluster, txn: RegistryTransaction) -> None:
@@ -70,7 +76,9 @@ def remove(cond: wire.DbClusterCond, txn: RegistryTransaction) -> wire.DbdLines:
 
 def get_tres(cond: wire.DbTresCond, txn: RegistryTransaction) -> wire.DbdTres:
     """Handle DBD_GET_TRES: return the matching TRES, ordered by id."""
-    records = [(row.name, shown.tres_record(row)) for row in sorted(txn.registry.tres.values(), key=lambda row: row.id)]
+    records = [
+        (row.name, to_wire.tres_record(row)) for row in sorted(txn.registry.tres.values(), key=lambda row: row.id)
+    ]
     return wire.DbdTres(
         [
             record

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.accounting.registry.draft import (
+from flurm.accounting.registry.qos import apply_flag_changes
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     list_reply,
     list_rows,
@@ -12,9 +14,7 @@ from flurm.accounting.registry.draft import (
     matches_filter,
     validate_name,
 )
-from flurm.accounting.registry.qos import apply_flag_changes
-from flurm.accounting.registry.shown import RegistryView
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import MAX_FEDERATION_MEMBERS, ClusterRecord, Federation
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

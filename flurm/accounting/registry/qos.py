@@ -5,8 +5,14 @@ from __future__ import annotations
 from graphlib import CycleError, TopologicalSorter
 
 from flurm.accounting.registry import associations, limits, unknown_tres
-from flurm.accounting.registry.draft import RegistryTransaction, list_reply, list_rows, matches_filter, validate_name
-from flurm.accounting.registry.shown import RegistryView
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import (
+    RegistryTransaction,
+    list_reply,
+    list_rows,
+    matches_filter,
+    validate_name,
+)
 from flurm.core.records.registry import Qos, apply_id_changes
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

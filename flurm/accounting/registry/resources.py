@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from flurm.accounting.registry import shown
-from flurm.accounting.registry.draft import (
+from flurm.accounting.registry import to_wire
+from flurm.accounting.registry.qos import apply_flag_changes
+from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     list_reply,
     list_rows,
@@ -11,7 +12,6 @@ from flurm.accounting.registry.draft import (
     matches_filter,
     validate_name,
 )
-from flurm.accounting.registry.qos import apply_flag_changes
 from flurm.core.records.registry import SharedResource
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
@@ -62,7 +62,7 @@ def get(cond: wire.DbResCond, txn: RegistryTransaction) -> wire.DbdResources:
     """
     matches = [(row, clusters) for row, clusters in _find_matching(cond, txn) if clusters or cond.with_clusters != 1]
     return wire.DbdResources(
-        [shown.resource_record(row, clusters if cond.with_clusters else None) for row, clusters in matches]
+        [to_wire.resource_record(row, clusters if cond.with_clusters else None) for row, clusters in matches]
     )
 
 

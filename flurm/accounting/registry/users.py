@@ -9,8 +9,9 @@ from itertools import product
 
 from msgspec.structs import replace
 
-from flurm.accounting.registry import associations, choosing, wckeys
-from flurm.accounting.registry.draft import (
+from flurm.accounting.registry import associations, filters, wckeys
+from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry.transaction import (
     NameList,
     RegistryTransaction,
     access_denied_error,
@@ -21,7 +22,6 @@ from flurm.accounting.registry.draft import (
     no_change_error,
     validate_name,
 )
-from flurm.accounting.registry.shown import RegistryView
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.registry import ADMIN_LEVELS, ROOT, Association, User, WcKey
 from flurm.net.persistent import PersistentRpcError
@@ -59,7 +59,7 @@ def get(cond: wire.DbUserCond, txn: RegistryTransaction, client_cluster: str = "
     selected cluster on which the user has an account.
     """
     view, assoc_cond = RegistryView(txn.registry), cond.assoc_cond
-    only_defaults = AssocCondFlag.ONLY_DEFS in choosing.condition_flags(assoc_cond)
+    only_defaults = AssocCondFlag.ONLY_DEFS in filters.condition_flags(assoc_cond)
     if only_defaults and client_cluster and not (cond.with_assocs or assoc_cond.cluster_list):
         assoc_cond = replace(assoc_cond, cluster_list=[client_cluster])
     rows = [
@@ -72,7 +72,7 @@ def get(cond: wire.DbUserCond, txn: RegistryTransaction, client_cluster: str = "
     )
     records = {row.name: view.user(row, next((c for c in clusters if c in row.default_accounts), "")) for row in rows}
     if cond.with_assocs or only_defaults:
-        for assoc in choosing.visible_associations(
+        for assoc in filters.visible_associations(
             replace(assoc_cond, with_deleted=assoc_cond.with_deleted or cond.with_deleted), txn
         ):
             if user := records.get(assoc.user or ""):
@@ -175,7 +175,7 @@ def _has_association(name: str, account: str, cluster: str, txn: RegistryTransac
         return False
     plain = txn.registry.association(cluster, account, name)
     return bool(
-        plain or choosing.find_associations(txn.registry, wire.DbAssocCond([account], [cluster], user_list=[name]))
+        plain or filters.find_associations(txn.registry, wire.DbAssocCond([account], [cluster], user_list=[name]))
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable
 
-from flurm.accounting.registry.draft import (
+from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     access_denied_error,
     list_reply,

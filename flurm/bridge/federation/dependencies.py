@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.dependencies import FAILED, FULFILLED, UNFULFILLED
-from flurm.core.records.awaiting import SINGLETON
+from flurm.core.records.dependency_index import SINGLETON
+from flurm.core.records.federation import cluster_bit
 from flurm.core.records.jobs import Dependency
-from flurm.core.records.ties import cluster_bit
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, DependencyState, DependencyType
 from protocol.siblings import DEPEND_FLAG_OR, DEPEND_FLAG_REMOTE

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 
+from flurm.bridge.info.requested import requested_memory
 from flurm.bridge.jobs.fields import FIELDS
-from flurm.bridge.readable import restore_record
-from flurm.bridge.shown.requested import requested_memory
-from flurm.core.places import asks
+from flurm.bridge.sanitize import restore_record
 from flurm.core.records.jobs import Job, JobSpec, Script
+from flurm.core.select import gres_request
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription, StepId
 from protocol.versions import Version
@@ -97,7 +97,7 @@ def clear_controller_defaults(record: JobDescription) -> None:
 
 def _convert_gres_syntax(version: int, record: JobDescription) -> JobDescription:
     """Rewrite the record's GRES strings to the version's prefix (`gres/` or `gres:`) and return it."""
-    for name in asks.TRES_FIELDS:
+    for name in gres_request.TRES_FIELDS:
         if text := getattr(record, name):
             setattr(record, name, _GRES.sub("gres/" if version >= Version.V23_11 else "gres:", text))
     return record

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 
-from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
-from flurm.bridge.federation.shown import cluster_record
-from flurm.core.federation.post import federation_of
+from flurm.bridge.federation.info import cluster_record
+from flurm.bridge.handler_results import RpcResponse
+from flurm.core.federation.outbox import federation_of
+from flurm.core.records.federation import FederationPhase, origin_of
 from flurm.core.records.jobs import Job
-from flurm.core.records.ties import FederationPhase, origin_of
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobStateFlag, MessageType
 from protocol.schema import Record

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Action, RpcResponse, to_job_manager
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.from_afar import remote_cluster_name, with_remote_addresses
+from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
+from flurm.bridge.info.steps import NameResolver, build_allocation_record
+from flurm.bridge.jobs.remote_cluster import remote_cluster_name, with_remote_addresses
 from flurm.bridge.jobs.submission import build_het_submit, build_scriptless_submit
 from flurm.bridge.replies import rc_response
-from flurm.bridge.shown.steps import NameResolver, build_allocation_record
 from flurm.config.records import Config
 from flurm.core.commands import KillJob, SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
-from flurm.core.places.placement import NODES_UNAVAILABLE
-from flurm.core.records.buffers import BufferStage
+from flurm.core.records.burst_buffer import BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.jobs import X11, Job
+from flurm.core.select.placement import NODES_UNAVAILABLE
 from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno

@@ -5,31 +5,31 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from flurm.bridge import releases, step_ids, users
-from flurm.bridge.calls import Action, to_job_manager
+from flurm.bridge import name_service, slurm_versions, step_ids
+from flurm.bridge.admin_requests import Notify
 from flurm.bridge.context import Context
-from flurm.bridge.jobs import new_values, privileges
-from flurm.bridge.jobs.admission import filter_allowed_partitions
-from flurm.bridge.jobs.asked import MAX_LINE_LEN, MAX_NAME_LEN, parse_dependencies, parse_job_desc
+from flurm.bridge.handler_results import Action, to_job_manager
+from flurm.bridge.jobs import privileged_fields, update_checks
+from flurm.bridge.jobs.job_desc import MAX_LINE_LEN, MAX_NAME_LEN, parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import authorize_owner, group_approval_changes
+from flurm.bridge.jobs.partition_access import filter_allowed_partitions
 from flurm.bridge.jobs.submission import mail_address
-from flurm.bridge.orders import Notify
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs.acceptance import check_partition_change, is_valid_preference
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, resolve_target, task_id_limit
 from flurm.core.jobs.budget import RequestBudget, excess_work
 from flurm.core.jobs.defaults import default_partition, time_limit_of
-from flurm.core.jobs.steps import jobs_with_step
 from flurm.core.jobs.targets import Target, merge_targets, parse_target
 from flurm.core.jobs.updates import time_limit_for_end, with_changes
+from flurm.core.jobs.validation import check_partition_change, is_valid_preference
 from flurm.core.outcome import can_modify_job, is_operator, is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
+from flurm.core.steps.lifecycle import jobs_with_step
 from protocol import messages as wire
 from protocol.constants import (
     ALLOC_SID_ADMIN_HOLD,
@@ -81,9 +81,9 @@ def update(record: wire.JobDescription, context: Context) -> Action:
         dependencies=dependencies,
         priority=None if record.priority == NO_VAL else record.priority,
         hold_kind=_HOLD_KINDS.get(record.alloc_sid),
-        array_limit=new_values.parse_array_throttle(record),
+        array_limit=update_checks.parse_array_throttle(record),
         resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
-        strict=bool(dependencies) and releases.rejects_unsatisfiable_jobs(context.version),
+        strict=bool(dependencies) and slurm_versions.rejects_unsatisfiable_jobs(context.version),
         end_s=record.end_time if context.cluster.machine_version >= 2 else 0,
     )
     checks = _check_budget, _check_move, _check_gres, _check_group_label
@@ -115,7 +115,8 @@ def _check_gres(cluster: Cluster, command: UpdateJob) -> Rejected | None:
     if command.spec_changes.keys().isdisjoint(("tres_per_job", "tres_per_node")):
         return None
     return next(
-        filter(None, (new_values.check_gres_node_count(*pair) for pair in _old_and_new_specs(cluster, command))), None
+        filter(None, (update_checks.check_gres_node_count(*pair) for pair in _old_and_new_specs(cluster, command))),
+        None,
     )
 
 
@@ -146,14 +147,14 @@ def _update_target(record: wire.JobDescription, context: Context) -> Target | No
 
 def _spec_changes(record: wire.JobDescription, target: Target, context: Context) -> dict[str, object] | Rejected:
     """Validate an update and return its changes to the target jobs' specs, or a rejection."""
-    changes = privileges.check_update(record, context) or parse_job_desc(record, context)
+    changes = privileged_fields.check_update(record, context) or parse_job_desc(record, context)
     if isinstance(changes, Rejected):
         return changes
     changes.pop("oom_kill_step", None)  # scontrol has no key for this field but sends 0.
     if changes.get("mail_user"):
         changes["mail_user"] = mail_address(changes["mail_user"], context.uid, context)
     jobs = resolve_target(context.cluster, target)
-    if jobs and (invalid := new_values.check_values(record, target, jobs, context)):
+    if jobs and (invalid := update_checks.check_values(record, target, jobs, context)):
         return invalid
     if record.end_time and jobs:
         running = next((job for job in jobs if job.state is JobState.RUNNING), None)
@@ -363,7 +364,7 @@ class _KillFilter:
         self._partition = record.partition
         self._state = None if record.state == JOB_STATE_END else record.state
         self._nodes = None if record.nodelist is None else set(expand_untrusted(record.nodelist))
-        self.user_id = users.uid_of(record.user_name) if record.user_name else None
+        self.user_id = name_service.uid_of(record.user_name) if record.user_name else None
 
     @property
     def has_criteria(self) -> bool:

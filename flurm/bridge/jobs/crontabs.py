@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Action, RpcResponse, to_job_manager
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.jobs import submission
-from flurm.bridge.readable import restore_text
 from flurm.bridge.replies import ResponseForm, rc_response, to_wire
+from flurm.bridge.sanitize import restore_text
 from flurm.core.commands import SetCrontab, SubmitJob
 from flurm.core.effects import CrontabSet, Rejected
-from flurm.core.jobs import acceptance, recurring
+from flurm.core.jobs import scrontab, validation
 from flurm.core.jobs.budget import RequestBudget
 from flurm.core.outcome import is_operator, is_super_user
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import Refusal
-from flurm.sched.calendars import next_cron_time_s
+from flurm.sched.local_time import next_cron_time_s
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -34,7 +34,7 @@ def get_crontab(request: wire.CrontabRequest, context: Context) -> RpcResponse:
     crontab = context.cluster.crontabs.get(request.uid)
     if crontab is None:
         return rc_response(Errno.ESLURM_JOB_SCRIPT_MISSING)
-    active_ids = {job.id for job, _ in recurring.cron_jobs_of(context.cluster, request.uid)}
+    active_ids = {job.id for job, _ in scrontab.cron_jobs_of(context.cluster, request.uid)}
     disabled = ",".join(
         "{}-{}".format(*entry.lines) for job_id, entry in crontab.entries.items() if job_id not in active_ids
     )
@@ -97,6 +97,6 @@ def _build_cron_job(
     if isinstance(job, Rejected):
         return job
     job = job.with_(spec=job.spec.with_(cronspec=record.crontab_entry.cronspec or ""))
-    refusal = budget.charge(job.spec, job.dependencies) or acceptance.validate_submission(context.cluster, job)
+    refusal = budget.charge(job.spec, job.dependencies) or validation.validate_submission(context.cluster, job)
     # Limits cannot be checked yet, because the old crontab's jobs are removed first.
     return job if refusal is None or refusal.code is Refusal.ACCOUNTING_POLICY else refusal

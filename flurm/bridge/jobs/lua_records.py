@@ -1,6 +1,6 @@
 """Jobs, partitions and reservations for job_submit.lua, with the names and units of slurmctld 24.11.
 
-They are based on the info records of `flurm.bridge.jobs.hooks`. This module adds the fields that are specific to Lua.
+They are based on the info records of `flurm.bridge.jobs.job_submit_fields`. This module adds the fields that are specific to Lua.
 """
 
 from __future__ import annotations
@@ -9,15 +9,15 @@ from typing import Any
 
 from flurm.accounting import tres as amounts
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.hooks import job_fields, memory_fields, partitions_for
+from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
+from flurm.bridge.jobs.job_submit_fields import job_fields, memory_fields, partitions_for
 from flurm.bridge.reservations import flags_to_wire
-from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
-from flurm.core.places.names import compress
 from flurm.core.policy import tres
-from flurm.core.policy.terms import find_qos
+from flurm.core.policy.effective_limits import find_qos
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import Reservation
+from flurm.core.select.node_names import compress
 from protocol.constants import NICE_OFFSET, NO_VAL
 
 __all__ = ["job_rec", "part_list", "qos_priority", "read_job_script", "reservations"]

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.core.commands import LaunchDone, UpdateJob
 from flurm.core.effects import Rejected
@@ -68,9 +68,9 @@ def check_job_group(spec: JobSpec, cluster: Cluster) -> str | None:
     """Return why a job may not run with its group, or None if it may."""
     if spec.group_proven or is_super_user(cluster, spec.user_id):
         return None
-    if users.has_group(spec.user_id, spec.group_id):
+    if name_service.has_group(spec.user_id, spec.group_id):
         return None
-    user, group = users.user_name(spec.user_id), users.group_name(spec.group_id)
+    user, group = name_service.user_name(spec.user_id), name_service.group_name(spec.group_id)
     return f"{user or spec.user_id} is not in the group {group or spec.group_id} on this host"
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from flurm.bridge import rights
-from flurm.bridge.calls import RpcResponse
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import RpcResponse
 from flurm.core.policy.priority import factors_of
 from flurm.core.policy.tres import parse_weights
 from flurm.core.records.cluster import Cluster
@@ -30,7 +30,7 @@ def priority_factors(request: wire.PriorityFactorsRequest, context: Context) -> 
     ids = sorted((*cluster.pending, *running)) if cluster.settings.priority_type == "multifactor" else []
     records = [
         _build_factors_record(cluster, job, cluster.partitions[name])
-        for job in rights.filter_visible_jobs(context, map(cluster.jobs.__getitem__, ids), ShowFlag.ALL)
+        for job in authorization.filter_visible_jobs(context, map(cluster.jobs.__getitem__, ids), ShowFlag.ALL)
         if is_ready(job, context.now_s) or job.id in running
         if job.id in (query.job_id_list or [job.id]) and job.spec.user_id in (query.uid_list or [job.spec.user_id])
         for name in (job.spec.partitions if job.is_pending else (job.partition,))

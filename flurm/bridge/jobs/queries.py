@@ -5,19 +5,19 @@ Each is a function of an immutable cluster snapshot. Only `read_blob`, which fet
 
 from __future__ import annotations
 
-from flurm.bridge import rights, step_ids
-from flurm.bridge.calls import RpcResponse
+from flurm.bridge import authorization, step_ids
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.from_afar import remote_cluster_name, with_remote_addresses
+from flurm.bridge.handler_results import RpcResponse
+from flurm.bridge.info import steps as show_steps
+from flurm.bridge.info.job_filter import in_listing_order, is_revoked
+from flurm.bridge.info.response_cache import ListingFilter
+from flurm.bridge.jobs.remote_cluster import remote_cluster_name, with_remote_addresses
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, rc_response
-from flurm.bridge.shown import steps as show_steps
-from flurm.bridge.shown.kept import ListingFilter
-from flurm.bridge.shown.which_jobs import in_listing_order, is_revoked
 from flurm.config.accounting import has_extern_steps
 from flurm.core.jobs.arrays import cancelled_placeholder, records_for_tasks, sorted_records
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS
 from flurm.core.outcome import is_operator
-from flurm.core.records.buffers import BufferStage
+from flurm.core.records.burst_buffer import BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
@@ -49,7 +49,7 @@ def job_info(request: wire.JobInfoRequest, context: Context) -> RpcResponse:
         return NO_CHANGE
     if request.job_ids:
         jobs = [job for job_id in request.job_ids for job in _visible_records(context, job_id)]
-        return _jobs_response(context, jobs, rights.effective_show_flags(context, request.show_flags))
+        return _jobs_response(context, jobs, authorization.effective_show_flags(context, request.show_flags))
     return _list_jobs(context, request.show_flags)
 
 
@@ -58,15 +58,15 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
     may_skip = context.cluster.federation is not None and context.version > Version.V22_05
     # Up to 22.05, operators see revoked jobs without asking for them.
     skips_revoked = may_skip and not show_flags & ShowFlag.ALL
-    show_flags = rights.effective_show_flags(context, show_flags)
-    if rights.is_hidden_from_caller(context, PrivateData.JOBS):
+    show_flags = authorization.effective_show_flags(context, show_flags)
+    if authorization.is_hidden_from_caller(context, PrivateData.JOBS):
         if _sees_other_users_jobs(context):
-            jobs = rights.filter_visible_jobs(context, ListingFilter(user_id).jobs(context.cluster), show_flags)
+            jobs = authorization.filter_visible_jobs(context, ListingFilter(user_id).jobs(context.cluster), show_flags)
             return _jobs_response(context, list(jobs), show_flags)
         if user_id not in (None, context.uid):
             return _jobs_response(context, [], show_flags)
         user_id = context.uid
-    denied = frozenset() if show_flags & ShowFlag.ALL else rights.partitions_denied_to_caller(context)
+    denied = frozenset() if show_flags & ShowFlag.ALL else authorization.partitions_denied_to_caller(context)
     view = ListingFilter(user_id, denied, skips_revoked)
     backfill_s = context.counters.backfill.last_s
     body = context.response_cache.encode_all_jobs(
@@ -78,7 +78,7 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
 def _sees_other_users_jobs(context: Context) -> bool:
     """Return whether PrivateData=jobs may show the caller other users' jobs, as a coordinator or by MCS label."""
     user = context.cluster.registry.user_by_uid(context.uid)
-    return (user is not None and bool(user.coordinates)) or rights.sees_jobs_by_label(context)
+    return (user is not None and bool(user.coordinates)) or authorization.sees_jobs_by_label(context)
 
 
 def _are_jobs_unchanged(context: Context, last_update_s: int) -> bool:
@@ -89,7 +89,7 @@ def _are_jobs_unchanged(context: Context, last_update_s: int) -> bool:
 
 def job_info_single(request: wire.JobIdRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_JOB_INFO_SINGLE. A job requested by ID is returned even from a hidden partition."""
-    show_flags = rights.effective_show_flags(context, request.show_flags)
+    show_flags = authorization.effective_show_flags(context, request.show_flags)
     jobs = [
         job
         for job in _visible_records(context, _job_id(request))
@@ -130,7 +130,7 @@ def job_state(request: wire.JobStateRequest, context: Context) -> RpcResponse:
         )
         if (offset := item.job_ids_het_job_offset) != NO_VAL:
             jobs = [job for job in jobs if not job.het_components or job.het_components.index(job.id) == offset]
-        selected |= {job.id: job for job in jobs if rights.may_see_job(context, job)}
+        selected |= {job.id: job for job in jobs if authorization.may_see_job(context, job)}
     return MessageType.RESPONSE_JOB_STATE, show_steps.job_states(selected.values())
 
 
@@ -160,20 +160,20 @@ def _find_records(cluster: Cluster, job_id: int) -> list[Job]:
 
 def _visible_records(context: Context, job_id: int) -> list[Job]:
     """Return the records for a job ID that PrivateData lets the caller see."""
-    return [job for job in _find_records(context.cluster, job_id) if rights.may_see_job(context, job)]
+    return [job for job in _find_records(context.cluster, job_id) if authorization.may_see_job(context, job)]
 
 
 def _visible_job(context: Context, job_id: int) -> Job | None:
     job = context.cluster.jobs.get(job_id)
-    return job if job is not None and rights.may_see_job(context, job) else None
+    return job if job is not None and authorization.may_see_job(context, job) else None
 
 
 def _all_visible_jobs(context: Context) -> list[Job]:
     """Return all jobs that PrivateData lets the caller see."""
-    if not rights.is_hidden_from_caller(context, PrivateData.JOBS):
+    if not authorization.is_hidden_from_caller(context, PrivateData.JOBS):
         return ListingFilter().jobs(context.cluster)
     jobs = ListingFilter(None if _sees_other_users_jobs(context) else context.uid).jobs(context.cluster)
-    return list(rights.filter_visible_jobs(context, jobs, ShowFlag.ALL))
+    return list(authorization.filter_visible_jobs(context, jobs, ShowFlag.ALL))
 
 
 def job_ready(request: wire.JobIdRequest, context: Context) -> RpcResponse:
@@ -270,7 +270,7 @@ def step_info(request: wire.StepInfoRequest, context: Context) -> RpcResponse:
     jobs = _all_visible_jobs(context) if job_id in (0, NO_VAL) else _jobs_for_step_query(context, job_id, step)
     if not jobs and context.cluster.jobs and job_id not in (0, NO_VAL):
         return _NO_SUCH_JOB  # If there are no jobs at all, slurmctld returns an empty list instead.
-    jobs = list(rights.filter_visible_jobs(context, jobs, request.show_flags))
+    jobs = list(authorization.filter_visible_jobs(context, jobs, request.show_flags))
     step_filter = None if step == NO_VAL else step_ids.from_wire(request.step_id)
     return MessageType.RESPONSE_JOB_STEP_INFO, show_steps.steps_response(
         context.cluster, jobs, context.version, context.now_s, step_filter,

@@ -5,30 +5,30 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from flurm.bridge import step_ids, unbuilt
-from flurm.bridge.calls import Action, RpcResponse, to_job_manager
+from flurm.bridge import step_ids, unsupported
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.asked import MAX_PATH_LEN
-from flurm.bridge.jobs.binding import default_cpu_bind
+from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
+from flurm.bridge.info.steps import build_step_layout
+from flurm.bridge.jobs.cpu_bind import default_cpu_bind
+from flurm.bridge.jobs.job_desc import MAX_PATH_LEN
 from flurm.bridge.jobs.submission import MAX_SCRIPT_BYTES
 from flurm.bridge.nodes import step_launch
 from flurm.bridge.nodes.credentials import step_credential
 from flurm.bridge.nodes.identities import with_launch_identity
 from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import rc_response
-from flurm.bridge.shown.steps import build_step_layout
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs.budget import SCHEDULING_BUDGET
-from flurm.core.jobs.step_tasks import ARBITRARY, distribution_method
-from flurm.core.places import asks
-from flurm.core.places.names import NodeListError, expand, expansion_work, has_unknown_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import NO_STEPS, Srun, StepSpec, step_number_of
+from flurm.core.select import gres_request
+from flurm.core.select.node_names import NodeListError, expand, expansion_work, has_unknown_nodes
+from flurm.core.steps.distribution import ARBITRARY, distribution_method
 from protocol import messages as wire
 from protocol import versions
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag
@@ -66,7 +66,7 @@ def create(record: wire.StepCreateRequest, context: Context) -> Action:
     if context.version < Version.V26_05 and has_unknown_nodes(context.cluster, record.exc_nodes):
         return Rejected(Refusal.INVALID_NODE_NAME)
     if option := _unsupported_option(record, job):
-        return unbuilt.reject_option(option)
+        return unsupported.reject_option(option)
     spec = _build_step_spec(record, context)
     if record.flags & StepFlag.INTERACTIVE:
         spec = _interactive_spec(spec, job)
@@ -218,7 +218,7 @@ def _gres_fields(record: wire.StepCreateRequest, version: int) -> dict[str, Any]
     """Return the step's TRES strings that concern GRES, by field name."""
     if _is_gres_none(record):
         return {"tres_per_node": "none"}
-    texts = {name: getattr(record, name.replace("job", "step")) or "" for name in asks.TRES_FIELDS}
+    texts = {name: getattr(record, name.replace("job", "step")) or "" for name in gres_request.TRES_FIELDS}
     requested = {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
     has_devices = _value_or(record.ntasks_per_tres, 0) or any(name.startswith("tres_per") for name in requested)
     if version < Version.V23_02 and not has_devices:

@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.bridge import releases, unbuilt
-from flurm.bridge.buffers import directives
-from flurm.bridge.calls import Action, to_job_manager
+from flurm.bridge import slurm_versions, unsupported
+from flurm.bridge.burst_buffer import directives
 from flurm.bridge.context import Context
-from flurm.bridge.jobs import privileges
-from flurm.bridge.jobs.admission import client_host_for_display, filter_allowed_partitions
-from flurm.bridge.jobs.asked import parse_dependencies, parse_job_desc
+from flurm.bridge.handler_results import Action, to_job_manager
+from flurm.bridge.jobs import privileged_fields
+from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
 from flurm.bridge.jobs.fields import split_fields
+from flurm.bridge.jobs.job_desc import parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import authorize_owner
-from flurm.bridge.jobs.sampling import is_sampling_too_rare
+from flurm.bridge.jobs.partition_access import client_host_for_display, filter_allowed_partitions
 from flurm.bridge.nodes.identities import login_from_token
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
@@ -63,7 +63,7 @@ def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | 
         return request
     if not record.script:
         is_external = record.bitflags & JobFlag.EXTERNAL_JOB
-        return unbuilt.reject_option("--external") if is_external else Rejected(Refusal.JOB_SCRIPT_MISSING)
+        return unsupported.reject_option("--external") if is_external else Rejected(Refusal.JOB_SCRIPT_MISSING)
     array = parse_array_request(record, context)
     if isinstance(array, Rejected):
         return array
@@ -87,9 +87,9 @@ def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | 
         dependencies=dependencies or (),
         hold=record.priority == 0,
         blobs=new_blobs,
-        grants_priority=privileges.grants_priority(record, context),
-        strict=releases.rejects_unsatisfiable_jobs(context.version),
-        allow_oversized=releases.queues_oversized_jobs(context.version),
+        grants_priority=privileged_fields.grants_priority(record, context),
+        strict=slurm_versions.rejects_unsatisfiable_jobs(context.version),
+        allow_oversized=slurm_versions.queues_oversized_jobs(context.version),
     )
 
 
@@ -153,14 +153,14 @@ def build_scriptless_submit(record: JobDescription, context: Context) -> SubmitJ
         return dependencies
     spec, script = request
     return SubmitJob(
-        _with_cpus_for_tasks_per_node(spec) if releases.fills_nodes_with_tasks(context.version) else spec,
+        _with_cpus_for_tasks_per_node(spec) if slurm_versions.fills_nodes_with_tasks(context.version) else spec,
         script,
         now_s=context.now_s,
         dependencies=dependencies or (),
         hold=record.priority == 0,
-        grants_priority=privileges.grants_priority(record, context),
-        strict=releases.rejects_unsatisfiable_jobs(context.version),
-        allow_oversized=releases.queues_oversized_jobs(context.version),
+        grants_priority=privileged_fields.grants_priority(record, context),
+        strict=slurm_versions.rejects_unsatisfiable_jobs(context.version),
+        allow_oversized=slurm_versions.queues_oversized_jobs(context.version),
     )
 
 
@@ -172,10 +172,10 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     owner = authorize_owner(record, context)
     if isinstance(owner, Rejected):
         return owner
-    fields = privileges.check_submission(record, context) or parse_job_desc(record, context)
+    fields = privileged_fields.check_submission(record, context) or parse_job_desc(record, context)
     if isinstance(fields, Rejected):
         return fields
-    if record.partition == "" and releases.rejects_empty_partition(context.version):
+    if record.partition == "" and slurm_versions.rejects_empty_partition(context.version):
         return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
     refusal = filter_allowed_partitions(fields, context, owner.uid)
     refusal = refusal or check_reservation_groups(fields.get("reservation"), owner.uid, context.cluster)

@@ -5,22 +5,22 @@ For an existing job, the response also explains why it is pending (`flurm why`).
 
 from __future__ import annotations
 
-from flurm.bridge import rights, users
-from flurm.bridge.calls import RpcResponse
+from flurm.bridge import authorization, name_service
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import RpcResponse
+from flurm.bridge.info.requested import requested_cpus
+from flurm.bridge.info.resources import node_list
 from flurm.bridge.jobs.submission import build_scriptless_submit, parse_array_request
-from flurm.bridge.shown.requested import requested_cpus
-from flurm.bridge.shown.resources import node_list
 from flurm.core.effects import Rejected
-from flurm.core.jobs import acceptance, entitlement
+from flurm.core.jobs import access_checks, validation
 from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.outcome import can_modify_job
-from flurm.core.places import licenses
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
-from flurm.sched.admission import expand_reservation_groups
-from flurm.sched.forecast import will_run
-from flurm.sched.why import explain_pending
+from flurm.core.select import licenses
+from flurm.sched.diagnostics.pending_reason import explain_pending
+from flurm.sched.diagnostics.will_run import will_run
+from flurm.sched.partition_access import expand_reservation_groups
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, PrivateData
 
@@ -43,18 +43,22 @@ def explain_for_caller(job: Job, context: Context) -> str:
     """Explain why a job is pending, without the details that PrivateData hides from the caller."""
     reason = context.pending_reasons.get(job.id)
     is_private = reason is not None and (
-        (reason.reservation and rights.is_hidden_from_caller(context, PrivateData.RESERVATIONS))
-        or (reason.violation and reason.violation.used and rights.is_hidden_from_caller(context, PrivateData.USAGE))
+        (reason.reservation and authorization.is_hidden_from_caller(context, PrivateData.RESERVATIONS))
+        or (
+            reason.violation
+            and reason.violation.used
+            and authorization.is_hidden_from_caller(context, PrivateData.USAGE)
+        )
         or (
             reason.violation
             and job.spec.user_id != context.uid
-            and rights.is_hidden_from_caller(context, PrivateData.USERS)
+            and authorization.is_hidden_from_caller(context, PrivateData.USERS)
         )
-        or (reason.blocks and rights.is_hidden_from_caller(context, PrivateData.JOBS))
+        or (reason.blocks and authorization.is_hidden_from_caller(context, PrivateData.JOBS))
     )
     if job.is_pending and (
-        rights.is_hidden_from_caller(context, PrivateData.NODES)
-        or rights.is_hidden_from_caller(context, PrivateData.PARTITIONS)
+        authorization.is_hidden_from_caller(context, PrivateData.NODES)
+        or authorization.is_hidden_from_caller(context, PrivateData.PARTITIONS)
     ):
         return f"Job {format_squeue_id(job)} is pending: {job.reason_text or job.reason}."
     return explain_pending(context.cluster, job, {} if is_private else context.pending_reasons, context.now_s)
@@ -62,7 +66,7 @@ def explain_for_caller(job: Job, context: Context) -> str:
 
 def _forecast_existing_job(job_id: int, context: Context) -> wire.WillRunResponse | Rejected:
     cluster, job = context.cluster, context.cluster.jobs.get(job_id)
-    if job is None or not rights.may_see_job(context, job):
+    if job is None or not authorization.may_see_job(context, job):
         return Rejected(Refusal.INVALID_JOB_ID)
     if not can_modify_job(cluster, job, context.uid):
         return Rejected(Refusal.ACCESS_DENIED)
@@ -86,13 +90,13 @@ def _forecast_new_job(record: wire.JobDescription, context: Context) -> wire.Wil
         return array
     if array is not None and not record.script:  # A later component of a heterogeneous job.
         return Rejected(Refusal.INVALID_ARRAY)
-    if (refusal := acceptance.validate_submission(cluster, command.with_(array=array))) is not None:
+    if (refusal := validation.validate_submission(cluster, command.with_(array=array))) is not None:
         return refusal
-    spec = entitlement.resolve_spec(cluster, command.spec)
+    spec = access_checks.resolve_spec(cluster, command.spec)
     # With allow_zero_lic, such a job is accepted but stays pending.
     if not licenses.are_valid(spec.licenses, licenses.configured(cluster)):
         return Rejected(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
-    result = will_run(expand_reservation_groups(cluster, [spec.user_id], users.groups_of), spec, context.now_s)
+    result = will_run(expand_reservation_groups(cluster, [spec.user_id], name_service.groups_of), spec, context.now_s)
     if isinstance(result, Refusal):
         return Rejected(result)
     job_id = cluster.next_job_id
@@ -103,6 +107,8 @@ def _forecast_new_job(record: wire.JobDescription, context: Context) -> wire.Wil
         part_name=result.partition,
         proc_cnt=result.cpus,
         start_time=result.start_s,
-        preemptee_job_id=[victim for victim in result.victims if rights.may_see_job(context, cluster.jobs[victim])]
+        preemptee_job_id=[
+            victim for victim in result.victims if authorization.may_see_job(context, cluster.jobs[victim])
+        ]
         or None,
     )

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import socket
 
-from flurm.bridge import rights
-from flurm.bridge.calls import RpcResponse
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
 from flurm.core.records.nodes import Node
-from flurm.threads import blocking_section
+from flurm.util.threads import blocking_section
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import MessageType, PrivateData
@@ -37,7 +37,7 @@ def node_alias_addrs(request: wire.NodeAliasAddrs, context: Context) -> RpcRespo
         nodes = []
     if not nodes:
         return rc_response(Errno.ESLURM_INVALID_NODE_NAME)
-    if rights.is_hidden_from_caller(context, PrivateData.NODES) and not all(
+    if authorization.is_hidden_from_caller(context, PrivateData.NODES) and not all(
         _caller_has_job_on(node, context) for node in nodes
     ):
         return rc_response(Errno.ESLURM_ACCESS_DENIED)

@@ -7,19 +7,19 @@ presents it to the nodes.
 from __future__ import annotations
 
 from flurm.bridge import step_ids
+from flurm.bridge.info.nodes import node_alias_list
+from flurm.bridge.info.requested import SPLIT_SHARING_MODES, job_sharing_mode
+from flurm.bridge.info.resources import cpu_groups
 from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.identities import job_user_identity
-from flurm.bridge.readable import restore_text
-from flurm.bridge.shown.nodes import node_alias_list
-from flurm.bridge.shown.requested import SPLIT_SHARING_MODES, job_sharing_mode
-from flurm.bridge.shown.resources import cpu_groups
-from flurm.core.places.wanted import arbitrary_task_counts, tasks_scale_with_nodes
+from flurm.bridge.sanitize import restore_text
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import Step
-from flurm.node.environment import compress_counts, expand_counts, tasks_per_node
+from flurm.core.select.request import arbitrary_task_counts, tasks_scale_with_nodes
+from flurm.node.launch.environment import compress_counts, expand_counts, tasks_per_node
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, EXTERN_STEP, NO_VAL, NO_VAL16
 from protocol.credential import NodeCores, make_credential_body

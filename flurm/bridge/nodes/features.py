@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from flurm.core.places.demand import features_of
-from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
+from flurm.core.select.demand import features_of
+from flurm.core.select.node_names import known_nodes
 from protocol.messages import NodeUpdate
 
 __all__ = ["has_valid_active_features"]

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from flurm.bridge import users
-from flurm.bridge.readable import restore_text, sanitize_text
+from flurm.bridge import name_service
+from flurm.bridge.sanitize import restore_text, sanitize_text
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec, UserIdentity
@@ -41,7 +41,7 @@ def login_from_token(identity: TokenIdentity | None) -> UserIdentity | None:
 def job_user_identity(spec: JobSpec) -> wire.UserIdentity:
     """Return the identity stored with a job, or else look up its user on this host."""
     if (login := spec.login) is None:
-        return users.identity_of(spec.user_id, spec.group_id)
+        return name_service.identity_of(spec.user_id, spec.group_id)
     name, gecos, home, shell = map(restore_text, (spec.user_name or "", login.gecos, login.home, login.shell))
     return wire.UserIdentity(
         uid=spec.user_id, gid=spec.group_id, pw_name=name, pw_gecos=gecos, pw_dir=home, pw_shell=shell,
@@ -67,7 +67,7 @@ def missing_groups_error(job: Job, cluster: Cluster, config: Config) -> str | No
 def identity_for_nodes(identity: wire.UserIdentity, config: Config) -> wire.UserIdentity:
     """Apply LaunchParameters: add group names (enable_nss_slurm) or drop the groups (disable_send_gids)."""
     if config.enable_nss_slurm:
-        names = identity.gr_names or [restore_text(name) for name in users.group_names(identity.gids)]
+        names = identity.gr_names or [restore_text(name) for name in name_service.group_names(identity.gids)]
         return replace(identity, gr_names=names)
     return replace(identity, gids=[], gr_names=[]) if config.disable_send_gids else identity
 

@@ -10,24 +10,24 @@ import re
 from collections.abc import Iterator
 from typing import Protocol
 
-from flurm.bridge import releases
-from flurm.bridge.nodes import for_srun, mixed
+from flurm.bridge import slurm_versions
+from flurm.bridge.info.nodes import node_alias_list
+from flurm.bridge.info.requested import requested_memory
+from flurm.bridge.info.resources import cpu_groups
+from flurm.bridge.nodes import inherited_options, mixed_daemons
 from flurm.bridge.nodes.credentials import format_tasks_per_node, job_credential, sluid_of, task_count
-from flurm.bridge.nodes.for_all_nodes import get_shared_job_data
 from flurm.bridge.nodes.identities import job_user_identity, with_launch_identity
-from flurm.bridge.nodes.programs import launches_prologs
+from flurm.bridge.nodes.prologs_health_checks import launches_prologs
 from flurm.bridge.nodes.reports import supports_fast_completion
-from flurm.bridge.readable import restore_text
-from flurm.bridge.shown.nodes import node_alias_list
-from flurm.bridge.shown.requested import requested_memory
-from flurm.bridge.shown.resources import cpu_groups
+from flurm.bridge.nodes.shared_job_data import get_shared_job_data
+from flurm.bridge.sanitize import restore_text
 from flurm.config.addresses import advertised_host, is_loopback
 from flurm.config.records import Config
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.jobs.defaults import replace_tres_cpus
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.node.environment import compress_counts, expand_counts
+from flurm.node.launch.environment import compress_counts, expand_counts
 from protocol import messages as wire
 from protocol.constants import (
     BATCH_STEP,
@@ -35,9 +35,9 @@ from protocol.constants import (
     NO_VAL,
 )
 from protocol.credential import format_sluid, make_job_credential
+from protocol.flurm_extensions import FAST_COMPLETION_PROFILE
 from protocol.hostlist import fold
 from protocol.job_ids import HET_ENV_KEYWORDS
-from protocol.nothing_left import FAST_COMPLETION_PROFILE
 from protocol.versions import NEWEST
 
 __all__ = [
@@ -62,9 +62,9 @@ def batch_launch(
     assert job.allocation is not None
     assert script.digest is not None
     environment = [*_batch_environment(job, blobs), *_het_job_variables(job, cluster)]
-    if releases.controller_sets_tasks_per_node(version):
+    if slurm_versions.controller_sets_tasks_per_node(version):
         environment = _set_variable(environment, "SLURM_TASKS_PER_NODE", format_tasks_per_node(job, cluster))
-    for name, value in mixed.pmi2_variables(job, cluster).items():
+    for name, value in mixed_daemons.pmi2_variables(job, cluster).items():
         environment = _set_variable(environment, name, value)
     groups, repetitions = cpu_groups(job)
     memory = requested_memory(spec)
@@ -99,7 +99,8 @@ def batch_launch(
         script=_decode(blobs.get(script.digest)),
         work_dir=restore_text(script.work_dir),
         std_in=_expand_sluid(script.std_in, job),
-        std_out=_expand_sluid(script.std_out, job) or releases.default_output(version, is_array_task=array is not None),
+        std_out=_expand_sluid(script.std_out, job)
+        or slurm_versions.default_output(version, is_array_task=array is not None),
         std_err=_expand_sluid(script.std_err, job),
         argc=len(script.argv),
         argv=[restore_text(each) for each in script.argv],
@@ -200,7 +201,7 @@ def _batch_environment(job: Job, blobs: BlobReader) -> list[str]:
     items = _set_variable(items, "SLURM_JOB_NAME", restore_text(job.script.name))
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in present:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
-    for name, text in for_srun.option_variables(job.spec).items():
+    for name, text in inherited_options.option_variables(job.spec).items():
         items = _set_variable(items, name, restore_text(text))
     if job.spec.num_tasks and "SLURM_NTASKS" not in present:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import json
 
-from flurm.bridge.calls import Action, to_job_manager
+from flurm.bridge.admin_requests import Show
 from flurm.bridge.context import Context
-from flurm.bridge.orders import Show
-from flurm.bridge.shown.requested import job_sharing_mode
+from flurm.bridge.handler_results import Action, to_job_manager
+from flurm.bridge.info.requested import job_sharing_mode
+from flurm.config.effective_values import with_slurm_setting
 from flurm.config.records import Config
-from flurm.config.texts import with_slurm_setting
 from flurm.config.values import strings
 from flurm.core.commands import SetSuspendExclusions
 from flurm.core.nodes.power.idle import parse_node_exclusion

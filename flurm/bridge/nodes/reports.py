@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from flurm.accounting import measured
+from flurm.accounting import step_usage
 from flurm.bridge import step_ids
-from flurm.bridge.calls import Action, to_job_manager
 from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
+from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.nodes import gres as node_gres
 from flurm.config import ConfigError
-from flurm.config.cpu_binds import format_cpu_bind_flags
+from flurm.config.cpu_bind import format_cpu_bind_flags
 from flurm.config.dynamic_node import dynamic_node_defaults
 from flurm.config.from_slurm import parse_node_line
 from flurm.config.nodes import MAX_NODE_MEMORY_MIB
@@ -24,7 +24,6 @@ from flurm.core.commands import (
     UpdateNode,
 )
 from flurm.core.effects import Done, Rejected
-from flurm.core.jobs import step_tree
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
 from flurm.core.nodes.registration import AUTOMATIC_DOWN_REASONS
@@ -32,12 +31,13 @@ from flurm.core.outcome import can_modify_job, is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import CREATED, UNKNOWN_DEFINITION, Node, NodeFacts
+from flurm.core.records.step_usage import NO_USAGE
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS, step_id_matches
-from flurm.core.records.used import NO_USAGE
+from flurm.core.steps import completion_tree
 from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
-from protocol.nothing_left import BatchCompletionInfo, is_from_other_run, is_run_marker
+from protocol.flurm_extensions import BatchCompletionInfo, is_from_other_run, is_run_marker
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
 
@@ -329,7 +329,7 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
         exit_status=_wait_status(record),
         slurm_rc=record.slurm_rc if record.slurm_rc in _NODE_FAULTS else 0,
         drain_reason=_drain_reason(record.slurm_rc, context.cluster.nodes.get(record.node_name or "")),
-        used=measured.from_wire(record.jobacct),
+        used=step_usage.from_wire(record.jobacct),
         is_cleaned_up=script_end.is_cleaned_up,
         run=script_end.restart_count,
     )
@@ -417,10 +417,10 @@ def step_complete(record: wire.StepComplete, context: Context) -> Action:
     ended = StepEnded(
         now_s=context.now_s, job_id=wire_id.job_id, step_id=min(matches, default=step_id), first=record.range_first,
         last=record.range_last, exit_status=record.step_rc if record.step_rc <= _MAX_STATUS else _FAILED,
-        used=measured.from_wire(record.jobacct) if is_super_user(context.cluster, context.uid) else NO_USAGE,
+        used=step_usage.from_wire(record.jobacct) if is_super_user(context.cluster, context.uid) else NO_USAGE,
     )  # fmt: skip
     # flurmd reports only its own node.
     if ended.used != NO_USAGE and not is_run_marker(record.jobacct.has_user_cpu_sec):
-        rank = step_tree.find_echoing_rank(context.cluster, job.id, ended.step_id, ended.first, ended.last)
+        rank = completion_tree.find_echoing_rank(context.cluster, job.id, ended.step_id, ended.first, ended.last)
         ended = ended if rank is None else ended.with_(first=rank, last=rank)
     return to_job_manager(ended)

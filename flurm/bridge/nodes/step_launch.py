@@ -8,19 +8,19 @@ from __future__ import annotations
 
 import msgspec
 
-from flurm.bridge.jobs.binding import default_cpu_bind
+from flurm.bridge.info.steps import build_step_layout
+from flurm.bridge.jobs.cpu_bind import default_cpu_bind
 from flurm.bridge.nodes.credentials import step_credential
 from flurm.bridge.nodes.identities import with_launch_identity
 from flurm.bridge.nodes.launch import BlobReader
-from flurm.bridge.readable import restore_record, restore_text
-from flurm.bridge.shown.steps import build_step_layout
-from flurm.config.cpu_binds import with_default_binding
+from flurm.bridge.sanitize import restore_record, restore_text
+from flurm.config.cpu_bind import with_default_binding
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import Step
-from flurm.node.launch_tasks import build_launch_tasks, step_variables
+from flurm.node.launch.launch_tasks import build_launch_tasks, step_variables
 from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, LaunchFlag, StepFlag

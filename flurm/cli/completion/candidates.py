@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import shlex
 
-from flurm.cli.catalogue import WRAPPED_COMMANDS, CommandInfo, OptionInfo, describe_command
-from flurm.cli.completion.names import KINDS, fetch_names
+from flurm.cli.command_catalog import WRAPPED_COMMANDS, CommandInfo, OptionInfo, describe_command
+from flurm.cli.completion.cluster_names import KINDS, fetch_names
 from flurm.client.help import COMMAND_INFO
 
 __all__ = ["complete_line"]
@@ -138,10 +138,10 @@ def _complete_list_item(kind: str | None, prefix: str, typed: str) -> Completion
 
 
 def _complete_scontrol(operands: list[str], last: str) -> Completions:
+    from flurm.client.abbreviations import lookup_keyword
     from flurm.client.scontrol.command import KEYWORDS
     from flurm.client.scontrol.jobs import JOB_COMMANDS
     from flurm.client.scontrol.show import ENTITIES
-    from flurm.client.shortened import lookup_keyword
 
     key, equals, value = last.partition("=")
     if equals:

@@ -16,14 +16,11 @@ from pathlib import Path
 
 import structlog
 
-from actors.accounting.daemon import DbdBackend
-from actors.accounting.porter import DbdEnvironment
-from actors.failures import FailureTracker
-from actors.net.listener import DRAIN_POLL_S, Listener
-from actors.net.replays import SharedReplayCache
+from actors.accounting.acceptor import DbdEnvironment
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.importing.source import NOT_IMPORTED, needs_import, url_needs_import
-from flurm.bridge.users import uid_and_gid
+from flurm.app.shutdown import DRAIN_TIMEOUT_S
+from flurm.bridge.name_service import uid_and_gid
 from flurm.cli.daemons import daemon, logs
 from flurm.cli.daemons.controller import CODE_PATHS, check_munge_key_readable
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, PidFile
@@ -33,8 +30,11 @@ from flurm.config.auth import reload_keys
 from flurm.config.debug_levels import from_slurm_level
 from flurm.config.records import Config
 from flurm.config.slurmdbd import DbdConfig, includes_this_host, load_slurmdbd_conf
-from flurm.leaving import DRAIN_TIMEOUT_S
+from flurm.controller.failure_tracker import FailureTracker
+from flurm.dbd.backend import DbdBackend
 from flurm.net.persistent import PersistentRpcError
+from flurm.net.server.listener import DRAIN_POLL_S, Listener
+from flurm.net.server.replay_cache import SharedReplayCache
 from flurm.otp import System
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import StateDirLock

@@ -17,8 +17,8 @@ from pathlib import Path
 import structlog
 
 import flurm
-from flurm import preparing
-from flurm.application import Application, StartupError
+from flurm.app import startup
+from flurm.app.application import Application, StartupError
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import (
     DaemonError,
@@ -32,7 +32,6 @@ from flurm.cli.daemons.daemon import (
     set_umask_and_nice,
 )
 from flurm.cli.daemons.options import SLURMCTLD, SlurmctldOptions, report_fatal_error, wait_for_file
-from flurm.collector import untrack_map_nodes
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import is_controller_host, load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.munge_key import SYSTEM_KEY, is_munged_key_unreadable
@@ -40,6 +39,7 @@ from flurm.otp import StartError
 from flurm.storage.clear import check_single_controller, clear
 from flurm.storage.errors import StorageError
 from flurm.tls.files import CertificateError
+from flurm.util.gc_tuning import untrack_map_nodes
 
 __all__ = ["CODE_PATHS", "check_munge_key_readable", "run"]
 
@@ -110,15 +110,15 @@ def _preflight(config: Config, user: DaemonUser) -> None:
     """
     certificates = (config.raft_ca, config.raft_certificate, config.raft_key)
     try:
-        preparing.read_config_files(config)
-        preparing.load_keys(config, (user.uid, user.gid))
-        preparing.check_certificates(config)
+        startup.read_config_files(config)
+        startup.load_keys(config, (user.uid, user.gid))
+        startup.check_certificates(config)
     except (StartupError, CertificateError) as error:
         raise DaemonError(str(error)) from error
     # Skip certificates in the state directory, which SlurmUser does not own yet.
     if not any(Path(path).is_relative_to(config.state_dir) for path in certificates):
-        user.run_in_child(lambda: preparing.check_certificates(config))
-    user.run_in_child(lambda: preparing.discover_site_plugins(config))
+        user.run_in_child(lambda: startup.check_certificates(config))
+    user.run_in_child(lambda: startup.discover_site_plugins(config))
 
 
 def _set_up_logging(options: SlurmctldOptions, config: Config, user: DaemonUser) -> logs.LogFile | None:

@@ -25,7 +25,7 @@ from flurm.cli.daemons.early_signals import NOOP_SIGNALS, take_pending_signal
 from flurm.portable.files import chown
 from flurm.portable.processes import send_signal
 from flurm.storage import trusted_paths
-from flurm.threads import background_thread
+from flurm.util.threads import background_thread
 
 __all__ = [
     "DaemonError",

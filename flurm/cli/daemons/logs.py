@@ -14,14 +14,14 @@ from typing import Any, Protocol
 
 import structlog
 
-from flurm.cli.daemons.log_limit import LogRateLimiter
-from flurm.cli.daemons.log_relay import BackgroundLogWriter
+from flurm.cli.daemons.log_rate_limit import LogRateLimiter
 from flurm.cli.daemons.log_rotation import rotate
+from flurm.cli.daemons.log_writer import BackgroundLogWriter
 from flurm.config import Config
-from flurm.console.visible import sanitize_text
-from flurm.log_levels import LEVELS, NamedLogger, filter_by_module_level
+from flurm.console.sanitize import sanitize_text
 from flurm.storage import trusted_paths
-from flurm.streams import write_all
+from flurm.util.log_levels import LEVELS, NamedLogger, filter_by_module_level
+from flurm.util.output_errors import write_all
 
 EXIT_FLUSH_TIMEOUT_S = 2.0
 """How long an exiting daemon waits for queued log lines to be written."""

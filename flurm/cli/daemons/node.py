@@ -16,7 +16,7 @@ from pathlib import Path
 
 import structlog
 
-from actors.node_daemon.application import NodeDaemon
+from flurm.app.flurmd import NodeDaemon
 from flurm.cli.configless import ConfiglessCache
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import (
@@ -34,10 +34,10 @@ from flurm.cli.daemons.options import SLURMD, SlurmdOptions, report_fatal_error,
 from flurm.cli.daemons.serving import serve_node
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
-from flurm.config.own_names import find_local_nodes
+from flurm.config.hostnames import find_local_nodes
 from flurm.config.roles import ConfigRole
-from flurm.node import predecessor
-from flurm.node.daemon import SpoolLockedError
+from flurm.node import slurmd_leftovers
+from flurm.node.daemon_startup import SpoolLockedError
 from flurm.otp import OtpError
 from flurm.storage import trusted_paths
 
@@ -91,7 +91,7 @@ def _run_daemon(options: SlurmdOptions) -> int:
     install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     spool_dir = Path(config.node_spool_dir(name, hostname))
     # Check for Slurm's job steps first: taking the pid file stops the slurmd that they need.
-    predecessor.check_no_slurmstepd(spool_dir, name)
+    slurmd_leftovers.check_no_slurmstepd(spool_dir, name)
     os.chdir(
         _ensure_directory(spool_dir)
         if options.chdir_to_spool

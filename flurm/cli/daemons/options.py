@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.version import VERSION_TEXT
-from flurm.os_errors import format_os_error
+from flurm.util.os_errors import format_os_error
 
 __all__ = [
     "SLURMCTLD",

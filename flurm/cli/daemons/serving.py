@@ -16,8 +16,8 @@ from flurm.config.records import bracket_ipv6
 from flurm.portable.kernel import limit_malloc_arenas, required_address_space_limit
 
 if TYPE_CHECKING:  # Neither daemon imports the other's code.
-    from actors.node_daemon.application import NodeDaemon
-    from flurm.application import Application
+    from flurm.app.application import Application
+    from flurm.app.flurmd import NodeDaemon
 
 __all__ = ["format_listen_address", "log_readiness", "serve_node", "start_controller"]
 
@@ -65,7 +65,7 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
     because no reply is outstanding and replaying a long log need not finish.
     """
     if needed := required_address_space_limit(CONTROLLER_BYTES, CONTROLLER_THREADS):
-        from flurm.preparing import StartupError
+        from flurm.app.startup import StartupError
 
         raise StartupError(
             f"the virtual memory limit is too low for this daemon: raise `ulimit -v` to {needed >> 10} or more"

@@ -14,26 +14,26 @@ from pathlib import Path
 
 import click
 
-from flurm.bridge.users import uid_of
+from flurm.bridge.name_service import uid_of
 from flurm.cli.common import format_config_error
-from flurm.cli.doctor import accounting, cgroups, clocks, cluster, keys, machine, names, ports
+from flurm.cli.doctor import accounting, cgroups, clocks, cluster, host_names, keys, machine, ports
+from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
-from flurm.cli.doctor.place import DoctorContext
 from flurm.cli.main import config_option
-from flurm.cli.site_programs import find_unrunnable_programs
-from flurm.cli.site_scripts import find_script_problems
+from flurm.cli.plugin_script_checks import find_script_problems
+from flurm.cli.program_checks import find_unrunnable_programs
 from flurm.config import ConfigError
+from flurm.config.discovery import identifies_cluster, is_started, other_cluster_slurm_conf
 from flurm.config.drop_in import is_controller_host
-from flurm.config.nearby import identifies_cluster, is_started, other_cluster_slurm_conf
-from flurm.config.own_names import find_local_nodes
+from flurm.config.hostnames import find_local_nodes
 from flurm.config.show_cgroup import cgroup_conf_errors
 from flurm.config.slurmdbd import read_dbd_hosts
-from flurm.os_errors import format_os_error
+from flurm.util.os_errors import format_os_error
 
 AREAS: dict[str, Callable[[DoctorContext], Iterator[Finding]]] = {
     "machine": machine.check,
     "cgroups": cgroups.check,
-    "names": names.check,
+    "names": host_names.check,
     "ports": ports.check,
     "keys": keys.check,
     "clocks": clocks.check,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, note, ok
-from flurm.cli.doctor.place import DoctorContext
 from flurm.cli.status import CGROUP_FALLBACKS
 from flurm.node import cgroups
 from flurm.portable import IS_LINUX

@@ -7,11 +7,11 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
-from flurm.cli.doctor.place import DoctorContext
 from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
 from flurm.config.auth import load_provider_keys
-from flurm.config.key_set import JWKS_SUFFIX, KeySet
+from flurm.config.jwks import JWKS_SUFFIX, KeySet
 from flurm.config.munge_key import DENY_NONE, DENY_OTHERS, SYSTEM_SOCKET, is_munged_key_unreadable, read_key
 from flurm.tls.files import CertificateError, describe, find_issuers, read_certificate
 
@@ -113,7 +113,7 @@ def _check_certificates(config: Config) -> Iterator[Finding]:
         if tls_files(config) is None and not os.access(config.raft_certificate, os.F_OK):
             return
         # This imports the controller, so do it only on hosts that have certificates.
-        from flurm.preparing import check_certificates
+        from flurm.app.startup import check_certificates
 
         check_certificates(config)
         certificate_path = Path(config.raft_certificate)

@@ -14,11 +14,11 @@ from pathlib import Path
 import psutil
 
 from flurm import __version__
+from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
-from flurm.cli.doctor.place import DoctorContext
 from flurm.config import Config, ConfigError, Machine, detect_machine
-from flurm.config.nearby import CONTROL_SOCKET
-from flurm.node.daemon import check_spool_allows_exec
+from flurm.config.discovery import CONTROL_SOCKET
+from flurm.node.daemon_startup import check_spool_allows_exec
 from flurm.portable import IS_LINUX
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES
 

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 
 import psutil
 
+from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, failure, ok, warning
-from flurm.cli.doctor.place import DoctorContext
 from flurm.cli.status import web_ui_advice
 from flurm.config import Config
-from flurm.console.visible import sanitize_text
+from flurm.console.sanitize import sanitize_text
 from flurm.net.ports import listen_on
-from flurm.node import daemon
+from flurm.node import daemon_startup
 
 _LOOPBACK = "127.0.0.1"
 _DBD_PORT = "DbdPort"
@@ -50,7 +50,11 @@ def check_accounting_port(config: Config) -> Finding:
 def _required_ports(context: DoctorContext) -> list[tuple[str, str, int]]:
     """Return (setting, bind address, port) for each port that this host's daemons need."""
     config, host = context.config, context.config.slurmctld_host
-    node = ("slurmd_port", daemon.loopback_bind_address(config), daemon.flurmd_port(config, config.slurmd.node_name))
+    node = (
+        "slurmd_port",
+        daemon_startup.loopback_bind_address(config),
+        daemon_startup.flurmd_port(config, config.slurmd.node_name),
+    )
     if context.is_node_only:
         return [("slurmd_port", "", node[2])]
     required = [
@@ -67,7 +71,7 @@ def _check_port(config: Config, key: str, host: str, port: int) -> Finding | Non
     try:
         listen_on(host, port).close()
     except OSError as error:
-        if key == "slurmd_port" and daemon.is_flurmd_running(config):
+        if key == "slurmd_port" and daemon_startup.is_flurmd_running(config):
             return None
         setting = f"in the [flurm] table of {config.source or 'a flurm.toml that FLURM_CONF names'}"
         if key == _DBD_PORT:

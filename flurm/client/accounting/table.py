@@ -7,10 +7,10 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from flurm.client.accounting.asking import split_commas
-from flurm.client.name_lists import HelpList
+from flurm.client.accounting.connection import split_commas
+from flurm.client.help_lists import HelpList
 from flurm.client.options import ParsedOptions, flag
-from flurm.console.visible import sanitize_text
+from flurm.console.sanitize import sanitize_text
 
 __all__ = [
     "LAYOUT_OPTIONS",

@@ -2,23 +2,23 @@
 
 sbatch's options and variables, the keys of `scontrol update`, squeue's format fields and the lines of `scontrol show
 job` are derived from it. Rows are grouped by subject, in the order of `scontrol show job`. Start with
-`flurm.client.job_fields.row`, which defines a row.
+`flurm.client.job_fields.schema`, which defines a row.
 """
 
 from __future__ import annotations
 
-from flurm.client.job_fields import course, files, identity, layout, mail, places, resources, sizes
+from flurm.client.job_fields import execution, identity, mail, placement, sizes, task_layout, times, tres
 
 __all__ = ["JOB_FIELDS"]
 
 JOB_FIELDS = (
     *identity.FIELDS,
-    *course.FIELDS,
-    *places.FIELDS,
+    *times.FIELDS,
+    *placement.FIELDS,
     *sizes.FIELDS,
-    *files.FIELDS,
-    *layout.FIELDS,
-    *resources.FIELDS,
+    *execution.FIELDS,
+    *task_layout.FIELDS,
+    *tres.FIELDS,
     *mail.FIELDS,
-    files.CONTAINER,
+    execution.CONTAINER,
 )

@@ -8,10 +8,10 @@ from math import prod
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.gpus import tasks_implied_by_gpus
-from flurm.client.job_fields.layout import SHAPE_OPTIONS, is_arbitrary, parse_node_shape
-from flurm.client.job_fields.reading import InvalidCountError, parse_count, sbatch_option_errors
-from flurm.client.job_fields.row import Options
-from flurm.client.sbatch.newer import NODE_COUNTS
+from flurm.client.job_fields.parsers import InvalidCountError, parse_count, sbatch_option_errors
+from flurm.client.job_fields.schema import Options
+from flurm.client.job_fields.task_layout import SHAPE_OPTIONS, is_arbitrary, parse_node_shape
+from flurm.client.sbatch.option_aliases import NODE_COUNTS
 from protocol.constants import JobFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import JobDescription

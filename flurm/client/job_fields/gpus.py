@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.reading import parse_count, parse_size_mib
-from flurm.client.job_fields.row import Options
-from flurm.client.job_fields.told import add_job_env
+from flurm.client.job_fields.environment import add_job_env
+from flurm.client.job_fields.parsers import parse_count, parse_size_mib
+from flurm.client.job_fields.schema import Options
 from protocol.constants import NO_VAL, JobFlag
 from protocol.messages import JobDescription
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from flurm.bridge.states import format_job_state, format_job_state_compact
-from flurm.bridge.users import get_passwd_entry
+from flurm.bridge.name_service import get_passwd_entry
+from flurm.bridge.state_names import format_job_state, format_job_state_compact
 from flurm.client import jobs
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.reading import always, parse_int, skip_empty
-from flurm.client.job_fields.row import Column, FormatContext, JobField, Update, line_if_set, new_line, same_line
-from flurm.client.job_fields.writing import or_na
+from flurm.client.formatting import group_name, nice_value, user_name
+from flurm.client.job_fields.formatters import or_na
+from flurm.client.job_fields.parsers import always, parse_int, skip_empty
+from flurm.client.job_fields.schema import Column, FormatContext, JobField, Update, line_if_set, new_line, same_line
 from flurm.client.options import flag, optional_arg, with_arg
-from flurm.client.texts import group_name, nice_value, user_name
 from protocol.constants import NICE_OFFSET, NO_VAL, JobFlag
 from protocol.messages import JobInfo
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.row import JobField, Update, new_line, same_line
+from flurm.client.job_fields.schema import JobField, Update, new_line, same_line
 from flurm.client.options import with_arg
 from protocol.constants import MailFlag
 from protocol.messages import JobInfo

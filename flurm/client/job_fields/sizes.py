@@ -6,9 +6,11 @@ from collections.abc import Callable
 
 from flurm.bridge.times import format_full_duration
 from flurm.client import jobs
-from flurm.client.job_fields.allocated import allocation_detail_lines
+from flurm.client.formatting import count_or_star, format_duration, format_memory, format_quantity
+from flurm.client.job_fields.allocation_details import allocation_detail_lines
 from flurm.client.job_fields.counts import apply_counts
-from flurm.client.job_fields.reading import (
+from flurm.client.job_fields.formatters import or_na16, str_or_null
+from flurm.client.job_fields.parsers import (
     always,
     parse_count,
     parse_duration_min,
@@ -17,7 +19,7 @@ from flurm.client.job_fields.reading import (
     parse_yes_no,
     skip_empty,
 )
-from flurm.client.job_fields.row import (
+from flurm.client.job_fields.schema import (
     Column,
     FormatContext,
     JobField,
@@ -27,9 +29,7 @@ from flurm.client.job_fields.row import (
     new_line,
     same_line,
 )
-from flurm.client.job_fields.writing import or_na16, str_or_null
 from flurm.client.options import flag, optional_arg, with_arg
-from flurm.client.texts import count_or_star, format_duration, format_memory, format_quantity
 from protocol.constants import CORE_SPEC_THREAD, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
 from protocol.messages import JobInfo
 from protocol.messages.common import MultiCoreData

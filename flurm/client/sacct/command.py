@@ -9,13 +9,13 @@ import time
 from collections.abc import Callable
 
 from flurm.accounting.periods import day_start
-from flurm.bridge import states, users
-from flurm.bridge.states import format_job_state
+from flurm.bridge import name_service
+from flurm.bridge import state_names as bridge_state_names
+from flurm.bridge.state_names import format_job_state
 from flurm.bridge.times import parse_minutes
-from flurm.client import clusters, name_lists, texts
+from flurm.client import cluster_selection, formatting, help_lists
 from flurm.client.accounting import table
-from flurm.client.accounting.amounts import parse_display_unit
-from flurm.client.accounting.asking import (
+from flurm.client.accounting.connection import (
     AccountingClient,
     open_accounting,
     parse_gid,
@@ -23,11 +23,13 @@ from flurm.client.accounting.asking import (
     parse_uid,
     split_commas,
 )
+from flurm.client.accounting.units import parse_display_unit
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
-from flurm.client.name_lists import HelpList
+from flurm.client.formatting import format_ctime
+from flurm.client.help_lists import HelpList
 from flurm.client.options import JSON_YAML_OPTIONS, ParsedOptions, UsageError, flag, optional_arg, parse, with_arg
-from flurm.client.sacct import completion
+from flurm.client.sacct import jobcomp
 from flurm.client.sacct.fields import (
     COLUMNS,
     JOB_FLAG_NAMES,
@@ -38,8 +40,7 @@ from flurm.client.sacct.fields import (
     format_job_id,
     parse_job_state,
 )
-from flurm.client.steps.names import parse_selected_step
-from flurm.client.texts import format_ctime
+from flurm.client.steps.step_ids import parse_selected_step
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL, JobReason, JobState
 from protocol.constants import DbdMessageType as Dbd
@@ -56,7 +57,7 @@ _NAME_LISTS = (
 )
 OPTIONS = (
     *table.LAYOUT_OPTIONS, with_arg("delimiter"), with_arg("format", "o", "format", "fields"), flag("brief", "b"),
-    *name_lists.help_list_options(_NAME_LISTS), flag("helpformat", "", "help-fields"), flag("usage", "U"),
+    *help_lists.help_list_options(_NAME_LISTS), flag("helpformat", "", "help-fields"), flag("usage", "U"),
     flag("allusers", "a"), flag("allclusters", "L"), flag("allocations", "X"),
     flag("duplicates", "D"), flag("truncate", "T"), flag("batch_script", "B"), flag("env_vars"), with_arg("jobs", "j"),
     with_arg("user", "u", "user", "uid"), with_arg("accounts", "A"), with_arg("partition", "r"), with_arg("name"),
@@ -96,11 +97,11 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     if operands:
         raise UsageError(f"sacct: error: Unknown arguments: {' '.join(operands)}")
     options = table.collect_options(_normalize_user_options(parsed), *_LIST_OPTIONS)
-    if name_lists.print_if_requested(_NAME_LISTS, options):
+    if help_lists.print_if_requested(_NAME_LISTS, options):
         return 0
     if options.keys() & {"completion", "file"}:
         try:
-            completion.print_completed_jobs(options, controller().config)
+            jobcomp.print_completed_jobs(options, controller().config)
         except ValueError as error:
             raise CommandError(f"sacct: error: {error}") from error
         return 0
@@ -113,13 +114,13 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         format_spec = ",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _DEFAULT_FORMAT)
         columns = table.select_columns(format_spec, COLUMNS, NEWER_COLUMNS)
         unit = parse_display_unit(options.get("units"), converts="noconvert" not in options)
-        if clusters.wants_federation("sacct", options, controller()) and (federation := client.federation()):
+        if cluster_selection.wants_federation("sacct", options, controller()) and (federation := client.federation()):
             options["clusters"] = ",".join(cluster.name or "" for cluster in federation.cluster_list or ())
         jobs = _fetch_jobs(options, client)
         if "expand_patterns" in options:
             _expand_file_patterns(jobs)
         if options.keys() & {"json", "yaml"}:
-            from flurm.client.documents import StructuredPrinter
+            from flurm.client.structured_output import StructuredPrinter
 
             return StructuredPrinter("sacct", options, controller()).print_accounting_records(
                 Dbd.DBD_GET_JOBS_COND, jobs
@@ -134,7 +135,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 def _expand_file_patterns(jobs: list[wire.DbJob]) -> None:
     """Replace the jobs' stdin, stdout and stderr patterns with the actual file names."""
-    from flurm.client.job_files import expand_db_job_path
+    from flurm.client.output_paths import expand_db_job_path
 
     for job in jobs:
         for name in ("std_in", "std_out", "std_err"):
@@ -158,7 +159,7 @@ def _fetch_jobs(options: dict[str, str | None], client: AccountingClient) -> lis
     cond = _build_job_filter(options, client)
     start_s, end_s = _effective_window(cond)
     if end_s < start_s:
-        start, end = texts.format_time(start_s), texts.format_time(end_s)
+        start, end = formatting.format_time(start_s), formatting.format_time(end_s)
         raise ValueError(f"Start time ({start}) requested is after end time ({end}).")
     if "verbose" in options:
         print(_describe_window(cond), file=sys.stderr)
@@ -168,7 +169,7 @@ def _fetch_jobs(options: dict[str, str | None], client: AccountingClient) -> lis
     if "array" in options:
         jobs = [task for job in jobs for task in expand_array_tasks(job)]
     for job in jobs if "use_local_uid" in options else ():
-        if job.user and (uid := users.uid_of(job.user)) is not None:
+        if job.user and (uid := name_service.uid_of(job.user)) is not None:
             job.uid = uid
     for job in jobs:
         _sum_step_cpu_times(job, client)
@@ -239,7 +240,9 @@ def _effective_window(cond: wire.DbJobCond) -> tuple[int, int]:
 def _describe_window(cond: wire.DbJobCond) -> str:
     """Return the --verbose message that shows the time window of the query."""
     start_s, end_s = _effective_window(cond)
-    state_names = ",".join(states.format_job_state(int(state or 0)) for state in cond.state_list or ()) or "Eligible"
+    state_names = (
+        ",".join(bridge_state_names.format_job_state(int(state or 0)) for state in cond.state_list or ()) or "Eligible"
+    )
     return (
         f"sacct: Jobs {state_names} in the time window from {format_ctime(start_s) if start_s else 'Epoch 0'} "
         f"to {format_ctime(end_s)}"

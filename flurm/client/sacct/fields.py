@@ -9,14 +9,14 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from flurm.accounting.tres import parse_amounts
-from flurm.bridge import states
-from flurm.bridge.task_lists import format_task_expression
+from flurm.bridge import state_names
+from flurm.bridge.array_tasks import format_task_expression
 from flurm.bridge.times import format_full_duration
-from flurm.client import jobs, texts
-from flurm.client.accounting.amounts import AUTO_UNIT, format_size
-from flurm.client.accounting.asking import AccountingClient
-from flurm.client.accounting.measured import CPU_FREQ_COLUMNS, USAGE_COLUMNS, disk_columns
+from flurm.client import formatting, jobs
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.accounting.table import Column
+from flurm.client.accounting.units import AUTO_UNIT, format_size
+from flurm.client.accounting.usage_columns import CPU_FREQ_COLUMNS, USAGE_COLUMNS, disk_columns
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
 from protocol.constants import (
@@ -130,7 +130,7 @@ def expand_array_tasks(job: DbJob) -> list[DbJob]:
 
 def parse_job_state(name: str) -> int:
     """Return the code of a job state. Raises ValueError if it is unknown or not recorded in accounting."""
-    if (state := states.parse_job_state(name)) is None:
+    if (state := state_names.parse_job_state(name)) is None:
         raise ValueError(f"Unrecognized job state value: {name}")
     if state >= JOB_STATE_END and state not in _RECORDED_STATE_FLAGS:
         raise ValueError(f"job state {name} is not recorded in accounting; use squeue to list jobs in this state")
@@ -138,7 +138,7 @@ def parse_job_state(name: str) -> int:
 
 
 def _format_state(row: SacctRow) -> str:
-    name = states.format_job_state(row.record.state)
+    name = state_names.format_job_state(row.record.state)
     return f"{name} by {row.record.requid}" if name == "CANCELLED" and row.record.requid != INFINITE else name
 
 
@@ -214,10 +214,10 @@ _COLUMNS = (
         8,
         lambda row: "" if row.step and row.record.exitcode == NO_VAL else _format_exit_code(row.record.exitcode),
     ),
-    Column("Submit", 19, lambda row: texts.format_time(row.step.start if row.step else row.job.submit)),
-    Column("Eligible", 19, lambda row: texts.format_time(row.step.start if row.step else row.job.eligible)),
-    Column("Start", 19, lambda row: "None" if row.record.start == NO_VAL else texts.format_time(row.record.start)),
-    Column("End", 19, lambda row: texts.format_time(row.record.end)),
+    Column("Submit", 19, lambda row: formatting.format_time(row.step.start if row.step else row.job.submit)),
+    Column("Eligible", 19, lambda row: formatting.format_time(row.step.start if row.step else row.job.eligible)),
+    Column("Start", 19, lambda row: "None" if row.record.start == NO_VAL else formatting.format_time(row.record.start)),
+    Column("End", 19, lambda row: formatting.format_time(row.record.end)),
     Column("Elapsed", 10, lambda row: format_full_duration(row.record.elapsed)),
     Column("ElapsedRaw", 10, lambda row: row.record.elapsed),
     Column("Suspended", 10, lambda row: format_full_duration(row.record.suspended)),
@@ -237,10 +237,10 @@ _COLUMNS = (
     Column("UserCPU", 10, lambda row: _format_cpu_time(row.cpu_us("user"))),
     Column("SystemCPU", 10, lambda row: _format_cpu_time(row.cpu_us("sys"))),
     Column("QOS", 10, lambda row: None if row.step else row.client.qos.get(row.job.qosid)),
-    Column("User", 9, lambda row: None if row.step else row.job.user or texts.user_name(row.job.uid)),
+    Column("User", 9, lambda row: None if row.step else row.job.user or formatting.user_name(row.job.uid)),
     Column("SubmitLine", 20, lambda row: row.record.submit_line),
     _job_column("UID", 6, "uid"),
-    _job_column("Group", 9, "gid", texts.group_name),
+    _job_column("Group", 9, "gid", formatting.group_name),
     _job_column("GID", 6, "gid"),
     _job_column("Partition", 10, "partition"),
     _job_column("Priority", 10, "priority"),

@@ -11,10 +11,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr import jobs, resources, settings
-from flurm.client.sacctmgr.sentence import ParsedCommand
-from flurm.core.records.case import ascii_lower
+from flurm.client.sacctmgr.parser import ParsedCommand
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

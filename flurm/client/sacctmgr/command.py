@@ -12,15 +12,15 @@ from pathlib import Path
 
 from flurm.client import prompt
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import AccountingClient, open_accounting, parse_past_time, strip_quotes
+from flurm.client.accounting.connection import AccountingClient, open_accounting, parse_past_time, strip_quotes
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.client.options import JSON_YAML_OPTIONS, flag, parse
-from flurm.client.sacctmgr import books, configuration, listing, resources, runaways, statistics, usage
+from flurm.client.sacctmgr import configuration, list_readonly, listing, raw_usage, resources, runaways, statistics
 from flurm.client.sacctmgr.changes import NothingChangedError, request_change
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
-from flurm.client.sacctmgr.sentence import ENTITY_SPECS, ParsedCommand
+from flurm.client.sacctmgr.parser import ENTITY_SPECS, ParsedCommand
 from flurm.config.accounting import build_accounting_settings
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
@@ -32,7 +32,7 @@ OPTIONS = (
     flag("oneliner", "o"), flag("verbose", "v"), *JSON_YAML_OPTIONS,
 )  # fmt: skip
 Options = dict[str, str | None]
-_KINDS = (*ENTITY_SPECS, *books.LIST_SPECS, "configuration", "resource", "runawayjobs", "stats")
+_KINDS = (*ENTITY_SPECS, *list_readonly.LIST_SPECS, "configuration", "resource", "runawayjobs", "stats")
 _ENTITIES = {name: name for name in _KINDS} | {"txn": "transaction"}
 _ENTITIES |= dict.fromkeys(("lostjobs", "orphanjobs"), "runawayjobs")
 _JSON_ENTITIES = ("account", "association", "cluster", "qos", "stats", "tres", "user", "wckey")
@@ -109,8 +109,8 @@ def _run_change(
 ) -> int:
     """Run add, modify, delete or load, commit it if confirmed, and return the exit status."""
     try:
-        if verb == "modify" and usage.sets_raw_usage(args):
-            return _reset_usage(usage.plan_resets(args, client), options, controller)
+        if verb == "modify" and raw_usage.sets_raw_usage(args):
+            return _reset_usage(raw_usage.plan_resets(args, client), options, controller)
         output = load(args, client) if verb == "load" else request_change(verb, args, client)
     except NothingChangedError as error:
         print(error)
@@ -127,11 +127,11 @@ def _run_list(
 ) -> int:
     """Print the matching entities as a table, JSON or YAML, and return the exit status."""
     as_document = bool(options.keys() & {"json", "yaml"})
-    if spec := books.LIST_SPECS.get(kind):
+    if spec := list_readonly.LIST_SPECS.get(kind):
         if not as_document:
-            books.show(spec, args, client, options)
+            list_readonly.show(spec, args, client, options)
             return 0
-        message_type, records = spec.message_type, books.fetch_records(spec, args, client)
+        message_type, records = spec.message_type, list_readonly.fetch_records(spec, args, client)
     else:
         command = ParsedCommand("list", [kind, *args], client)
         if not as_document:
@@ -142,7 +142,7 @@ def _run_list(
             )
             return 0
         message_type, records = command.message_type("GET"), listing.fetch_records(command, options)
-    from flurm.client.documents import StructuredPrinter
+    from flurm.client.structured_output import StructuredPrinter
 
     return StructuredPrinter("sacctmgr", options, controller).print_accounting_records(message_type, records)
 
@@ -150,7 +150,7 @@ def _run_list(
 def _show_statistics(args: list[str], options: Options, client: AccountingClient, controller: ControllerClient) -> int:
     stats = client.call(Dbd.DBD_GET_STATS, None)
     if options.keys() & {"json", "yaml"}:
-        from flurm.client.documents import StructuredPrinter
+        from flurm.client.structured_output import StructuredPrinter
 
         return StructuredPrinter("sacctmgr", options, controller).print_accounting_stats(stats)
     print(*statistics.format_statistics(stats, args), sep="\n")
@@ -163,7 +163,7 @@ def _shut_down(args: list[str], client: AccountingClient) -> None:
     client.call(Dbd.DBD_SHUTDOWN, None)
 
 
-def _reset_usage(resets: list[usage.UsageReset], options: Options, controller: ControllerClient) -> int:
+def _reset_usage(resets: list[raw_usage.UsageReset], options: Options, controller: ControllerClient) -> int:
     """List the usage resets and send them to the controllers if confirmed."""
     if "quiet" not in options:
         print(" Resetting the usage of...", *(name for reset in resets for name in reset.names), sep="\n  ")

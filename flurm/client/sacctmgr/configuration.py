@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 
-from flurm.client import texts
-from flurm.client.accounting.asking import open_accounting
+from flurm.client import formatting
+from flurm.client.accounting.connection import open_accounting
 from flurm.client.connection import ControllerClient
 from flurm.client.version import VERSION_TEXT
 from flurm.config.accounting import accounting_addresses, build_accounting_settings
@@ -37,7 +37,7 @@ def show(controller: ControllerClient) -> None:
         "TrackWCKey": "Yes" if build_accounting_settings(config).tracks_wckeys else "No",
     }
     print(
-        f"Configuration data as of {texts.format_time(int(time.time()))}",
+        f"Configuration data as of {formatting.format_time(int(time.time()))}",
         *map(_format_setting, local_settings, local_settings.values()),
         sep="\n",
     )

@@ -8,13 +8,13 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.client import texts
-from flurm.client.accounting.asking import AccountingClient
+from flurm.client import formatting
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.accounting.table import match_keyword
+from flurm.client.sacctmgr.current_state import CurrentState
 from flurm.client.sacctmgr.flat_file import format_dump_line
-from flurm.client.sacctmgr.kept import CurrentState
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT
 from flurm.storage.files import overwrite_in_place
 from protocol import messages as wire
@@ -41,7 +41,7 @@ def dump(args: list[str], client: AccountingClient, slurm_user: str) -> None:
         options[key] = text
     if not (cluster := ascii_lower(options.get("cluster", ""))):
         raise ValueError("specify the cluster to dump")
-    current, user_name = CurrentState(cluster, client), texts.user_name(os.getuid())
+    current, user_name = CurrentState(cluster, client), formatting.user_name(os.getuid())
     level = current.users.get(ascii_lower(user_name), wire.DbUser()).admin_level
     if user_name not in (ROOT, slurm_user) and level < AdminLevel.OPERATOR:
         raise ValueError(

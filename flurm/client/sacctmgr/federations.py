@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Any
 
 from flurm.client.accounting import table
-from flurm.client.sacctmgr.sentence import ParsedCommand
-from flurm.client.sacctmgr.values import FEATURES, FED_STATE
+from flurm.client.sacctmgr.fields import FEATURES, FED_STATE
+from flurm.client.sacctmgr.parser import ParsedCommand
 
 __all__ = ["show"]
 

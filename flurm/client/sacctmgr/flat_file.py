@@ -17,11 +17,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from flurm.client import texts
-from flurm.client.accounting.asking import AccountingClient, split_commas
+from flurm.client import formatting
+from flurm.client.accounting.connection import AccountingClient, split_commas
 from flurm.client.accounting.table import match_keyword
-from flurm.client.sacctmgr import values as v
-from flurm.core.records.case import ascii_lower
+from flurm.client.sacctmgr import fields as v
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
@@ -224,7 +224,7 @@ def _format_field(spec: v.FieldSpec, raw: Any, client: AccountingClient) -> str:
 
 def _format_whole_memory(mib: int) -> str:
     """Format a memory size without a fraction, because Slurm prints `1.50G` but cannot load it."""
-    return f"{mib}M" if "." in (text := texts.format_memory(mib)) else text
+    return f"{mib}M" if "." in (text := formatting.format_memory(mib)) else text
 
 
 def _quote(text: str) -> str:

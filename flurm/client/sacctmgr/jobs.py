@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from flurm.client.accounting.asking import AccountingClient, split_commas, strip_quotes
+from flurm.client.accounting.connection import AccountingClient, split_commas, strip_quotes
 from flurm.client.accounting.table import match_keyword
-from flurm.client.sacctmgr.values import COUNT
-from flurm.client.steps.names import parse_selected_step
+from flurm.client.sacctmgr.fields import COUNT
+from flurm.client.steps.step_ids import parse_selected_step
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd

@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from flurm.client.accounting import table
 from flurm.client.accounting.tree import nested_set_bounds, walk_tree
 from flurm.client.sacctmgr import federations
-from flurm.client.sacctmgr.sentence import ParsedCommand
-from flurm.client.sacctmgr.values import (
+from flurm.client.sacctmgr.fields import (
     ASSOCIATION_FIELDS,
     CLASS,
     COUNT,
@@ -24,6 +23,7 @@ from flurm.client.sacctmgr.values import (
     FieldSpec,
     single_tres_type,
 )
+from flurm.client.sacctmgr.parser import ParsedCommand
 from flurm.core.records.registry import NODE
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AccountFlag, AssocCondFlag, ClusterFlag, QosCondFlag

@@ -12,15 +12,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.accounting.table import match_keyword
-from flurm.client.sacctmgr import values as v
+from flurm.client.sacctmgr import fields as v
+from flurm.client.sacctmgr.current_state import AssocKey, CurrentState, assoc_key, fetch_associations
 from flurm.client.sacctmgr.flat_file import LIMIT_FIELDS, DumpEntry, DumpLine, errors_at_line, parse_lines
-from flurm.client.sacctmgr.kept import AssocKey, CurrentState, assoc_key, fetch_associations
-from flurm.client.sacctmgr.wishes import LoadPlan, diff_fields, with_placeholder_qos
+from flurm.client.sacctmgr.load_plan import LoadPlan, diff_fields, with_placeholder_qos
 from flurm.client.text_files import decode_text_file
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

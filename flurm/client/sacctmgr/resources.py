@@ -8,11 +8,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from flurm.client.abbreviations import Keyword
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import AccountingClient, split_commas, strip_quotes
-from flurm.client.sacctmgr.values import COUNT
-from flurm.client.shortened import Keyword
-from flurm.core.records.case import ascii_lower
+from flurm.client.accounting.connection import AccountingClient, split_commas, strip_quotes
+from flurm.client.sacctmgr.fields import COUNT
+from flurm.core.records.name_case import ascii_lower
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NO_VAL16
 from protocol.constants import DbdMessageType as Dbd

@@ -8,14 +8,14 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from flurm.bridge import states
-from flurm.client import texts
+from flurm.bridge import state_names
+from flurm.client import formatting
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.connection import AccountingClient
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
-from flurm.client.sacctmgr.books import ListSpec, field_column, parse_list_args
-from flurm.core.records.case import ascii_lower
+from flurm.client.sacctmgr.list_readonly import ListSpec, field_column, parse_list_args
+from flurm.core.records.name_case import ascii_lower
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType, ShowFlag
@@ -30,10 +30,10 @@ _COLUMNS = (
     field_column("Name", 10, "jobname"),
     field_column("Partition", 10, "partition"),
     field_column("Cluster", 10, "cluster"),
-    field_column("State", 10, "state", states.format_job_state),
-    field_column("TimeSubmit", 19, "submit", texts.format_time),
-    field_column("TimeStart", 19, "start", texts.format_time),
-    field_column("TimeEnd", 19, "end", texts.format_time),
+    field_column("State", 10, "state", state_names.format_job_state),
+    field_column("TimeSubmit", 19, "submit", formatting.format_time),
+    field_column("TimeStart", 19, "start", formatting.format_time),
+    field_column("TimeEnd", 19, "end", formatting.format_time),
 )
 _UNFINISHED_JOBS = ListSpec(
     Dbd.DBD_GET_JOBS_COND,

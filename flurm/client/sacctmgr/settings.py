@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from flurm.client.accounting.asking import AccountingClient
-from flurm.client.sacctmgr import values as v
+from flurm.client.accounting.connection import AccountingClient
+from flurm.client.sacctmgr import fields as v
 from protocol.constants import INFINITE
 from protocol.messages import DbAssocMembers, DbQos
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 
-from flurm.client import texts
+from flurm.client import formatting
 from flurm.client.accounting import table
-from flurm.client.counted import RpcStats, format_time_with_epoch
+from flurm.client.rpc_stats import RpcStats, format_time_with_epoch
 from protocol.constants import DbdMessageType, MessageType
 from protocol.messages import DbRollup, DbRpcObj, DbStats
 
@@ -45,7 +45,7 @@ def format_statistics(stats: DbStats, args: list[str]) -> Iterator[str]:
         yield f"\t{_MESSAGE_NAMES.get(calls.key, 'Unknown'):25}({calls.key:5}) {calls}"
     yield "\nRemote Procedure Call statistics by user"
     for calls in sort_calls(stats.user_list):
-        yield f"\t{texts.user_name(calls.key):20}({calls.key:10}) {calls}"
+        yield f"\t{formatting.user_name(calls.key):20}({calls.key:10}) {calls}"
 
 
 def _format_rollups(titles: tuple[str, ...], rollups: list[DbRollup]) -> Iterator[str]:

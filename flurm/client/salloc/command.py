@@ -10,21 +10,21 @@ import sys
 import time
 from collections.abc import Callable
 
-from flurm.client import clusters, plugins
+from flurm.client import cluster_selection, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError, exit_status_overrides
 from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
 from flurm.client.options import ParsedOptions, flag, optional_arg, parse, with_arg
 from flurm.client.sbatch.options import collect_options, inherited_options, options_from_env, resolve_options
 from flurm.client.sbatch.request import Options
-from flurm.client.steps import allocation, groups
-from flurm.client.steps.asking import build_interactive_job, build_option_table, cap_nodes_to_tasks, int_option
-from flurm.client.steps.ends import exit_status
+from flurm.client.steps import allocation, het_environment
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.job_options import build_interactive_job, build_option_table, cap_nodes_to_tasks, int_option
+from flurm.client.steps.wait_statuses import exit_status
 from flurm.config import Config
-from flurm.node.environment import arbitrary_task_counts, compress_counts, tasks_per_node
-from flurm.threads import background_thread
+from flurm.node.launch.environment import arbitrary_task_counts, compress_counts, tasks_per_node
+from flurm.util.threads import background_thread
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16
 
@@ -66,8 +66,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         for item in component_options
     ]
     kill_signal = _parse_kill_command(options, log)
-    client = clusters.choose_cluster(
-        "salloc", clusters.requested_clusters("salloc", options, controller), jobs, controller
+    client = cluster_selection.choose_cluster(
+        "salloc", cluster_selection.requested_clusters("salloc", options, controller), jobs, controller
     )
     inbox = Inbox(client)
     for job in jobs:
@@ -175,7 +175,7 @@ class _AllocationSession:
         return exit_status(wait_status)
 
     def _build_environment(self, jobs: list[wire.JobDescription]) -> dict[str, str]:
-        env = groups.merge_components(
+        env = het_environment.merge_components(
             [self._component_environment(job, granted) for job, granted in zip(jobs, self._allocations, strict=True)]
         )
         tasks = [job.num_tasks for job in jobs]

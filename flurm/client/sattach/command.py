@@ -14,13 +14,13 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError, exit_status_overrides
 from flurm.client.options import flag, parse, with_arg
 from flurm.client.sbatch.request import Options
-from flurm.client.steps import ends, terminal
-from flurm.client.steps.asking import int_option
+from flurm.client.steps import terminal, wait_statuses
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import make_step_id, parse_selected_step
-from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.job_options import int_option
+from flurm.client.steps.node_client import NodeClient
+from flurm.client.steps.step_ids import make_step_id, parse_selected_step
 from flurm.client.steps.streams import ConnectionLost, Endpoint, OutputWriteFailed, StdioServer, start_stdin_forwarding
-from flurm.client.steps.voice import CommandLog
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno
@@ -145,7 +145,7 @@ class _Attachment:
                     )
                 case None if self._running:  # Exit reports may reach the controller before they arrive here.
                     was_gone = self._is_step_gone()
-        return ends.exit_status(ends.worst_status(statuses))
+        return wait_statuses.exit_status(wait_statuses.worst_status(statuses))
 
     def _is_step_gone(self) -> bool:
         try:

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from flurm.bridge.users import get_passwd_entry, resolve_group
-from flurm.client import clusters, federation, plugins
-from flurm.client.busy import retry_while_busy
+from flurm.bridge.name_service import get_passwd_entry, resolve_group
+from flurm.client import cluster_selection, federation, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
+from flurm.client.formatting import format_time
 from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
 from flurm.client.jobs import is_finished
 from flurm.client.options import parse
@@ -30,8 +30,8 @@ from flurm.client.sbatch.options import (
     resolve_options,
 )
 from flurm.client.sbatch.request import Options, Script, build_job_description
-from flurm.client.steps.voice import CommandLog
-from flurm.client.texts import format_time
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.submit_retry import retry_while_busy
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, fold_sorted
@@ -83,7 +83,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         plugins.active_hooks().apply_options(directives + all_parsed)
     options = {name: value for component in component_options[::-1] for name, value in component.items()}
     CommandLog("sbatch", is_verbose="verbose" in options).dump_options(options)
-    requested = clusters.requested_clusters("sbatch", options, controller)
+    requested = cluster_selection.requested_clusters("sbatch", options, controller)
     for option in ("uid", "gid"):
         if option in options and os.getuid():
             raise CommandError(f"sbatch: error: --{option} only permitted by root user", 255)
@@ -92,7 +92,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     jobs = [build_job_description(item, script, " ".join(["sbatch", *argv]), time.time()) for item in component_options]
     for job in jobs:
         _set_job_owner(job, options.get("uid"), options.get("gid"))
-    client = clusters.choose_cluster("sbatch", requested, jobs, controller)
+    client = cluster_selection.choose_cluster("sbatch", requested, jobs, controller)
     if "test_only" in options:
         return _run_hetjob_test_only(jobs, client) if jobs[1:] else run_test_only(jobs[0], client)
     return _submit(jobs, options, client, client.cluster if requested else None)
@@ -281,7 +281,7 @@ def run_test_only(
     Federation siblings are not considered for a hetjob component.
     """
     response = _request_will_run(
-        job, controller if is_component else clusters.earliest_start_sibling(controller, job), program
+        job, controller if is_component else cluster_selection.earliest_start_sibling(controller, job), program
     )
     _print_will_run([response], f"nodes {response.node_list} in partition {response.part_name}", program)
     return 0

@@ -13,7 +13,7 @@ from flurm.client import plugins
 from flurm.client.errors import CommandError
 from flurm.client.options import ParsedOptions, parse
 from flurm.client.sbatch.options import OPTIONS
-from flurm.client.sbatch.other_systems import DIRECTIVE_TRANSLATORS
+from flurm.client.sbatch.pbs_lsf import DIRECTIVE_TRANSLATORS
 
 __all__ = ["parse_directives", "split_hetjob_script"]
 

@@ -11,9 +11,9 @@ from itertools import combinations
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.files import SWITCH_WAIT
+from flurm.client.job_fields.execution import SWITCH_WAIT
 from flurm.client.options import Argument, Option, ParsedOptions, flag, is_false_value, optional_arg, with_arg
-from flurm.client.sbatch.newer import NODE_COUNTS, translate_newer_options
+from flurm.client.sbatch.option_aliases import NODE_COUNTS, translate_newer_options
 
 __all__ = [
     "OPTIONS",

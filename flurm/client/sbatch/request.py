@@ -9,8 +9,8 @@ from typing import NamedTuple
 from flurm.client import plugins
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.reading import sbatch_option_errors
-from flurm.client.job_fields.row import Options
+from flurm.client.job_fields.parsers import sbatch_option_errors
+from flurm.client.job_fields.schema import Options
 from flurm.client.sbatch.environment import (
     exported_env,
     flurm_conf_env,

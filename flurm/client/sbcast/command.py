@@ -10,14 +10,14 @@ from pathlib import Path
 from flurm.client import federation
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
+from flurm.client.formatting import user_name
 from flurm.client.options import UsageError, flag, optional_arg, parse, with_arg
 from flurm.client.sbatch.options import options_from_env
 from flurm.client.steps.allocation import confirm_allocation
-from flurm.client.steps.asking import int_option
-from flurm.client.steps.names import format_step_id, make_step_id, parse_selected_step
-from flurm.client.steps.nodes import NodeClient
-from flurm.client.steps.voice import CommandLog
-from flurm.client.texts import user_name
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.steps.job_options import int_option
+from flurm.client.steps.node_client import NodeClient
+from flurm.client.steps.step_ids import format_step_id, make_step_id, parse_selected_step
 from protocol import messages as wire
 from protocol.constants import NO_VAL, BroadcastFlag, MessageType
 from protocol.hostlist import expand

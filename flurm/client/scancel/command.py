@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from flurm.bridge.states import parse_job_state
+from flurm.bridge.name_service import uid_of
+from flurm.bridge.state_names import parse_job_state
 from flurm.bridge.step_ids import format_selected_job
-from flurm.bridge.users import uid_of
-from flurm.client import clusters, federation
+from flurm.client import cluster_selection, federation
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.hostfiles import read_hostfile
@@ -23,7 +23,7 @@ from flurm.client.options import Argument, flag, is_false_value, parse, with_arg
 from flurm.client.squeue.arrays import narrow_to_tasks
 from flurm.core.jobs.targets import parse_target
 from flurm.core.records.bits import bit_indexes
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
 from protocol.hostlist import expand
@@ -94,7 +94,7 @@ class CancelRequest(msgspec.Struct):
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run scancel and return the exit status."""
     request = parse_request(argv)
-    clients = clusters.requested_clusters("scancel", request.options, controller)
+    clients = cluster_selection.requested_clusters("scancel", request.options, controller)
     request.is_local = bool(clients)
     return max([_cancel_on_cluster(request, client) for client in clients or [controller()]])
 
@@ -226,7 +226,7 @@ def _fetch_matching_jobs(request: CancelRequest, controller: ControllerClient) -
     msg_type = MessageType.REQUEST_JOB_INFO if uid is None else MessageType.REQUEST_JOB_USER_INFO
     query = JobInfoRequest(show_flags=flags) if uid is None else UserJobsRequest(int(uid), flags)
     try:
-        members = ([] if request.is_local else clusters.federation_members(controller)) or [controller]
+        members = ([] if request.is_local else cluster_selection.federation_members(controller)) or [controller]
         matches = federation.load_federated_jobs(
             members, lambda client: client.fetch(JobInfoResponse, msg_type, query).jobs
         )

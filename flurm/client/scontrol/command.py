@@ -11,8 +11,9 @@ import sys
 from collections.abc import Callable
 from functools import partial
 
-from flurm.bridge.users import uid_of
-from flurm.client import clusters, prompt
+from flurm.bridge.name_service import uid_of
+from flurm.client import cluster_selection, prompt
+from flurm.client.abbreviations import Keyword, lookup_keyword, primary_keywords
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.help import help_text, parse_command_line
@@ -24,7 +25,6 @@ from flurm.client.scontrol.entities import request_or_fail, run_simple_rpc
 from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.pairs import single_arg_or_none
 from flurm.client.scontrol.show import ENTITIES, ShowOptions, ping, print_node_addresses, show
-from flurm.client.shortened import Keyword, lookup_keyword, primary_keywords
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.errno import errno_text
@@ -64,7 +64,7 @@ def run(argv: list[str], local: Callable[[], ControllerClient]) -> int:
     """Run scontrol and return the exit status."""
     parsed, args = parse_command_line("scontrol", OPTIONS, argv)
     options = dict(parsed)
-    controller = clusters.single_cluster("scontrol", options, local)
+    controller = cluster_selection.single_cluster("scontrol", options, local)
     for arg in ("oneliner", "details", "all"):
         if args[:1] == [arg]:
             options[args.pop(0)] = None
@@ -83,7 +83,7 @@ def run(argv: list[str], local: Callable[[], ControllerClient]) -> int:
     if not args:
         return prompt.run_interactive("scontrol", OPTIONS, argv, lambda line: run(line, local))
     if options.keys() & {"json", "yaml"}:
-        from flurm.client.scontrol.documents import print_document
+        from flurm.client.scontrol.json_yaml import print_document
 
         return print_document(args, options, controller())
     name, *rest = args

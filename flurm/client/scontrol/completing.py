@@ -8,7 +8,7 @@ from collections.abc import Callable
 from flurm.bridge.times import format_full_duration
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.texts import format_time
+from flurm.client.formatting import format_time
 from protocol.constants import JobStateFlag, MessageType, ShowFlag
 from protocol.messages import JobInfoRequest, JobInfoResponse
 

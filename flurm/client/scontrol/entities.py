@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from flurm.client.choices import GRES_HELP_VALUES, gres_help_lines
+from flurm.client.abbreviations import Keyword
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.scontrol import kept_up, reservations, resize
+from flurm.client.option_help import GRES_HELP_VALUES, gres_help_lines
+from flurm.client.scontrol import reservations, resize, suspend_exclusions
 from flurm.client.scontrol.jobs import update_jobs
 from flurm.client.scontrol.update import parse_pairs, parse_update
 from flurm.client.scontrol.update_partition import parse_partition_update
-from flurm.client.shortened import Keyword
 from protocol.constants import MessageType
 from protocol.messages import (
     JobDescription,
@@ -65,7 +65,7 @@ def update(args: list[str], controller: Callable[[], ControllerClient], as_uid: 
     """Update the entity that the arguments name. With `as_uid`, root updates a job as that user."""
     if not args:
         raise CommandError("too few arguments for update keyword")
-    if exclusions := kept_up.build_requests(parse_pairs(args)):
+    if exclusions := suspend_exclusions.build_requests(parse_pairs(args)):
         for msg_type, record in exclusions:
             request_or_fail(controller(), msg_type, record, "slurm_update error")
         return 0

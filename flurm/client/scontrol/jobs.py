@@ -11,13 +11,13 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.client.abbreviations import Keyword
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_names import resolve_raw_job_id
 from flurm.client.jobs import is_finished, parse_task_ids, split_job_ids
+from flurm.client.raw_job_ids import resolve_raw_job_id
 from flurm.client.scontrol.pairs import single_arg_or_none
 from flurm.client.scontrol.update import UpdateRequest, empty_job_update
-from flurm.client.shortened import Keyword
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, parse_tasks
 from flurm.core.records.bits import bit_indexes
 from flurm.storage import trusted_paths

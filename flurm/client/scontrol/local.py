@@ -17,12 +17,12 @@ from typing import NamedTuple
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.texts import format_ctime, format_time, or_null
+from flurm.client.formatting import format_ctime, format_time, or_null
 from flurm.config import Config
-from flurm.config.own_names import find_local_nodes
+from flurm.config.hostnames import find_local_nodes
 from flurm.net import step_socket
-from flurm.node.daemon import flurmd_port
-from flurm.node.spec import StepKey
+from flurm.node.daemon_startup import flurmd_port
+from flurm.node.launch.spec import StepKey
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse, SlurmdStatus, SrunTimeout
 from protocol.step_socket import parse_socket_name

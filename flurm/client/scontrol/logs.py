@@ -11,7 +11,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.scontrol.entities import run_simple_rpc
 from flurm.client.scontrol.pairs import single_arg_or_none
-from flurm.config.show_fields import DEBUG_FLAGS
+from flurm.config.option_codes import DEBUG_FLAGS
 from protocol.constants import MessageType
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import SetDebugFlags, SetDebugLevel
@@ -86,7 +86,7 @@ def _send_to_daemons(
     """Send a request to `nodes`, or to the controller if there are none, and return 0."""
     if not nodes:
         return run_simple_rpc(controller, msg_type, record, error_prefix)
-    from flurm.client.steps.nodes import NodeClient
+    from flurm.client.steps.node_client import NodeClient
 
     responses = NodeClient(controller, nodes).request_all(msg_type, record)
     if failed := [

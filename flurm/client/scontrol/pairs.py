@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from flurm.client.abbreviations import lookup_keyword
 from flurm.client.errors import CommandError
-from flurm.client.shortened import lookup_keyword
-from flurm.config.cpu_binds import parse_cpu_bind
+from flurm.config.cpu_bind import parse_cpu_bind
 
 __all__ = [
     "Pair",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from flurm.client.abbreviations import lookup_keyword
 from flurm.client.errors import CommandError
-from flurm.client.shortened import lookup_keyword
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag, RebootFlag
 from protocol.messages import NodeUpdate, RebootRequest
 

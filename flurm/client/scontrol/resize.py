@@ -30,7 +30,7 @@ def write_scripts(change: JobDescription, controller: ControllerClient) -> int:
     if "SLURM_JOB_ID" not in os.environ or not job.isdecimal() or (change.min_nodes == NO_VAL and not change.req_nodes):
         return 0
     from flurm.client.steps.allocation import cpus_per_node, fetch_allocation
-    from flurm.node.environment import compress_counts
+    from flurm.node.launch.environment import compress_counts
 
     try:
         allocation = fetch_allocation(int(job), controller)

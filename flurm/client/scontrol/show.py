@@ -10,20 +10,20 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.client import clusters, federation
+from flurm.client import cluster_selection, federation
+from flurm.client.abbreviations import lookup_keyword, primary_keywords
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.hints import did_you_mean
-from flurm.client.job_names import resolve_raw_job_id
 from flurm.client.nodes import load_nodes, resolve_node_address
-from flurm.client.preemption import inherit_preempt_mode
-from flurm.client.scontrol import local, reservations, show_buffers, show_features
-from flurm.client.scontrol.show_cluster import format_node, format_partition, partitions_by_node
+from flurm.client.preempt_mode import inherit_preempt_mode
+from flurm.client.raw_job_ids import resolve_raw_job_id
+from flurm.client.scontrol import local, reservations, show_burst_buffers, show_license_topology
 from flurm.client.scontrol.show_config import config_lines
 from flurm.client.scontrol.show_job import format_job, format_step, threads_per_core
-from flurm.client.shortened import lookup_keyword, primary_keywords
-from flurm.client.squeue.chosen import JobSelector, parse_job_selectors, select_jobs
+from flurm.client.scontrol.show_node_partition import format_node, format_partition, partitions_by_node
 from flurm.client.squeue.fields import STEP_NAMES
+from flurm.client.squeue.filters import JobSelector, parse_job_selectors, select_jobs
 from flurm.client.text_files import decode_text_file
 from protocol.constants import NO_VAL, MessageType, ShowFlag
 from protocol.errno import Errno
@@ -117,7 +117,9 @@ def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: 
             selector.job_id, controller, flags, is_local=is_local, all_copies=all_copies
         )
     members = (
-        clusters.federation_members(controller) if clusters.wants_federation("scontrol", options, controller) else []
+        cluster_selection.federation_members(controller)
+        if cluster_selection.wants_federation("scontrol", options, controller)
+        else []
     )
     request, msg_type = JobInfoRequest(show_flags=flags), MessageType.REQUEST_JOB_INFO
     return federation.load_federated_jobs(
@@ -315,15 +317,15 @@ def _make_hostlist_handler(*, sort: bool) -> Callable[[str | None], int]:
 
 
 def _show_licenses(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
-    return show_features.show_licenses(target, controller(), one_line=settings.one_line)
+    return show_license_topology.show_licenses(target, controller(), one_line=settings.one_line)
 
 
 def _show_burst_buffers(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
-    return show_buffers.show_buffer_info(controller(), one_line=settings.one_line, verbose=settings.verbose)
+    return show_burst_buffers.show_buffer_info(controller(), one_line=settings.one_line, verbose=settings.verbose)
 
 
 def _show_topology(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
-    return show_features.show_topology(target, controller())
+    return show_license_topology.show_topology(target, controller())
 
 
 def _show_reservations(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
@@ -353,7 +355,7 @@ _ENTITIES: dict[str, Callable[[str | None, ShowOptions, ControllerFactory], int]
 }
 _VARIADIC_ENTITIES: dict[str, Callable[[list[str], ShowOptions, ControllerClient], int]] = {
     "as[soc_mgr] ca[che]": _show_assoc_mgr,
-    "bb[stat] dw[stat]": lambda args, settings, controller: show_buffers.show_bbstat(args, controller),
+    "bb[stat] dw[stat]": lambda args, settings, controller: show_burst_buffers.show_bbstat(args, controller),
 }
 """Entities that take any number of arguments."""
 ENTITIES = primary_keywords(_ENTITIES, _OFFLINE_ENTITIES, _VARIADIC_ENTITIES)

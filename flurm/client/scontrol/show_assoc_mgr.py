@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from flurm.client.accounting.asking import split_commas
+from flurm.client.accounting.connection import split_commas
 from flurm.client.accounting.table import match_keyword
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.preemption import format_preempt_mode
-from flurm.client.texts import or_null
-from flurm.core.records.case import ascii_lower
+from flurm.client.formatting import or_null
+from flurm.client.preempt_mode import format_preempt_mode
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ADMIN_LEVELS
 from protocol import messages as wire
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, AssocMgrFlag, MessageType

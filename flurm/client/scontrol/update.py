@@ -9,15 +9,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 
+from flurm.client.abbreviations import Keyword, lookup_keyword
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.reading import InvalidTimeError, parse_duration_min
-from flurm.client.job_fields.row import JobField, Update, UpdateRequest
+from flurm.client.job_fields.parsers import InvalidTimeError, parse_duration_min
+from flurm.client.job_fields.schema import JobField, Update, UpdateRequest
 from flurm.client.scontrol import reservations
 from flurm.client.scontrol.pairs import Pair, unsupported_key_error
 from flurm.client.scontrol.update_node import parse_node_update
 from flurm.client.scontrol.update_partition import parse_partition_update
-from flurm.client.shortened import Keyword, lookup_keyword
 from protocol.constants import NO_VAL, SELECT_CONS_TRES
 from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages import JobDescription, StepId, StepUpdate

@@ -14,7 +14,7 @@ from pathlib import Path
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import UsageError, flag, parse, with_arg
-from flurm.client.scrontab.table import parse_crontab
+from flurm.client.scrontab.parser import parse_crontab
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from flurm.client import clusters, texts
+from flurm.client import cluster_selection, formatting
 from flurm.client.connection import VERSION, ControllerClient
-from flurm.client.counted import RpcStats, format_time_with_epoch
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import JSON_YAML_OPTIONS, UsageError, flag, parse, with_arg
+from flurm.client.rpc_stats import RpcStats, format_time_with_epoch
 from protocol.codec import message_name
 from protocol.constants import MessageType, StatsCommand
 from protocol.messages import StatsRequest, StatsResponse
@@ -42,13 +42,13 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     if operands:
         raise UsageError(f"sdiag: error: Unknown arguments: {' '.join(operands)}")
     options = dict(parsed)
-    client = clusters.single_cluster("sdiag", options, controller)()
+    client = cluster_selection.single_cluster("sdiag", options, controller)()
     if [name for name, _ in parsed if name in ("all", "reset")][-1:] == ["reset"]:
         _request_stats(client, StatsCommand.RESET, "slurm_reset_statistics")
         print("Reset scheduling statistics")
         return 0
     if options.keys() & {"json", "yaml"}:
-        from flurm.client.documents import StructuredPrinter
+        from flurm.client.structured_output import StructuredPrinter
 
         return StructuredPrinter("sdiag", options, client).print_resource("diag/")
     stats = _request_stats(client, StatsCommand.GET, "slurm_get_statistics")
@@ -135,7 +135,7 @@ def _rpc_lines(stats: StatsResponse, sort_key: SortKey) -> Iterator[str]:
         yield f"\t{_rpc_name(rpc.key):40}({rpc.key:5}) {rpc}"
     yield "\nRemote Procedure Call statistics by user"
     for rpc in sorted(map(RpcStats, stats.rpc_user_id, stats.rpc_user_cnt, stats.rpc_user_time), key=sort_key):
-        yield f"\t{texts.user_name(rpc.key):16}({rpc.key:8}) {rpc}"
+        yield f"\t{formatting.user_name(rpc.key):16}({rpc.key:8}) {rpc}"
     yield "\nPending RPC statistics"
     if not stats.rpc_queue_type_id:
         yield "\tNo pending RPCs"

@@ -9,10 +9,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from flurm.client import clusters, federation, name_lists
+from flurm.client import cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.layout import (
+from flurm.client.format_strings import (
     Column,
     all_columns,
     parse_long_format,
@@ -21,15 +21,15 @@ from flurm.client.layout import (
     render,
     required_version,
 )
-from flurm.client.name_lists import HelpList
+from flurm.client.formatting import format_ctime
+from flurm.client.help_lists import HelpList
 from flurm.client.nodes import load_nodes
 from flurm.client.options import flag, parse, shows_all, with_arg
-from flurm.client.preemption import inherit_preempt_mode
-from flurm.client.sinfo.alike import node_group_key, partition_group_key
-from flurm.client.sinfo.chosen import STATE_NAMES, SinfoRequest, build_request
+from flurm.client.preempt_mode import inherit_preempt_mode
 from flurm.client.sinfo.fields import FIELDS_BY_LETTER, FIELDS_BY_NAME
+from flurm.client.sinfo.filters import STATE_NAMES, SinfoRequest, build_request
+from flurm.client.sinfo.group_keys import node_group_key, partition_group_key
 from flurm.client.sinfo.groups import NodeGroup, group_nodes, sort_groups
-from flurm.client.texts import format_ctime
 from protocol.constants import MessageType, ShowFlag
 from protocol.messages import (
     NodeInfo,
@@ -54,7 +54,7 @@ OPTIONS = (
     with_arg("Format", "O", "Format"),
     flag("future", "F"),
     flag("help", ""),
-    *name_lists.help_list_options(_HELP_LISTS),
+    *help_lists.help_list_options(_HELP_LISTS),
     flag("hide", ""),
     with_arg("iterate", "i"),
     flag("json", ""),
@@ -105,12 +105,12 @@ _FORMAT_ERROR_PREFIX = "Invalid node format specification"
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run sinfo and return the exit status."""
     request = parse_request(argv)
-    if name_lists.print_if_requested(_HELP_LISTS, request.options):
+    if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
     while True:
-        if clients := clusters.requested_clusters("sinfo", request.options, controller):
+        if clients := cluster_selection.requested_clusters("sinfo", request.options, controller):
             header = not any(map(request.has, ("noheader", "json", "yaml")))
-            status = clusters.show_each_cluster(clients, partial(_show, request, is_named=True), header=header)
+            status = cluster_selection.show_each_cluster(clients, partial(_show, request, is_named=True), header=header)
         else:
             _show(request, controller())
             status = 0
@@ -153,8 +153,8 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
         flags |= ShowFlag.FUTURE
     if any(map(request.has, ("Format", "json", "yaml"))):  # These may show GresUsed.
         flags |= ShowFlag.DETAIL
-    is_federated = clusters.wants_federation("sinfo", request.options, controller)
-    members = clusters.federation_members(controller) if is_federated else []
+    is_federated = cluster_selection.wants_federation("sinfo", request.options, controller)
+    members = cluster_selection.federation_members(controller) if is_federated else []
     columns = _parse_columns(request, "", lambda _: None)
     needs_preempt_mode = any(item.field and item.field.header == "PREEMPT_MODE" for item in columns)
     for item in members or [controller]:
@@ -167,7 +167,7 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
     except RpcError as error:
         raise CommandError(f"slurm_load_partitions: {error}") from error
     if request.has("json") or request.has("yaml"):
-        from flurm.client.json_out import nodes_document, print_document
+        from flurm.client.legacy_json import nodes_document, print_document
 
         partitions, nodes = results[0][1]
         print_document(nodes_document(nodes, partitions), as_yaml=request.has("yaml"))

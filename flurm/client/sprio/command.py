@@ -8,15 +8,15 @@ from collections.abc import Callable, Mapping
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge import users
-from flurm.client import clusters, federation, name_lists, texts
+from flurm.bridge import name_service
+from flurm.client import cluster_selection, federation, formatting, help_lists
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import split_commas
+from flurm.client.accounting.connection import split_commas
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_names import resolve_raw_job_id
-from flurm.client.layout import FormatField, parse_short_format, render
+from flurm.client.format_strings import FormatField, parse_short_format, render
 from flurm.client.options import UsageError, flag, optional_arg, parse, with_arg
+from flurm.client.raw_job_ids import resolve_raw_job_id
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.messages import LastUpdate, PriorityFactorsRequest, PriorityFactorsResponse
 from protocol.messages.stats import PriorityFactors
@@ -34,14 +34,14 @@ _HEADINGS = {
     "S": "SITE", "N": "NICE", "T": "TRES", "t": "TRES", "o": "ACCOUNT", "n": "QOSNAME",
     **{item: title for letter, (title, _) in _FACTORS.items() for item in (letter, letter.lower())},
 }  # fmt: skip
-_HELP_LISTS = (name_lists.HelpList("helpformat", [f"%{item}" for item in sorted(_HEADINGS, key=str.lower)], 8, 5),)
+_HELP_LISTS = (help_lists.HelpList("helpformat", [f"%{item}" for item in sorted(_HEADINGS, key=str.lower)], 8, 5),)
 OPTIONS = (
     with_arg("clusters", "M", "clusters", "cluster"),
     flag("federation"),
     flag("local"),
     flag("sibling"),
     with_arg("format", "o"),
-    *name_lists.help_list_options(_HELP_LISTS),
+    *help_lists.help_list_options(_HELP_LISTS),
     optional_arg("jobs", "j"),
     flag("long", "l"),
     flag("noheader", "h"),
@@ -58,16 +58,18 @@ _LONG_FORMAT = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Print one line per job and partition, or the weights, and return the exit status."""
     parsed, operands = parse("sprio", OPTIONS, argv)
-    if name_lists.print_if_requested(_HELP_LISTS, dict(parsed)):
+    if help_lists.print_if_requested(_HELP_LISTS, dict(parsed)):
         return 0
     job_options = [("jobs", operands.pop(0)) for item in parsed if item == ("jobs", None) and operands]
     parsed = [item for item in parsed if item != ("jobs", None)] + job_options
     if operands:
         raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; use -j to select jobs")
     options = table.collect_options(parsed, "jobs", "partition", "user")
-    if unknown_user := next((item for item in split_commas(options.get("user")) if users.uid_of(item) is None), None):
+    if unknown_user := next(
+        (item for item in split_commas(options.get("user")) if name_service.uid_of(item) is None), None
+    ):
         raise CommandError(f"sprio: error: Invalid user: {unknown_user}")
-    client = clusters.single_cluster("sprio", options, controller)()
+    client = cluster_selection.single_cluster("sprio", options, controller)()
     if "jobs" in options:
         options["jobs"] = ",".join(_resolve_job_id(item, client) for item in split_commas(options["jobs"]))
     try:
@@ -108,7 +110,11 @@ def _resolve_job_id(name: str, controller: ControllerClient) -> str:
 
 def _load_factors(controller: ControllerClient, options: Mapping[str, str | None]) -> list[tuple[str, Row]]:
     """Fetch (cluster, factors) pairs, keeping only a federated job's first copy without --sibling."""
-    members = clusters.federation_members(controller) if clusters.wants_federation("sprio", options, controller) else []
+    members = (
+        cluster_selection.federation_members(controller)
+        if cluster_selection.wants_federation("sprio", options, controller)
+        else []
+    )
     for client in members or [controller] if _needs_account_or_qos(options) else ():
         client.prefer_version(Version.V23_11)
     request, msg_type = PriorityFactorsRequest(), MessageType.REQUEST_PRIORITY_FACTORS
@@ -175,7 +181,7 @@ def _values_by_letter(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
         item for item in zip(factors.tres_names, factors.priority_tres, factors.tres_weights, strict=False) if item[1]
     ]
     return values | {
-        "i": row.job_id, "r": row.partition, "u": texts.user_name(row.user_id), "uid": row.user_id,
+        "i": row.job_id, "r": row.partition, "u": formatting.user_name(row.user_id), "uid": row.user_id,
         "o": row.account or "", "n": row.qos or "", "S": site, "N": nice, "Y": total, "y": total / 0xFFFFFFFF,
         "T": ",".join(f"{name}={value:.0f}" for name, value, _ in tres),
         "t": ",".join(f"{name}={value / weight:.2f}" for name, value, weight in tres),

@@ -12,25 +12,25 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from flurm.bridge.states import JOB_STATE_NAMES
+from flurm.bridge.state_names import JOB_STATE_NAMES
 from flurm.bridge.times import parse_seconds
-from flurm.client import clusters, federation, name_lists
+from flurm.client import cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.format_strings import (
+    Column,
+    FormatField,
+    parse_long_format,
+    parse_short_format,
+    render,
+    required_version,
+)
+from flurm.client.formatting import format_ctime
+from flurm.client.help_lists import HelpList
 from flurm.client.jobs import is_pending
-from flurm.client.layout import Column, FormatField, parse_long_format, parse_short_format, render, required_version
-from flurm.client.name_lists import HelpList
 from flurm.client.nodes import load_nodes
 from flurm.client.options import ParsedOptions, flag, optional_arg, parse, shows_all, with_arg
 from flurm.client.squeue.arrays import expand_arrays, merge_pending_tasks
-from flurm.client.squeue.chosen import (
-    ALL_STATES,
-    JobFilter,
-    JobSelector,
-    parse_job_selectors,
-    parse_states,
-    parse_users,
-)
 from flurm.client.squeue.fields import (
     JOB_FIELDS_BY_LETTER,
     JOB_FIELDS_BY_NAME,
@@ -39,9 +39,16 @@ from flurm.client.squeue.fields import (
     STEP_NAMES,
     FormatContext,
 )
-from flurm.client.squeue.order import sort_jobs, sort_latest_first, sort_steps
-from flurm.client.texts import format_ctime
-from flurm.core.records.case import ascii_lower
+from flurm.client.squeue.filters import (
+    ALL_STATES,
+    JobFilter,
+    JobSelector,
+    parse_job_selectors,
+    parse_states,
+    parse_users,
+)
+from flurm.client.squeue.sorting import sort_jobs, sort_latest_first, sort_steps
+from flurm.core.records.name_case import ascii_lower
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, sort_hostnames
@@ -74,7 +81,7 @@ OPTIONS = (
     with_arg("format", "o"),
     with_arg("Format", "O", "Format"),
     flag("help", ""),
-    *name_lists.help_list_options(_HELP_LISTS),
+    *help_lists.help_list_options(_HELP_LISTS),
     flag("hide", ""),
     with_arg("iterate", "i"),
     optional_arg("jobs", "j", "jobs", "job"),
@@ -152,13 +159,13 @@ class SqueueRequest(msgspec.Struct):
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run squeue and return the exit status."""
     request = parse_request(argv)
-    if name_lists.print_if_requested(_HELP_LISTS, request.options):
+    if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
     period_s = request.value("iterate")
     while True:
-        if clients := clusters.requested_clusters("squeue", request.options, controller):
+        if clients := cluster_selection.requested_clusters("squeue", request.options, controller):
             is_text = not (request.has("json") or request.has("yaml"))
-            status = clusters.show_each_cluster(
+            status = cluster_selection.show_each_cluster(
                 clients, partial(_show, request, is_named=True), header=request.header and is_text
             )
         else:
@@ -252,13 +259,13 @@ def _parse_step_ids(text: str) -> list[JobSelector]:
 def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: bool = False) -> None:
     """Query one cluster or its federation and print the listing. `is_named` means that -M selected it."""
     view = FormatContext(time.time(), keeps_units=request.has("noconvert"))
-    is_federated = clusters.wants_federation("squeue", request.options, controller)
-    members = (clusters.federation_members(controller) if is_federated else None) or [controller]
+    is_federated = cluster_selection.wants_federation("squeue", request.options, controller)
+    members = (cluster_selection.federation_members(controller) if is_federated else None) or [controller]
     if request.filter.nodes is not None and not members[1:]:
         nodes = _resolve_node_names(request.filter.nodes, controller, must_exist=not is_named)
         request = replace(request, filter=replace(request.filter, nodes=nodes))
     if request.value("json") or request.value("yaml"):
-        from flurm.client.documents import StructuredPrinter
+        from flurm.client.structured_output import StructuredPrinter
 
         printer = StructuredPrinter("squeue", request.options, controller)
         is_all = request.has("all") or request.filter.selectors is not None
@@ -268,7 +275,7 @@ def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: boo
             raise CommandError("", status)
         return
     if request.has("json") or request.has("yaml"):
-        from flurm.client.json_out import jobs_document, print_document
+        from flurm.client.legacy_json import jobs_document, print_document
 
         unfiltered = SqueueRequest({"all": None, "details": None}, JobFilter())
         with_ended = replace(request.filter, states=request.filter.states or [ALL_STATES])
@@ -317,7 +324,7 @@ def build_job_table(
 
 def _with_expanded_paths(job: JobInfo) -> JobInfo:
     """Return the job with the filename patterns of its streams expanded."""
-    from flurm.client.job_files import expand_job_path
+    from flurm.client.output_paths import expand_job_path
 
     patterns = {name: getattr(job, name) for name in ("std_in", "std_err") if getattr(job, name)}
     files = {

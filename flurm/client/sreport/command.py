@@ -6,13 +6,13 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import NamedTuple
 
-from flurm.client import clusters, prompt, texts
+from flurm.client import cluster_selection, formatting, prompt
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import open_accounting
+from flurm.client.accounting.connection import open_accounting
 from flurm.client.connection import ControllerClient
 from flurm.client.options import flag, parse, with_arg
-from flurm.client.sreport import sizes
-from flurm.client.sreport.question import ReportQuery, Row
+from flurm.client.sreport import job_sizes
+from flurm.client.sreport.query import ReportQuery, Row
 from flurm.client.sreport.usage import TIME_CATEGORIES, UsageReports
 
 __all__ = ["OPTIONS", "VOCABULARY", "run"]
@@ -85,7 +85,7 @@ def _job_report_builder(
     """Return a builder for a job size report whose name column has the given title and width."""
 
     def build(query: ReportQuery) -> ReportTable:
-        report = sizes.JobSizeReport(query, by_account=by_account, by_wckey=by_wckey)
+        report = job_sizes.JobSizeReport(query, by_account=by_account, by_wckey=by_wckey)
         names = [table.Column(*spec, itemgetter(spec[0])) for spec in (("Cluster", 9), (title, width))]
         notes = [f"TRES type is {query.client.tres[query.tres_ids[0]]}"] * query.has_explicit_tres
         counts_jobs = "printjobcount" in query.params
@@ -115,11 +115,11 @@ REPORTS = {
             UsageReports.by_wckey, "cluster,wckey,login,proper")),
     },
     "job": {
-        "SizesByAccount": ReportSpec("Job Sizes", sizes.KEYWORDS,
+        "SizesByAccount": ReportSpec("Job Sizes", job_sizes.KEYWORDS,
                                      _job_report_builder("Account", 9, by_account=True, by_wckey=False)),
-        "SizesByWCKey": ReportSpec("Job Sizes by Wckey", sizes.KEYWORDS,
+        "SizesByWCKey": ReportSpec("Job Sizes by Wckey", job_sizes.KEYWORDS,
                                    _job_report_builder("Wckey", 9, by_account=False, by_wckey=True)),
-        "SizesByAccountAndWCKey": ReportSpec("Job Sizes", sizes.KEYWORDS, _job_report_builder(
+        "SizesByAccountAndWCKey": ReportSpec("Job Sizes", job_sizes.KEYWORDS, _job_report_builder(
             "Account", -20, by_account=True, by_wckey=True)),
     },
     "reservation": {
@@ -143,13 +143,13 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     with open_accounting("sreport", controller()) as client:
         reports = table.match_keyword(_REPORT_ALIASES.get(area.lower(), area), REPORTS, "report")
         spec = table.match_keyword(_REPORT_ALIASES.get(name.lower(), name), reports, "report")
-        is_federated = clusters.wants_federation("sreport", options, controller())
+        is_federated = cluster_selection.wants_federation("sreport", options, controller())
         query = ReportQuery(
             client, options, args[2:], spec.keywords.split(), client.federation() if is_federated else None
         )
         title, report = spec.title.format(query.get_count("topcount", 10)), spec.build(query)
     if "noheader" not in options:
-        span = f"{texts.format_time(query.start_s)} - {texts.format_time(query.end_s - 1)}"
+        span = f"{formatting.format_time(query.start_s)} - {formatting.format_time(query.end_s - 1)}"
         length = f" ({query.end_s - query.start_s} secs)" * spec.shows_duration
         print(_RULE, f"{title} {span}{length}", *report.notes, _RULE, sep="\n")
     table.print_table(report.columns, report.rows, options)

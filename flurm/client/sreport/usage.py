@@ -11,10 +11,10 @@ from operator import itemgetter
 from typing import Any
 
 from flurm.bridge.times import format_full_duration
-from flurm.client import texts
+from flurm.client import formatting
 from flurm.client.accounting.tree import walk_tree
 from flurm.client.scontrol.reservations import format_reservation_flags
-from flurm.client.sreport.question import ReportQuery, Row
+from flurm.client.sreport.query import ReportQuery, Row
 from flurm.client.sreport.units import UsageAmount
 from flurm.core.records.registry import ENERGY
 from protocol import messages as wire
@@ -122,8 +122,8 @@ class UsageReports:
         totals = {"": (total_s := length_s * tres.count)}
         return {
             "Cluster": reservation.cluster, "Name": reservation.name,
-            "Start": texts.format_time(reservation.time_start),
-            "End": texts.format_time(reservation.time_end), "TRES Name": self._client.tres.get(tres.id),
+            "Start": formatting.format_time(reservation.time_start),
+            "End": formatting.format_time(reservation.time_end), "TRES Name": self._client.tres.get(tres.id),
             "Allocated": UsageAmount(tres.alloc_secs, totals),
             "Idle": UsageAmount(max(0, total_s - tres.alloc_secs), totals),
             "Nodes": reservation.nodes, "Associations": (reservation.assocs or "").strip(","), "Id": reservation.id,

@@ -15,27 +15,27 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.client import clusters, plugins
+from flurm.client import cluster_selection, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
 from flurm.client.sbatch.command import run_test_only
 from flurm.client.sbatch.options import options_from_env
-from flurm.client.srun import launch, mpi, parts, step, whole
-from flurm.client.srun.files import TaskRange
-from flurm.client.srun.heir import Shepherd
+from flurm.client.srun import het_components, het_layout, launch, mpi, step
+from flurm.client.srun.het_components import StepComponent
+from flurm.client.srun.launcher import ComponentLauncher
+from flurm.client.srun.monitor import FORWARDED_SIGNALS, ComponentTasks, StepMonitor, TerminationPolicy
 from flurm.client.srun.options import OPTIONS, effective_options
-from flurm.client.srun.parts import StepComponent
-from flurm.client.srun.ready import ComponentLauncher
-from flurm.client.srun.watch import FORWARDED_SIGNALS, ComponentTasks, StepMonitor, TerminationPolicy
-from flurm.client.steps import allocation, ends, groups, terminal
-from flurm.client.steps.asking import build_interactive_job, int_option
+from flurm.client.srun.redirection import TaskRange
+from flurm.client.srun.shepherd import Shepherd
+from flurm.client.steps import allocation, het_environment, terminal, wait_statuses
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import make_step_id
-from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.job_options import build_interactive_job, int_option
+from flurm.client.steps.node_client import NodeClient
+from flurm.client.steps.step_ids import make_step_id
 from flurm.client.steps.streams import start_stdin_forwarding
-from flurm.client.steps.voice import CommandLog
-from flurm.node.launch_tasks import step_variables
-from flurm.threads import background_thread
+from flurm.node.launch.launch_tasks import step_variables
+from flurm.util.threads import background_thread
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, OpenMode
 from protocol.hostlist import expand
@@ -50,11 +50,11 @@ _SBATCH_ENV_VARS = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "S
 @exit_status_overrides()
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run srun and return the exit status of the tasks."""
-    segments = parts.parse_segments(argv)
+    segments = het_components.parse_segments(argv)
     parsed = [item for component in segments for item in component.parsed]
     plugins.active_hooks().apply_options(parsed)
     log = CommandLog("srun", "quiet" in dict(parsed), "verbose" in dict(parsed + options_from_env(os.environ, OPTIONS)))
-    segments = parts.propagate_step_options(segments, log)
+    segments = het_components.propagate_step_options(segments, log)
     options = effective_options(segments[0].parsed)
     if options.get("mpi") == "list":
         print("MPI plugin types are...", *mpi.PLUGINS, sep="\n\t")
@@ -63,14 +63,14 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         raise CommandError("srun: fatal: No command given to execute.")
     client, job_id, allocs = None, 0, []
     if "jobid" in options:
-        client = clusters.allocation_cluster(dict(parsed), controller)
-        job_id = parts.resolve_jobid_option(options, client, log)
-        allocs = parts.fetch_allocations(job_id, segments, client, log)
+        client = cluster_selection.allocation_cluster(dict(parsed), controller)
+        job_id = het_components.resolve_jobid_option(options, client, log)
+        allocs = het_components.fetch_allocations(job_id, segments, client, log)
     pack_nodes = client is not None and "cr_pack_nodes" in client.config.select_type_parameters.lower()
     components = (
-        parts.for_existing_job(segments, allocs, job_id, log, pack_nodes=pack_nodes)
+        het_components.for_existing_job(segments, allocs, job_id, log, pack_nodes=pack_nodes)
         if allocs
-        else parts.for_new_job(segments, log)
+        else het_components.for_new_job(segments, log)
     )
     jobs = []
     for component in components:
@@ -83,13 +83,13 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         jobs.append(job := build_interactive_job(component.options, name, argv, log))
         if components[1:] and not job.open_mode:  # Components may share an output file.
             job.open_mode = OpenMode.APPEND
-    client = client or clusters.choose_cluster(
-        "srun", clusters.requested_clusters("srun", options, controller), jobs, controller
+    client = client or cluster_selection.choose_cluster(
+        "srun", cluster_selection.requested_clusters("srun", options, controller), jobs, controller
     )
     if "test_only" in options:
         return max(run_test_only(job, client, "srun", is_component=len(jobs) > 1) for job in jobs)
     srun = _Srun(components, jobs, client, log)
-    return ends.exit_status(srun.run_in_existing_job(allocs, job_id) if allocs else srun.run_in_new_job())
+    return wait_statuses.exit_status(srun.run_in_existing_job(allocs, job_id) if allocs else srun.run_in_new_job())
 
 
 class _Srun:
@@ -184,7 +184,7 @@ class _Srun:
         requests: list[wire.LaunchTasks] = []
         try:
             layouts = self._create_components(create_requests, programs, nodes.version, requests)
-            layout = whole.merge_layouts(layouts)
+            layout = het_layout.merge_layouts(layouts)
             mpi.check_layout(self._mpi, layout, self._log)
             launchers = self._prepare_launchers(requests, layouts, allocs, job_id)
         except CommandError:  # No node knows about the step, so none would report its completion.
@@ -193,7 +193,7 @@ class _Srun:
                 self._controller.request(MessageType.REQUEST_STEP_COMPLETE, completion)
             raise
         if requests[1:]:
-            whole.set_het_offsets(requests, layout, allocs[0].job_id if allocs[1:] else NO_VAL)
+            het_layout.set_het_offsets(requests, layout, allocs[0].job_id if allocs[1:] else NO_VAL)
         for part_launcher in launchers:
             part_launcher.run_script("prolog")
         wait_status = self._launch_and_wait(launchers, layouts, nodes.subset(expand(layout.node_list)))
@@ -242,15 +242,17 @@ class _Srun:
             changes |= plugins.active_hooks().before_launch(request, [arg or "" for arg in request.argv])
         extra_env = dict.fromkeys(("SLURM_JOB_ID", "SLURM_JOBID"), str(job_id))
         if layouts[1:]:
-            extra_env |= whole.combined_job_env(layouts, [allocs[component.group] for component in self._components])
+            extra_env |= het_layout.combined_job_env(
+                layouts, [allocs[component.group] for component in self._components]
+            )
         if allocs[1:] and "jobid" not in self._options:
             extra_env = (
-                groups.merge_components([allocation.allocation_env(item, self._controller) for item in allocs])
+                het_environment.merge_components([allocation.allocation_env(item, self._controller) for item in allocs])
                 | extra_env
             )
-        launchers, layout = [], whole.merge_layouts(layouts)
+        launchers, layout = [], het_layout.merge_layouts(layouts)
         for component, job, request, first_task in zip(
-            self._components, self._jobs, requests, whole.task_offsets(layouts), strict=True
+            self._components, self._jobs, requests, het_layout.task_offsets(layouts), strict=True
         ):
             # A shell in a new job passes its distribution to all later steps, so export only an explicitly requested
             # one.
@@ -274,7 +276,7 @@ class _Srun:
         """Return the variables selected by --export, plus those that describe the job."""
         exported = dict(entry.split("=", 1) for entry in job.environment if entry)
         env = {name: value for name, value in exported.items() if name not in _SBATCH_ENV_VARS}
-        env = groups.task_env(env, os.environ, component.variables)
+        env = het_environment.task_env(env, os.environ, component.variables)
         env |= allocation.allocation_env(alloc, self._controller) | launch.binding_env(job)
         env |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
         if "jobid" in component.options:
@@ -293,7 +295,7 @@ class _Srun:
         mpi_step_id = (
             first.step_id if first.het_job_id == NO_VAL else make_step_id(first.het_job_id, first.step_id.step_id)
         )
-        extra_env = mpi.prepare(self._mpi, mpi_step_id, whole.merge_layouts(layouts), nodes, self._config)
+        extra_env = mpi.prepare(self._mpi, mpi_step_id, het_layout.merge_layouts(layouts), nodes, self._config)
         has_window = "pty" in self._options
         window = (
             terminal.WindowSizeServer(self._config, terminal.pty_fd(self._options, self._log)) if has_window else None

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from flurm.client.job_fields.gpus import count_gpus
-from flurm.client.job_fields.layout import parse_node_shape, split_bind_spec
+from flurm.client.job_fields.task_layout import parse_node_shape, split_bind_spec
 from flurm.client.sbatch.request import Options
-from flurm.client.steps.asking import int_option
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.steps.job_options import int_option
 from flurm.client.text_files import decode_text_file
-from flurm.config.cpu_binds import with_default_binding
-from flurm.node.launch_tasks import build_launch_tasks
-from flurm.node.multi_prog import multi_prog_command, multi_prog_task_count
+from flurm.config.cpu_bind import with_default_binding
+from flurm.node.launch.launch_tasks import build_launch_tasks
+from flurm.node.launch.multi_prog import multi_prog_command, multi_prog_task_count
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag, MemBind
 from protocol.versions import Version

@@ -1,6 +1,6 @@
 """srun's role in MPI process wire-up.
 
-With PMI-2, srun collects each node's key-value pairs at a fence and broadcasts them to all nodes (`flurm.node.pmi`).
+With PMI-2, srun collects each node's key-value pairs at a fence and broadcasts them to all nodes (`flurm.node.stepd.pmi`).
 With PMIx, the nodes exchange them directly.
 """
 
@@ -12,12 +12,12 @@ import threading
 import time
 from itertools import groupby
 
-from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.diagnostics import CommandLog
+from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.ports import listen
-from flurm.client.steps.voice import CommandLog
 from flurm.config import Config
 from flurm.net.rpc import receive
-from flurm.node.pmi import MAX_KVS_BYTES
+from flurm.node.stepd.pmi import MAX_KVS_BYTES
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.hostlist import expand

@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
 from flurm.client.job_fields.gpus import count_gpus, gres_gpu_entries
-from flurm.client.job_fields.layout import is_arbitrary
+from flurm.client.job_fields.task_layout import is_arbitrary
 from flurm.client.options import ParsedOptions, flag, optional_arg, with_arg
 from flurm.client.sbatch.options import collect_options, inherited_options, options_from_env, resolve_options
 from flurm.client.sbatch.request import Options
-from flurm.client.steps.asking import build_option_table
+from flurm.client.steps.job_options import build_option_table
 from protocol.hostlist import HostlistError, expand
 
 __all__ = ["OPTIONS", "STEP_WIDE_OPTIONS", "effective_options", "inherit_cpus_per_task"]

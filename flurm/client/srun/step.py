@@ -10,13 +10,13 @@ from collections.abc import Collection, Sequence
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_fields.layout import NO_PACK, is_arbitrary
+from flurm.client.job_fields.task_layout import NO_PACK, is_arbitrary
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.allocation import OUTAGE_TIMEOUT_S, TERMINATING_SIGNALS, cpus_per_node
-from flurm.client.steps.asking import int_option
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import make_step_id
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.job_options import int_option
+from flurm.client.steps.step_ids import make_step_id
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, JobFlag, MessageType, StepFlag, TaskDistribution
 from protocol.errno import Errno

@@ -6,10 +6,10 @@ import os
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from flurm.bridge.users import uid_of
-from flurm.client import clusters, name_lists, texts
+from flurm.bridge.name_service import uid_of
+from flurm.client import cluster_selection, formatting, help_lists
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import split_commas
+from flurm.client.accounting.connection import split_commas
 from flurm.client.accounting.table import Column
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -87,12 +87,12 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
             f"sshare: error: Unknown arguments: {' '.join(operands)}; use -u to select users and -A to select accounts"
         )
     options = table.collect_options(parsed, "users", "accounts", "format")
-    if name_lists.print_if_requested([table.help_format_list(_build_columns(SharesResponse()), 17)], options):
+    if help_lists.print_if_requested([table.help_format_list(_build_columns(SharesResponse()), 17)], options):
         return 0
     if "accounts" in options and not split_commas(options["accounts"]):
         raise CommandError("sshare: error: --accounts requires at least one account name")
-    if clients := clusters.requested_clusters("sshare", options, controller):
-        return clusters.show_each_cluster(
+    if clients := cluster_selection.requested_clusters("sshare", options, controller):
+        return cluster_selection.show_each_cluster(
             clients, partial(_show, options), header=not options.keys() & {"json", "yaml"}
         )
     return _show(options, controller())
@@ -103,10 +103,12 @@ def _is_uid(text: str) -> bool:
 
 
 def _show(options: dict[str, str | None], controller: ControllerClient) -> int:
-    requested = [texts.user_name(int(user)) if _is_uid(user) else user for user in split_commas(options.get("users"))]
-    users = requested or (None if "all" in options else [texts.user_name(os.getuid())])
+    requested = [
+        formatting.user_name(int(user)) if _is_uid(user) else user for user in split_commas(options.get("users"))
+    ]
+    users = requested or (None if "all" in options else [formatting.user_name(os.getuid())])
     if options.keys() & {"json", "yaml"}:
-        from flurm.client.documents import StructuredPrinter
+        from flurm.client.structured_output import StructuredPrinter
 
         query = {"users": users, "accounts": options.get("accounts")}
         return StructuredPrinter("sshare", options, controller).print_resource("shares", query)

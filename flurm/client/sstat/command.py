@@ -9,20 +9,20 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from flurm.accounting import measured
-from flurm.client import federation, name_lists
+from flurm.accounting import step_usage
+from flurm.client import federation, help_lists
 from flurm.client.accounting import table
-from flurm.client.accounting.amounts import format_size, parse_display_unit
-from flurm.client.accounting.asking import split_commas
-from flurm.client.accounting.measured import CPU_FREQ_COLUMNS, USAGE_COLUMNS, disk_columns
+from flurm.client.accounting.connection import split_commas
 from flurm.client.accounting.table import Column
+from flurm.client.accounting.units import format_size, parse_display_unit
+from flurm.client.accounting.usage_columns import CPU_FREQ_COLUMNS, USAGE_COLUMNS, disk_columns
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import flag, parse, with_arg
-from flurm.client.steps.names import format_step_id, make_step_id, parse_selected_step
-from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.node_client import NodeClient
+from flurm.client.steps.step_ids import format_step_id, make_step_id, parse_selected_step
 from flurm.core.records.registry import STANDARD_TRES
-from flurm.core.records.used import NO_USAGE
+from flurm.core.records.step_usage import NO_USAGE
 from protocol import hostlist
 from protocol import messages as wire
 from protocol.constants import MAX_NORMAL_STEP, NO_VAL, MessageType, ShowFlag
@@ -77,7 +77,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Print one line per step, or per node with --pidformat, and return the exit status."""
     parsed, operands = parse("sstat", OPTIONS, argv)
     options = table.collect_options(parsed)
-    if name_lists.print_if_requested([table.help_format_list(COLUMNS)], options):
+    if help_lists.print_if_requested([table.help_format_list(COLUMNS)], options):
         return 0
     formats = [_PID_FORMAT if name == "pidformat" else text for name, text in parsed if name in ("pidformat", "format")]
     try:
@@ -151,7 +151,7 @@ def _fetch_node_stats(step: wire.StepInfo, controller: ControllerClient) -> dict
 
 def _aggregate_stats(step: wire.StepInfo, responses: list[wire.StepStat]) -> wire.DbStep:
     tasks = sum(stat.num_tasks for stat in responses)
-    used = measured.to_wire(sum((measured.from_wire(stat.jobacct) for stat in responses), NO_USAGE))
+    used = step_usage.to_wire(sum((step_usage.from_wire(stat.jobacct) for stat in responses), NO_USAGE))
     used.act_cpufreq = sum(stat.jobacct.act_cpufreq for stat in responses)
     return wire.DbStep(
         step_id=step.step_id,
@@ -160,7 +160,7 @@ def _aggregate_stats(step: wire.StepInfo, responses: list[wire.StepStat]) -> wir
         req_cpufreq_min=step.cpu_freq_min,
         req_cpufreq_max=step.cpu_freq_max,
         req_cpufreq_gov=step.cpu_freq_gov,
-        stats=measured.to_step_stats(used, tasks),
+        stats=step_usage.to_step_stats(used, tasks),
     )
 
 

@@ -10,14 +10,14 @@ from functools import partial
 
 import msgspec
 
-from flurm.client import busy, clusters, federation
+from flurm.client import cluster_selection, federation, submit_retry
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.steps import x11
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.voice import CommandLog
-from flurm.core.records.case import ascii_lower
-from flurm.node.environment import compress_counts, expand_counts
+from flurm.core.records.name_case import ascii_lower
+from flurm.node.launch.environment import compress_counts, expand_counts
 from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
 from protocol.errno import Errno, errno_text
@@ -62,10 +62,10 @@ def allocate(
     requests = [
         msgspec.structs.replace(job, environment=[], immediate=int(timeout_s == 1), **callback_fields) for job in jobs
     ]
-    alloc = busy.retry_while_busy(
+    alloc = submit_retry.retry_while_busy(
         partial(_request_allocation, requests, controller),
         log.error,
-        0 if timeout_s == 1 else min(timeout_s or busy.TIMEOUT_S, busy.TIMEOUT_S),
+        0 if timeout_s == 1 else min(timeout_s or submit_retry.TIMEOUT_S, submit_retry.TIMEOUT_S),
         partial(_sleep_interruptibly, inbox),
     )
     log.info(alloc.job_submit_user_msg)
@@ -182,7 +182,7 @@ def allocation_env(alloc: wire.Allocation, controller: ControllerClient) -> dict
         memory: alloc.pn_min_memory & ~MEM_PER_CPU,
     }  # fmt: skip
     if controller.is_remote:
-        values["WORKING_CLUSTER"] = clusters.format_working_cluster(controller)
+        values["WORKING_CLUSTER"] = cluster_selection.format_working_cluster(controller)
     controller_env = dict(entry.split("=", 1) for entry in alloc.environment if entry and "=" in entry)
     return controller_env | {f"SLURM_{name}": str(value) for name, value in values.items() if value}
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge.users import uid_of
+from flurm.bridge.name_service import uid_of
 from flurm.client.connection import ControllerClient
 from flurm.client.credentials import authenticate_sender
 from flurm.client.errors import NotConfiguredError

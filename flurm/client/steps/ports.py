@@ -15,7 +15,7 @@ from functools import partial
 from flurm.client.errors import NotConfiguredError
 from flurm.config import Config
 from flurm.net.ports import listen_on_first_free
-from flurm.threads import background_thread
+from flurm.util.threads import background_thread
 from protocol.errors import ProtocolError
 
 __all__ = ["bind_srun_port", "listen"]

@@ -19,9 +19,9 @@ from typing import NamedTuple
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.ports import listen
 from flurm.config import Config
-from flurm.keepalive import enable_keepalive
-from flurm.streams import write_all
-from flurm.threads import background_thread
+from flurm.util.keepalive import enable_keepalive
+from flurm.util.output_errors import write_all
+from flurm.util.threads import background_thread
 from protocol.stdio import ALL_TASKS, OutputReceived, PacketType, SrunStreams
 
 __all__ = ["ConnectionLost", "Endpoint", "OutputWriteFailed", "StdioServer", "start_stdin_forwarding"]

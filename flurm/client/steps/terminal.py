@@ -11,8 +11,8 @@ import termios
 import tty
 from collections.abc import Iterator, Mapping
 
+from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.ports import listen
-from flurm.client.steps.voice import CommandLog
 from flurm.config import Config
 
 __all__ = ["WindowSizeServer", "pty_fd", "raw_mode"]

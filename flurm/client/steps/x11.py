@@ -7,7 +7,7 @@ import re
 import socket
 import subprocess
 
-from flurm.client.steps.voice import CommandLog
+from flurm.client.steps.diagnostics import CommandLog
 from protocol.constants import X11Flag
 from protocol.messages import JobDescription
 

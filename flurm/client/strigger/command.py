@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.bridge import users
-from flurm.client import clusters, texts
+from flurm.bridge import name_service
+from flurm.client import cluster_selection, formatting
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import UsageError, flag, optional_arg, parse, with_arg
@@ -78,7 +78,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     mode, request = modes.pop(), _trigger_from_options(options)
     handler = {"set": _set_trigger, "get": _list_triggers, "clear": _clear_triggers}[mode]
     try:
-        handler(request, options, clusters.single_cluster("strigger", options, controller))
+        handler(request, options, cluster_selection.single_cluster("strigger", options, controller))
     except RpcError as error:
         if "quiet" not in options or error.is_transient or mode != "clear":
             raise CommandError(f"slurm_{mode}_trigger{'s' * (mode == 'get')}: {error}") from error
@@ -89,7 +89,7 @@ def _trigger_from_options(options: Options) -> Trigger:
     """Build the trigger record that the options describe, for --set, --get or --clear."""
     if "user" not in options:
         uid: int | None = NO_VAL
-    elif (uid := users.uid_of(options["user"] or "")) is None:
+    elif (uid := name_service.uid_of(options["user"] or "")) is None:
         raise _make_error(f"Invalid user {options['user']}")
     if (options.get("flags") or "perm").lower() != "perm":
         raise _make_error(f"Invalid flags {options['flags']}")
@@ -175,10 +175,10 @@ def _format_trigger(trigger: Trigger) -> str:
             (resource.name.lower() for resource in TriggerResource if resource == trigger.trigger_array_res_type),
             "unknown",
         ),
-        texts.or_null(trigger.trigger_array_res_id),
+        formatting.or_null(trigger.trigger_array_res_id),
         ",".join(name for name, event in _EVENTS.items() if event.kind & trigger.trigger_array_trig_type) or "unknown",
         trigger.trigger_array_offset - _ZERO_OFFSET,
-        texts.user_name(trigger.trigger_array_user_id),
+        formatting.user_name(trigger.trigger_array_user_id),
         "PERM" if trigger.trigger_array_flags & TriggerFlag.PERM else "",
         trigger.trigger_array_program,
     )

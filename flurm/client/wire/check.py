@@ -14,7 +14,7 @@ import msgspec
 
 from flurm.client.wire.recordings import RecordingError, RecordingItem, read_messages
 from protocol import versions
-from protocol.kinds import RoundTripResult, check_round_trip
+from protocol.recorded_messages import RoundTripResult, check_round_trip
 
 __all__ = ["RoundTripProblem", "RoundTripReport", "check_files"]
 

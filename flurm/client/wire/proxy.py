@@ -1,6 +1,6 @@
 """A TCP proxy to one server that records traffic in the format of `flurm.client.wire.recordings`.
 
-Bytes are forwarded before they are parsed (`protocol.conversation`), so the peers notice only a small delay even if
+Bytes are forwarded before they are parsed (`protocol.traffic_parser`), so the peers notice only a small delay even if
 parsing fails. Each message is recorded when it is complete. Any remainder at the end of a connection is recorded as a
 stream.
 """
@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 
 from flurm.client.wire.recordings import COLUMNS
 from protocol import versions
-from protocol.conversation import Direction, TrafficParser, TrafficSegment
+from protocol.traffic_parser import Direction, TrafficParser, TrafficSegment
 
 __all__ = ["Proxy", "Recorder"]
 

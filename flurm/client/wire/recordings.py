@@ -2,7 +2,7 @@
 
 `meta.json` has `columns` and `frames`, with one row per message, or `steps`, a list of such objects over one
 `frames.bin`. The columns are off, len, t (seconds since the step began), conn, dir (c2s, s2c), client, server, port,
-service, kind (see `protocol.kinds`), name, type and version. Only off and len are required; other values are inferred
+service, kind (see `protocol.recorded_messages`), name, type and version. Only off and len are required; other values are inferred
 from the bytes. A file without `meta.json` is read as length-prefixed messages.
 """
 
@@ -18,8 +18,8 @@ from typing import Any
 import msgspec
 
 from protocol import versions
-from protocol.conversation import PersistVersionTracker
-from protocol.kinds import guess_kind
+from protocol.recorded_messages import guess_kind
+from protocol.traffic_parser import PersistVersionTracker
 
 __all__ = [
     "COLUMNS",

@@ -2,14 +2,14 @@
 
 import re
 
-from flurm.config.reading import CLUSTER_PARSERS, RESTART_SETTINGS
 from flurm.config.reference.flurm_toml import SECTIONS, describe_type
 from flurm.config.reference.markdown import descriptions, render_page, render_table
+from flurm.config.slurm_values import CLUSTER_PARSERS, RESTART_SETTINGS
 from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, Support
 from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import Since
-from flurm.config.slurmconf.kinds import POWER_ACTION, TEXT
 from flurm.config.slurmconf.parameters import PARAMETERS
+from flurm.config.slurmconf.value_types import POWER_ACTION, TEXT
 
 PAGE = "slurm-conf.md"
 _COLUMNS = ("Key", "Type", "Default", "Status", "Restart", "Description")

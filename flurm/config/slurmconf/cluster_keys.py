@@ -6,7 +6,8 @@ docs/reference/slurm-conf.md is generated from these tables.
 """
 
 from flurm.config.slurmconf.keys import ExportPolicy, Key, Support, key_group, old_default
-from flurm.config.slurmconf.kinds import (
+from flurm.config.slurmconf.other_keys import DIFFERING_KEYS, NO_EFFECT_KEYS
+from flurm.config.slurmconf.value_types import (
     AUTH_PLUGIN,
     AUTH_PLUGINS,
     CONTROLLER,
@@ -43,7 +44,6 @@ from flurm.config.slurmconf.kinds import (
     WEIGHTS,
     YES_NO,
 )
-from flurm.config.slurmconf.other_keys import DIFFERING_KEYS, NO_EFFECT_KEYS
 
 ALWAYS, NEVER = ExportPolicy.ALWAYS, ExportPolicy.NEVER
 

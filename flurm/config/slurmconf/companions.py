@@ -8,7 +8,7 @@ burst_buffer.conf (`flurm.config.burst_buffer`). Each node daemon reads its own 
 import re
 
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, Support
-from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO, ValueType
+from flurm.config.slurmconf.value_types import TEXT, U32, YES_NO, ValueType
 
 _SLURMD_ONLY_NOTE = "only Slurm's slurmd uses this setting; flurmd does not need it"
 _IGNORED_NOTE = "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"

@@ -11,7 +11,7 @@ from enum import Enum
 
 import msgspec
 
-from flurm.config.slurmconf.kinds import ValueType
+from flurm.config.slurmconf.value_types import ValueType
 
 RELEASES = ("22.05", "23.02", "23.11", "24.05", "24.11", "25.05", "25.11", "26.05")
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.config.errors import ConfigError
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 
 MAX_INCLUDE_DEPTH = 16
 

@@ -5,7 +5,7 @@ them. Each group states its own status.
 """
 
 from flurm.config.slurmconf.keys import ExportPolicy, Key, Since, Support, key_group, old_default
-from flurm.config.slurmconf.kinds import (
+from flurm.config.slurmconf.value_types import (
     ACCOUNTING_PLUGIN,
     DEBUG,
     ENFORCE,

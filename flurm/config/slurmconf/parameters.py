@@ -13,7 +13,7 @@ import flurm.config.values as v
 from flurm.config.errors import closest_match
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
 from flurm.config.slurmconf.keys import Support
-from flurm.config.slurmconf.kinds import TEXT, ValueType
+from flurm.config.slurmconf.value_types import TEXT, ValueType
 
 __all__ = ["OPTION_LIST_KEYS", "PARAMETERS", "Parameter", "option_support", "parse_option_settings", "split_options"]
 

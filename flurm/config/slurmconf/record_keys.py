@@ -7,7 +7,7 @@ the one written.
 from functools import partial
 
 from flurm.config.slurmconf.keys import ExportPolicy, Key, RecordKind, Support
-from flurm.config.slurmconf.kinds import (
+from flurm.config.slurmconf.value_types import (
     MINUTES,
     NODE_STATE,
     OVERSUBSCRIBE,

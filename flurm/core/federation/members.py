@@ -8,18 +8,18 @@ other clusters is unknown.
 from immutables import Map
 
 from flurm.core.effects import Effect
-from flurm.core.federation import awaited, copies, origin, post
-from flurm.core.federation.post import fed_state_of, federation_of
-from flurm.core.federation.syncing import live_jobs
+from flurm.core.federation import origin, outbox, remote_dependencies, sibling_jobs
+from flurm.core.federation.outbox import fed_state_of, federation_of
+from flurm.core.federation.sync import live_jobs
 from flurm.core.jobs import dependents, lifecycle
 from flurm.core.outcome import Outcome
-from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
+from flurm.core.records.federation import FederationMember, FederationPhase, Membership, cluster_bit, origin_of
+from flurm.core.records.federation_messages import SiblingJobEnded
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import SiblingJobEnded
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.tables import put_job
-from flurm.core.records.ties import FederationMember, FederationPhase, Membership, cluster_bit, origin_of
 
 
 def membership_from_registry(cluster: Cluster) -> Membership | None:
@@ -45,7 +45,7 @@ def apply_membership(cluster: Cluster, after: Membership | None, now_s: int) -> 
         cluster = put_job(cluster, _unfederate(job))
     cluster = cluster.with_(federation=after, jobs_changed_s=now_s)
     for sibling in sorted(set(after.siblings) - retained) if after is not None else ():
-        cluster = awaited.resend_all(cluster, sibling)
+        cluster = remote_dependencies.resend_all(cluster, sibling)
     cluster, dependency_effects = dependents.reevaluate(cluster, sorted(cluster.dependent), now_s)
     return Outcome(cluster, effects=(*effects, *dependency_effects))
 
@@ -67,14 +67,14 @@ def _remove_sibling(cluster: Cluster, sibling: int, now_s: int) -> Outcome:
             cluster, _, new_effects = _remove_sibling_from_job(cluster, job, sibling, now_s)
             effects += new_effects
         elif origin_of(job.id) == sibling and fed_state_of(job).phase is FederationPhase.OFFERED:
-            cluster = copies.withdraw(cluster, job, now_s)
+            cluster = sibling_jobs.withdraw(cluster, job, now_s)
         elif origin_of(job.id) == sibling:
             cluster = put_job(cluster, _unfederate(job))
-    cluster = awaited.fail_for_sibling(cluster, sibling)
+    cluster = remote_dependencies.fail_for_sibling(cluster, sibling)
     watches = Map(
         {job_id: watch for job_id, watch in cluster.remote_dependencies.items() if origin_of(job_id) != sibling}
     )
-    return Outcome(post.remove_channel(cluster.with_(remote_dependencies=watches), sibling), effects=tuple(effects))
+    return Outcome(outbox.remove_channel(cluster.with_(remote_dependencies=watches), sibling), effects=tuple(effects))
 
 
 def _remove_sibling_from_job(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Outcome:

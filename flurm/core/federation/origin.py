@@ -7,33 +7,33 @@ The `handle_*` functions process sibling messages, which may be duplicated, and 
 import os
 
 from flurm.core.effects import Rejected
-from flurm.core.federation import post
-from flurm.core.federation.post import fed_state_of, federation_of
+from flurm.core.federation import outbox
+from flurm.core.federation.outbox import fed_state_of, federation_of
 from flurm.core.federation.viable import viable_clusters
 from flurm.core.jobs import lifecycle
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.federation import FederationPhase, JobFederationState, cluster_bit, clusters_in
+from flurm.core.records.federation_messages import OfferJob, SiblingJobEnded, SiblingSignal
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import OfferJob, SiblingJobEnded, SiblingSignal
-from flurm.core.records.statuses import split_wait_status
 from flurm.core.records.tables import put_job
-from flurm.core.records.ties import FederationPhase, JobFederationState, cluster_bit, clusters_in
+from flurm.core.records.wait_status import split_wait_status
 
 
 def on_job_changed(cluster: Cluster, previous: Job | None, job: Job, now_s: int) -> Cluster:
     """Send offers and revocations so that exactly the right clusters have the job, and update REVOKED."""
     fed_state, local_bit = _with_current_phase(cluster, job), cluster_bit(federation_of(cluster).own)
     if fed_state.is_on_sibling and job.state.is_finished and not (previous and previous.state.is_finished):
-        cluster = post.send(cluster, fed_state.holder, SiblingSignal(job.id))
+        cluster = outbox.send(cluster, fed_state.holder, SiblingSignal(job.id))
     desired = _desired_clusters(fed_state, job, local_bit)
     for sibling in clusters_in(fed_state.active & ~desired & ~local_bit):
         cluster, fed_state = _send_revoke(cluster, job.id, fed_state, sibling)
     for sibling in clusters_in(desired & ~fed_state.active & ~local_bit):
-        if post.is_full(cluster, sibling):
-            cluster, desired = post.update_channel(cluster, sibling, is_behind=True), desired & ~cluster_bit(sibling)
+        if outbox.is_full(cluster, sibling):
+            cluster, desired = outbox.update_channel(cluster, sibling, is_behind=True), desired & ~cluster_bit(sibling)
         else:
-            cluster, fed_state = post.send(cluster, sibling, OfferJob(job.id)), fed_state.with_(since_s=now_s)
+            cluster, fed_state = outbox.send(cluster, sibling, OfferJob(job.id)), fed_state.with_(since_s=now_s)
     # or no cluster would list it
     is_shown = (
         desired & local_bit or job.state.is_finished or (fed_state.phase is FederationPhase.OFFERED and not desired)
@@ -92,7 +92,7 @@ def _send_revoke(
     cluster: Cluster, job_id: int, fed_state: JobFederationState, sibling: int
 ) -> tuple[Cluster, JobFederationState]:
     """Revoke a sibling's copy. Return the cluster and the job's updated federation state."""
-    cluster = post.send(cluster, sibling, SiblingJobEnded(job_id))
+    cluster = outbox.send(cluster, sibling, SiblingJobEnded(job_id))
     return cluster, fed_state.with_(
         active=fed_state.active & ~cluster_bit(sibling), amended=cluster.last_sibling_message
     )
@@ -113,14 +113,14 @@ def is_lock_holder(job: Job, sibling: int) -> bool:
 
 def has_stale_copy(cluster: Cluster, job: Job, sibling: int) -> bool:
     """Return whether the sibling has yet to acknowledge the job's latest update or revocation."""
-    return post.has_unacked_up_to(cluster, sibling, fed_state_of(job).amended)
+    return outbox.has_unacked_up_to(cluster, sibling, fed_state_of(job).amended)
 
 
 def handle_lock_request(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Cluster:
     """Grant a job's lock to a sibling if the lock is free and the sibling's copy is current."""
     fed_state = fed_state_of(job)
     if not fed_state.active & cluster_bit(sibling):
-        return cluster if post.is_full(cluster, sibling) else revoke_for_reoffer(cluster, job, sibling)
+        return cluster if outbox.is_full(cluster, sibling) else revoke_for_reoffer(cluster, job, sibling)
     if not fed_state.is_lock_available or not job.is_pending or has_stale_copy(cluster, job, sibling):
         return cluster
     return put_job(

@@ -5,18 +5,18 @@ from operator import attrgetter
 
 from flurm.core import commands as c
 from flurm.core.effects import Done, Effect, Rejected, ScheduleSoon, SiblingsChanged
-from flurm.core.federation import awaited, copies, members, orders, origin, post, syncing
-from flurm.core.federation.post import federation_of
-from flurm.core.jobs import kills, requeues
+from flurm.core.federation import command_wrappers, members, origin, outbox, remote_dependencies, sibling_jobs, sync
+from flurm.core.federation.outbox import federation_of
+from flurm.core.jobs import cancel, requeues
 from flurm.core.jobs.targets import Target
-from flurm.core.machine import Rule
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.records import letters as fed_messages
-from flurm.core.records.changes import changed_jobs
+from flurm.core.records import federation_messages as fed_messages
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.federation import FederationPhase, origin_of
 from flurm.core.records.jobs import Job
-from flurm.core.records.ties import FederationPhase, origin_of
+from flurm.core.records.state_diff import changed_jobs
+from flurm.core.versions import Rule
 
 _TRACKED_FIELDS = attrgetter("federation", "state", "flags", "dependencies")
 _LOCK_DENIED = Rejected(Refusal.FED_JOB_LOCK)
@@ -33,14 +33,14 @@ def apply_federated(
     if cluster.federation is None:
         outcome = rule(cluster, command)
     else:
-        wrapper, cluster = orders.WRAPPERS.get(type(command)), post.advance_sequence(cluster, now_s)
+        wrapper, cluster = command_wrappers.WRAPPERS.get(type(command)), outbox.advance_sequence(cluster, now_s)
         outcome = rule(cluster, command) if wrapper is None else wrapper(rule, cluster, command)
     if (
         isinstance(command, c.FEDERATION_MEMBERSHIP_COMMANDS)
         and (new_membership := members.membership_from_registry(outcome.cluster)) != before.federation
     ):
         after, _, effects = members.apply_membership(
-            post.advance_sequence(outcome.cluster, now_s), new_membership, now_s
+            outbox.advance_sequence(outcome.cluster, now_s), new_membership, now_s
         )
         outcome = Outcome(after, outcome.reply, (*outcome.effects, *effects, ScheduleSoon(), SiblingsChanged()))
     after, reply, effects = propagate(outcome, now_s)
@@ -62,11 +62,11 @@ def _notify_siblings(before: Cluster, cluster: Cluster, now_s: int) -> Cluster:
         if job is None or (previous is not None and _is_irrelevant_change(cluster, previous, job)):
             continue
         if job.dependencies or (previous is not None and previous.dependencies):
-            cluster = awaited.on_job_changed(cluster, previous, job)
+            cluster = remote_dependencies.on_job_changed(cluster, previous, job)
         if job.federation is not None and origin_of(job_id) == federation.own:
             cluster = origin.on_job_changed(cluster, previous, job, now_s)
         elif job.federation is not None:
-            cluster = copies.on_job_changed(cluster, job)
+            cluster = sibling_jobs.on_job_changed(cluster, job)
     return cluster
 
 
@@ -93,13 +93,13 @@ def receive_messages(cluster: Cluster, command: c.ReceiveSiblingMessages) -> Out
     if cluster.federation is None or sibling not in cluster.federation.siblings:
         return rejected(cluster, Refusal.INVALID_CLUSTER_NAME)
     for sequence, message in command.messages:
-        last_received = post.get_channel(cluster, sibling).last_received
+        last_received = outbox.get_channel(cluster, sibling).last_received
         if 0 < sequence < last_received or (
             0 < sequence == last_received and not isinstance(message, fed_messages.SiblingSync)
         ):
             continue
         cluster, _, new_effects = _dispatch_message(
-            post.update_channel(cluster, sibling, last_received=sequence), sibling, message, now_s
+            outbox.update_channel(cluster, sibling, last_received=sequence), sibling, message, now_s
         )
         effects += new_effects
     last = command.messages[-1][1] if command.messages else None
@@ -120,19 +120,19 @@ def _find_origin_job(cluster: Cluster, job_id: int) -> Job | None:
 def _dispatch_message(cluster: Cluster, sibling: int, message: c.InboundMessage, now_s: int) -> Outcome:
     """Route one sibling message to the sync, dependency, origin or sibling job handler."""
     if isinstance(message, fed_messages.SiblingSync):
-        return syncing.reconcile(cluster, sibling, message, now_s)
+        return sync.reconcile(cluster, sibling, message, now_s)
     job = cluster.jobs.get(message.job_id)
     if origin_of(message.job_id) != federation_of(cluster).own:
         return _handle_as_sibling(
             cluster, job if job is not None and job.federation is not None else None, sibling, message, now_s
         )
     if isinstance(message, fed_messages.DependencyUpdate) and job is not None:
-        return awaited.handle_results(cluster, job, sibling, message, now_s)
+        return remote_dependencies.handle_results(cluster, job, sibling, message, now_s)
     if (job := _find_origin_job(cluster, message.job_id)) is not None:
         return _handle_as_origin(cluster, job, sibling, message, now_s)
-    should_revoke = isinstance(message, fed_messages.LockJob) and not post.is_full(cluster, sibling)
+    should_revoke = isinstance(message, fed_messages.LockJob) and not outbox.is_full(cluster, sibling)
     return Outcome(
-        post.send(cluster, sibling, fed_messages.SiblingJobEnded(message.job_id)) if should_revoke else cluster
+        outbox.send(cluster, sibling, fed_messages.SiblingJobEnded(message.job_id)) if should_revoke else cluster
     )
 
 
@@ -145,16 +145,16 @@ def _handle_as_sibling(
     origin.
     """
     if isinstance(message, fed_messages.SiblingSignal) and job is not None:
-        return copies.handle_signal(cluster, job, message, now_s)
+        return sibling_jobs.handle_signal(cluster, job, message, now_s)
     match message if origin_of(message.job_id) == sibling else None:
         case c.ReceivedOffer() as offer:
-            return Outcome(copies.handle_offer(cluster, offer, now_s))
+            return Outcome(sibling_jobs.handle_offer(cluster, offer, now_s))
         case c.ReceivedUpdate() as change:
-            return copies.handle_update(cluster, job, change)
+            return sibling_jobs.handle_update(cluster, job, change)
         case fed_messages.SiblingJobEnded() if job is not None:
-            return copies.handle_revoke(cluster, job, now_s)
+            return sibling_jobs.handle_revoke(cluster, job, now_s)
         case fed_messages.RemoteDependencies() as watch_request:
-            return Outcome(awaited.add_watch(cluster, watch_request, now_s))
+            return Outcome(remote_dependencies.add_watch(cluster, watch_request, now_s))
     return Outcome(cluster)
 
 
@@ -175,15 +175,15 @@ def _handle_as_origin(
         case fed_messages.OfferDeclined():
             cluster = origin.handle_declined(cluster, job, sibling)
         case fed_messages.CopyUpdated() if (
-            message.refusal and job.is_pending and post.fed_state_of(job).phase is FederationPhase.OFFERED
+            message.refusal and job.is_pending and outbox.fed_state_of(job).phase is FederationPhase.OFFERED
         ):
             cluster = origin.revoke_for_reoffer(cluster, job, sibling)
         case fed_messages.SiblingSignal():
             kill = c.KillJob(message.user_id, target, message.signal, now_s=now_s)
-            return orders.kill(kills.kill, cluster, kill)
+            return command_wrappers.kill(cancel.kill, cluster, kill)
         case fed_messages.SiblingRequeue() if origin.is_lock_holder(job, sibling):
             requeue = c.RequeueJob(0, target, message.hold, message.special_exit, now_s=now_s)
-            return orders.requeue(requeues.requeue, cluster, requeue)
+            return command_wrappers.requeue(requeues.requeue, cluster, requeue)
     return Outcome(cluster)
 
 
@@ -194,18 +194,18 @@ def handle_ack(cluster: Cluster, command: c.SiblingAcked) -> Outcome:
         return rejected(cluster, Refusal.INVALID_CLUSTER_NAME)
     if not command.upto:
         return Outcome(cluster)
-    channel = post.get_channel(cluster, sibling)
-    cluster = post.acknowledge(cluster, sibling, command.upto)
+    channel = outbox.get_channel(cluster, sibling)
+    cluster = outbox.acknowledge(cluster, sibling, command.upto)
     for sequence, job_id, is_granted in command.lock_replies:
-        cluster = copies.handle_lock_reply(cluster, job_id, sequence, is_granted, now_s)
-    if channel.is_behind and not post.peek_messages(cluster, sibling):
-        cluster = syncing.catch_up(cluster, sibling, now_s)
+        cluster = sibling_jobs.handle_lock_reply(cluster, job_id, sequence, is_granted, now_s)
+    if channel.is_behind and not outbox.peek_messages(cluster, sibling):
+        cluster = sync.catch_up(cluster, sibling, now_s)
     return Outcome(cluster, effects=(ScheduleSoon(),) if command.lock_replies or channel.is_late else ())
 
 
 def is_tick_due(cluster: Cluster, now_s: int) -> bool:
     """Return whether `FederationTick` has work to do."""
-    return bool(copies.overdue_claims(cluster, now_s)) or awaited.has_updates(cluster, now_s)
+    return bool(sibling_jobs.overdue_claims(cluster, now_s)) or remote_dependencies.has_updates(cluster, now_s)
 
 
 def tick(cluster: Cluster, command: c.FederationTick) -> Outcome:
@@ -213,7 +213,8 @@ def tick(cluster: Cluster, command: c.FederationTick) -> Outcome:
     if cluster.federation is None:
         return Outcome(cluster)
     return Outcome(
-        awaited.report_updates(copies.expire_claims(cluster, command.now_s), command.now_s), effects=(ScheduleSoon(),)
+        remote_dependencies.report_updates(sibling_jobs.expire_claims(cluster, command.now_s), command.now_s),
+        effects=(ScheduleSoon(),),
     )
 
 
@@ -227,7 +228,7 @@ FEDERATION_RULES: dict[type[c.Command], Rule] = {
 
 def is_lock_unavailable(cluster: Cluster, job: Job) -> bool:
     """Return whether a pending job's lock cannot be obtained now, so no resources should be kept for it."""
-    if not federation_of(cluster).is_foreign(job.id) or orders.can_start_locally(cluster, job):
-        return not orders.can_start_locally(cluster, job)
+    if not federation_of(cluster).is_foreign(job.id) or command_wrappers.can_start_locally(cluster, job):
+        return not command_wrappers.can_start_locally(cluster, job)
     claim = cluster.lock_requests.get(job.id)
-    return post.get_channel(cluster, origin_of(job.id)).is_late or (claim is not None and claim.is_granted is False)
+    return outbox.get_channel(cluster, origin_of(job.id)).is_late or (claim is not None and claim.is_granted is False)

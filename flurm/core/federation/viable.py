@@ -1,10 +1,10 @@
 """Select the clusters that may run a job (sbatch(1), --clusters and --cluster-constraint)."""
 
 from flurm.core.effects import Rejected
-from flurm.core.records.case import ascii_lower
 from flurm.core.records.enums import Refusal
+from flurm.core.records.federation import Membership, cluster_bit
 from flurm.core.records.jobs import JobSpec
-from flurm.core.records.ties import Membership, cluster_bit
+from flurm.core.records.name_case import ascii_lower
 
 
 def viable_clusters(

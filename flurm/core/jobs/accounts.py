@@ -4,19 +4,19 @@ from functools import cache, partial
 
 from flurm.core.commands import AccountingAcked, ChangeRegistry
 from flurm.core.effects import ScheduleSoon
-from flurm.core.jobs.open_times import refresh_pending_jobs
+from flurm.core.jobs.implicit_time_limit import refresh_pending_jobs
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.places.licenses import with_deficits
 from flurm.core.policy import usage
-from flurm.core.policy.terms import EffectiveLimits, effective_limits_of
-from flurm.core.records.case import ascii_lower
+from flurm.core.policy.effective_limits import EffectiveLimits, effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
 from flurm.core.records.registry import NORMAL_QOS_ID, Association, WcKey
-from flurm.core.records.sharing import intern_job
 from flurm.core.records.tables import put_changed_jobs
+from flurm.core.select.licenses import with_deficits
 
 ACCOUNTING_FIELDS = frozenset({"account", "wckey", "partitions", "qos"})
 """Updating any of these fields repeats the job's access checks."""

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from itertools import chain
 
 from flurm.core.jobs.targets import ArrayRequest, Target, format_tasks
+from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, array_task_mask
 from flurm.core.records.bits import EMPTY, bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job
-from flurm.core.records.members import EMPTY_ARRAY_INDEX, array_task_mask
 from flurm.core.records.tables import allocate_job_id, put_job, put_new_jobs
 
 __all__ = [

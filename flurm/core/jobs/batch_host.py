@@ -2,10 +2,10 @@
 
 from itertools import compress
 
-from flurm.core.places.demand import features_of
-from flurm.core.places.features import is_expression, which_match
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.select.demand import features_of
+from flurm.core.select.features import is_expression, which_match
 
 __all__ = ["ordered_node_names"]
 

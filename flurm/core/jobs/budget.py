@@ -13,19 +13,19 @@ from operator import attrgetter
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.jobs import arrays, dependencies
+from flurm.core.jobs.cancel import SIGKILL
 from flurm.core.jobs.defaults import partition_names
-from flurm.core.jobs.kills import SIGKILL
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import can_modify_job
-from flurm.core.places import features, licenses, names
-from flurm.core.places.eligible import feature_masks
-from flurm.core.places.known import cached_layout
-from flurm.core.records.awaiting import AFTERCORR
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.dependency_index import AFTERCORR
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency, JobSpec
-from flurm.core.records.memo import StateCache
+from flurm.core.records.state_cache import StateCache
 from flurm.core.reservations.access import reservation_names
+from flurm.core.select import features, licenses, node_names
+from flurm.core.select.eligible import feature_masks
+from flurm.core.select.feasibility_cache import cached_layout
 
 __all__ = ["COMMAND_BUDGET", "HOLD_REASON", "SCHEDULING_BUDGET", "RequestBudget", "check_command", "excess_work"]
 
@@ -85,7 +85,7 @@ def _estimate_excess_work(cluster: Cluster, spec: JobSpec) -> int:
     if spec.prefer:
         placing += _constraint_work(cluster, spec.prefer, nodes)
     parsing = sum(len(text or "") for text in (spec.features, spec.prefer, spec.batch_features))
-    parsing += names.expansion_work(spec.required_nodes) + names.expansion_work(spec.excluded_nodes)
+    parsing += node_names.expansion_work(spec.required_nodes) + node_names.expansion_work(spec.excluded_nodes)
     attempts = max(1, len(reservation_names(spec))) * len(licenses.alternatives(spec.licenses))
     work = attempts * (parsing + max(1, len(spec.node_counts)) * placing)
     return max(1, len(partitions)) * max(0, work - _FREE_WORK - _FREE_WORK_PER_NODE * len(cluster.nodes))
@@ -144,7 +144,9 @@ def _update_work(cluster: Cluster, command: c.UpdateJob) -> Iterator[int]:
     """Yield the estimated work of applying an update's expressions to each pending record."""
     changes, target = command.spec_changes, command.target
     parsing = len(str(changes.get("features") or ""))
-    parsing += sum(names.expansion_work(str(changes.get(key) or "")) for key in ("required_nodes", "excluded_nodes"))
+    parsing += sum(
+        node_names.expansion_work(str(changes.get(key) or "")) for key in ("required_nodes", "excluded_nodes")
+    )
     for job in arrays.resolve_target(cluster, target) if parsing or command.dependencies else ():
         if job.is_pending:
             records = 1 if target.tasks is None else (arrays.array_task_mask(job) & target.tasks).bit_count()

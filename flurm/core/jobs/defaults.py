@@ -5,14 +5,14 @@ from collections.abc import Collection
 
 import msgspec
 
-from flurm.core.places.asks import valid_gres_requests_of
-from flurm.core.places.memory import default_memory, default_memory_fields, max_mem_per_cpu_changes
-from flurm.core.policy.terms import effective_limits_of
+from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job, JobSpec, OriginalCpuMemory
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select.gres_request import valid_gres_requests_of
+from flurm.core.select.memory import default_memory, default_memory_fields, max_mem_per_cpu_changes
 
 _CPUS = re.compile(r"\bcpu([=:])[0-9]+")
 

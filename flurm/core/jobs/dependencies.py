@@ -7,15 +7,15 @@ from itertools import chain
 from flurm.core import pools
 from flurm.core.jobs.arrays import cancelled_placeholder, iter_array_records, records_for_tasks, sorted_records
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, parse_tasks
-from flurm.core.records import namesakes
-from flurm.core.records.awaiting import AFTERCORR, ALL_TASKS, SINGLETON, DependencyTarget, dependency_target
+from flurm.core.records import singleton_index
+from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, array_task_mask
 from flurm.core.records.bits import bit_indexes
-from flurm.core.records.buffers import BufferStage
+from flurm.core.records.burst_buffer import BufferStage
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.dependency_index import AFTERCORR, ALL_TASKS, SINGLETON, DependencyTarget, dependency_target
 from flurm.core.records.enums import JobFlag, JobState
+from flurm.core.records.federation import FederationPhase, cluster_bit, origin_of
 from flurm.core.records.jobs import Dependency, Job
-from flurm.core.records.members import EMPTY_ARRAY_INDEX, array_task_mask
-from flurm.core.records.ties import FederationPhase, cluster_bit, origin_of
 
 MAX_TOTAL_DEPENDENCIES = 1_000_000
 """The limit across all pending jobs, because dependencies stay in memory and are evaluated repeatedly."""
@@ -255,7 +255,8 @@ class DependencyEvaluator:
         """Return whether another job with the same user and name was submitted earlier or has started."""
         cluster, submission_id = self._cluster, _submission_id(job)
         same_name = map(
-            cluster.jobs.__getitem__, namesakes.job_ids_for(cluster.singleton_index, namesakes.singleton_key(job))
+            cluster.jobs.__getitem__,
+            singleton_index.job_ids_for(cluster.singleton_index, singleton_index.singleton_key(job)),
         )
         others = (other for other in same_name if _submission_id(other) != submission_id)
         if cluster.machine_version < 2:
@@ -265,9 +266,9 @@ class DependencyEvaluator:
         )
 
 
-def earliest_submission(cluster: Cluster, name: namesakes.SingletonKey) -> list[Job]:
+def earliest_submission(cluster: Cluster, name: singleton_index.SingletonKey) -> list[Job]:
     """Return the records of the earliest submission among the jobs with this user and name."""
-    jobs = [*map(cluster.jobs.__getitem__, namesakes.job_ids_for(cluster.singleton_index, name))]
+    jobs = [*map(cluster.jobs.__getitem__, singleton_index.job_ids_for(cluster.singleton_index, name))]
     ids = [*map(_submission_id, jobs)]
     first = min(ids, default=0)
     return [job for job, submission_id in zip(jobs, ids, strict=True) if submission_id == first]

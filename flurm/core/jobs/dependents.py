@@ -8,16 +8,16 @@ from collections.abc import Iterable
 
 from immutables import Map
 
-from flurm.core.around import mail
 from flurm.core.effects import Effect, JobEnded, ScheduleSoon
 from flurm.core.jobs import arrays, dependencies
 from flurm.core.jobs.dependencies import DependencyEvaluator
 from flurm.core.jobs.submission import with_pending_reason
-from flurm.core.records.awaiting import ALL_TASKS, DependencyTarget
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.dependency_index import ALL_TASKS, DependencyTarget
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.tables import put_job
+from flurm.core.scripts import mail
 
 
 def propagate_changes(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:

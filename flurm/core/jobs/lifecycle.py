@@ -6,13 +6,12 @@
     RUNNING --preempt--> PREEMPTED                 RUNNING <--> SUSPENDED, which ends in the same ways
 
 `TRANSITIONS` lists every allowed transition. Two flags accompany the state. CONFIGURING is set while PrologSlurmctld
-runs (`flurm.core.around.programs`). COMPLETING is set from the end of a run until every node has cleaned up and
+runs (`flurm.core.scripts.prolog_epilog`). COMPLETING is set from the end of a run until every node has cleaned up and
 EpilogSlurmctld has finished.
 """
 
 import os
 
-from flurm.core.around import mail, programs
 from flurm.core.commands import (
     BatchEnded,
     EpilogDone,
@@ -24,22 +23,24 @@ from flurm.core.commands import (
     SubmitterGone,
 )
 from flurm.core.effects import Effect, JobEnded, PingNodes, ScheduleSoon, SrunEvent, TerminateJob
-from flurm.core.jobs import accounts, allocators, open_times, step_ends
+from flurm.core.jobs import accounts, implicit_time_limit, interactive
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
-from flurm.core.nodes.barred import is_drained_or_failing
+from flurm.core.nodes.drain import is_drained_or_failing
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.places import licenses
-from flurm.core.policy import precedence, usage
+from flurm.core.policy import preempt_rules, usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import mark_completing, vacate_node
-from flurm.core.records.statuses import FAILURE_STATUS, describe_signal, split_wait_status
 from flurm.core.records.tables import put_job, put_node, remove_jobs
+from flurm.core.records.wait_status import FAILURE_STATUS, describe_signal, split_wait_status
 from flurm.core.reservations import access
+from flurm.core.scripts import mail, prolog_epilog
+from flurm.core.select import licenses
+from flurm.core.steps import completion
 
 _STATE_BY_END_EVENT = {
     "succeed": JobState.COMPLETED,
@@ -229,7 +230,7 @@ def _match_requeue_exit(cluster: Cluster, job: Job) -> Job | None:
 
 def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     """End a preempted job's run by requeueing it if allowed, or else finishing it as PREEMPTED."""
-    if job.can_requeue and precedence.is_requeued(cluster, job):
+    if job.can_requeue and preempt_rules.is_requeued(cluster, job):
         return requeue(cluster, job, now_s)
     return finish(cluster, job, "preempt", now_s)
 
@@ -269,16 +270,16 @@ def finish(
         prolog_accepted=0,
         completing=mask,
     )
-    cluster, ended = programs.start_epilog(_account_run_end(cluster, job, now_s), ended, now_s)
+    cluster, ended = prolog_epilog.start_epilog(_account_run_end(cluster, job, now_s), ended, now_s)
     cluster = mark_completing(put_job(cluster, ended), ended)
     cluster = mail.notify_end(cluster, ended, now_s)
-    cluster, notifications = step_ends.end_job_steps(cluster, job)
+    cluster, notifications = completion.end_job_steps(cluster, job)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects = (TerminateJob(ended.id, tuple(cluster.names_in(mask))), JobEnded(ended.id, ended.state.name))
     if event not in _CLIENT_END_EVENTS:
         notifications = (
             *notifications,
-            *allocators.notify_client(job, SrunEvent.TIME_UP if reason is Reason.TIME_LIMIT else SrunEvent.OVER),
+            *interactive.notify_client(job, SrunEvent.TIME_UP if reason is Reason.TIME_LIMIT else SrunEvent.OVER),
         )
     return Outcome(cluster, effects=(*effects, *notifications))
 
@@ -306,10 +307,10 @@ def requeue(
     if not show_hold_reason:
         requeued = requeued.with_(requeue_held=False)
     requeued = requeued.with_(flags=requeued.flags | JobFlag.COMPLETING, completing=mask)
-    cluster, requeued = programs.start_epilog(_account_run_end(cluster, job, now_s), requeued, now_s)
+    cluster, requeued = prolog_epilog.start_epilog(_account_run_end(cluster, job, now_s), requeued, now_s)
     cluster = mark_completing(put_job(cluster, requeued), requeued)
     cluster = mail.notify_requeue(cluster, job, now_s)
-    cluster, notifications = step_ends.end_job_steps(cluster, job)
+    cluster, notifications = completion.end_job_steps(cluster, job)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     return Outcome(
         cluster, effects=(TerminateJob(job.id, tuple(cluster.names_in(mask))), ScheduleSoon(), *notifications)
@@ -350,7 +351,7 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
         access.existing_reservations(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
     )
     spec = accounts.with_late_defaults(
-        cluster, open_times.refresh_on_requeue(cluster, licenses.without_choice(job.spec))
+        cluster, implicit_time_limit.refresh_on_requeue(cluster, licenses.without_choice(job.spec))
     )
     requeued = accounts.with_new_queue_time(job, now_s).with_(
         state=next_state(job.state, "requeue"),
@@ -424,7 +425,7 @@ def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "canc
     )
     cluster = put_job(cluster, ended).with_(jobs_changed_s=now_s)
     cluster = mail.notify_end(cluster, ended, now_s)
-    return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *allocators.notify_client(job)))
+    return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *interactive.notify_client(job)))
 
 
 def without_hold_flags(cluster: Cluster, job: Job) -> Job:
@@ -471,7 +472,7 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
 def handle_submitter_gone(cluster: Cluster, command: SubmitterGone) -> Outcome:
     """Time out an allocation whose client is gone (InactiveLimit), unless a step has started since."""
     job = cluster.jobs.get(command.job_id)
-    if job is None or not allocators.is_inactive(cluster, job):
+    if job is None or not interactive.is_inactive(cluster, job):
         return Outcome(cluster)
     return finish(cluster, job, "time out", command.now_s, reason=Reason.INACTIVE_LIMIT)
 

@@ -2,26 +2,26 @@
 
 from signal import SIGCONT, SIGTERM
 
-from flurm.core.around import mail, programs
-from flurm.core.buffers import stages
+from flurm.core.burst_buffer import stages
 from flurm.core.commands import ApplyPlan, PendingUpdate, Preemption, StartDecision
 from flurm.core.effects import Done, Effect, LaunchBatch, PlanChunkApplied, ScheduleSoon, SignalJob
-from flurm.core.jobs import arrays, batch_host, suspension, warning
+from flurm.core.jobs import arrays, batch_host, suspend_gang, warning_signal
 from flurm.core.jobs.defaults import misses_deadline, spec_at_start, time_limit_at, time_limit_of
 from flurm.core.jobs.lifecycle import evict, next_state
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
-from flurm.core.places import licenses
-from flurm.core.places.placement import is_still_free
-from flurm.core.policy import mcs, precedence, priority
-from flurm.core.records.buffers import BufferStage
+from flurm.core.policy import mcs, preempt_rules, priority
+from flurm.core.records.burst_buffer import BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.occupancy import occupy_nodes
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.sharing import intern_job
 from flurm.core.records.tables import put_changed_jobs, put_job
+from flurm.core.scripts import mail, prolog_epilog
+from flurm.core.select import licenses
+from flurm.core.select.placement import is_still_free
 
 _PREEMPT_SIGNALS = (SIGCONT.value, SIGTERM.value)
 
@@ -54,8 +54,8 @@ def _preempt(cluster: Cluster, preemption: Preemption, now_s: int) -> Outcome:
         return Outcome(cluster)
     if job.preempted_s or preemptor is None or not _is_still_eligible(cluster, preemptor, now_s):
         return Outcome(cluster)
-    if preemption.mode == precedence.SUSPEND:
-        return suspension.suspend(cluster, job, now_s)
+    if preemption.mode == preempt_rules.SUSPEND:
+        return suspend_gang.suspend(cluster, job, now_s)
     if not preemption.grace_s or job.state is JobState.SUSPENDED or not job.is_launched:
         return evict(cluster, job.with_(preempted_s=now_s), now_s)
     effects: list[Effect] = []
@@ -72,7 +72,7 @@ def _start_grace_time(cluster: Cluster, job: Job, preemption: Preemption, now_s:
         SignalJob(job.id, job.node_names, signal_number, steps_only=True) for signal_number in _PREEMPT_SIGNALS
     ]
     if job.spec.warn_signal and (cluster.scheduling.preemption.sends_user_signal or preemption.has_borrowed):
-        job, signals[1] = warning.warn(job)
+        job, signals[1] = warning_signal.warn(job)
     cluster = put_job(cluster, job.with_(warned_s=job.end_s)).with_(jobs_changed_s=now_s)
     return Outcome(cluster, effects=tuple(signals))
 
@@ -208,6 +208,6 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         [other.allocation for other in plan.starts if other.job_id in job.het_components] if job.het_components else []
     )
     cluster, started = await_nodes(cluster, started, component_allocations)
-    cluster, started = programs.start_prolog(cluster, started, now_s)
+    cluster, started = prolog_epilog.start_prolog(cluster, started, now_s)
     cluster = occupy_nodes(put_job(cluster, started), started, now_s)
     return mail.notify_begin(cluster, started, now_s), started

@@ -1,7 +1,7 @@
 """The --prefer option: features that replace --constraint if matching nodes are free at scheduling time."""
 
-from flurm.core.places.features import is_expression, names_in
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.select.features import is_expression, names_in
 
 
 def with_preferred_features(job: Job) -> Job | None:

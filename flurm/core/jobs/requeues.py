@@ -2,7 +2,7 @@
 
 from flurm.core.commands import RequeueJob
 from flurm.core.jobs import lifecycle
-from flurm.core.jobs.on_target import apply_to_target
+from flurm.core.jobs.target_actions import apply_to_target
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, can_modify_job, rejected
 from flurm.core.records.cluster import Cluster

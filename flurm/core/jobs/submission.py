@@ -1,17 +1,17 @@
 """Job submission: create the job record with its initial priority and pending reason."""
 
-from flurm.core.around import mail
 from flurm.core.commands import CloseQueue, OpenQueue, SubmitJob
 from flurm.core.effects import ScheduleSoon, Submitted
-from flurm.core.jobs import arrays, dependencies, entitlement
-from flurm.core.jobs.acceptance import check_against_queue, check_basic_rules
+from flurm.core.jobs import access_checks, arrays, dependencies
+from flurm.core.jobs.validation import check_against_queue, check_basic_rules
 from flurm.core.outcome import Outcome, is_administrator, is_operator, rejected
 from flurm.core.policy.priority import next_basic_priority, with_multifactor_priority
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason, Refusal
+from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import Job, JobSpec
-from flurm.core.records.sharing import intern_job
 from flurm.core.records.tables import allocate_job_id, put_job
+from flurm.core.scripts import mail
 
 
 def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
@@ -39,8 +39,8 @@ def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
         refusal = check_against_queue(cluster, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
-    spec = entitlement.resolve_spec(cluster, command.spec)
-    if (refusal := entitlement.check_access(cluster, spec, command.task_count)) is not None:
+    spec = access_checks.resolve_spec(cluster, command.spec)
+    if (refusal := access_checks.check_access(cluster, spec, command.task_count)) is not None:
         return Outcome(cluster, refusal)
     cluster, job_id = (cluster, command.job_id) if command.job_id else allocate_job_id(cluster)
     cluster, priority = assign_initial_priority(cluster, spec, held=command.hold, is_granted=command.grants_priority)

@@ -6,26 +6,26 @@ import msgspec
 
 from flurm.core.commands import UpdateJob
 from flurm.core.effects import Rejected, ScheduleSoon
-from flurm.core.jobs import accounts, arrays, dependencies, entitlement, futile, lifecycle, shrinking
-from flurm.core.jobs.acceptance import is_valid_constraint
-from flurm.core.jobs.following import recompute_derived
-from flurm.core.jobs.on_target import apply_to_target, report_missing_tasks
+from flurm.core.jobs import access_checks, accounts, arrays, dependencies, invalid_dependencies, lifecycle, resize
+from flurm.core.jobs.derived_fields import recompute_derived
 from flurm.core.jobs.submission import assign_initial_priority, with_pending_reason
+from flurm.core.jobs.target_actions import apply_to_target, report_missing_tasks
 from flurm.core.jobs.top import MAX_NICE
+from flurm.core.jobs.validation import is_valid_constraint
 from flurm.core.outcome import Outcome, can_act_as_owner, can_modify_job, is_operator, rejected
-from flurm.core.places import asks, licenses
-from flurm.core.places.names import NodeListError, expand
-from flurm.core.places.wanted import ResourceRequest
-from flurm.core.policy import mcs, waivers
+from flurm.core.policy import admin_overrides, mcs
 from flurm.core.policy.priority import clamp_priority, with_multifactor_priority
-from flurm.core.records import bulk
+from flurm.core.records import text_budget
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, PartitionState, Reason, Refusal
+from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.sharing import intern_job
 from flurm.core.records.tables import put_job
 from flurm.core.reservations.access import reservation_names
+from flurm.core.select import gres_request, licenses
+from flurm.core.select.node_names import NodeListError, expand
+from flurm.core.select.request import ResourceRequest
 
 _PENDING_ONLY = frozenset(
     {
@@ -96,8 +96,8 @@ def _check_dependencies(cluster: Cluster, command: UpdateJob) -> Rejected | None
     ]
     if not jobs:
         return None
-    return futile.check_cycles(cluster, jobs, requested) or (
-        futile.check_unknown_targets(cluster, requested) if command.strict else None
+    return invalid_dependencies.check_cycles(cluster, jobs, requested) or (
+        invalid_dependencies.check_unknown_targets(cluster, requested) if command.strict else None
     )
 
 
@@ -113,7 +113,7 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         command = command.with_(
             spec_changes=command.spec_changes | {"time_limit_min": time_limit_for_end(job, command.end_s)}
         )
-    if shrinking.is_resize_request(cluster, job, command.spec_changes):
+    if resize.is_resize_request(cluster, job, command.spec_changes):
         return _update_and_shrink(cluster, job, command)
     if job.state is not JobState.PENDING and cluster.machine_version >= 2:
         command = command.with_(spec_changes=_drop_unchanged(job, command.spec_changes))
@@ -124,8 +124,8 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     if isinstance(changed, Rejected):
         return Outcome(cluster, changed)
     job = changed
-    if command.spec_changes and not bulk.fits_text_budget(
-        cluster, bulk.job_text_size(job.spec, job.script), _reserve_uid(job)
+    if command.spec_changes and not text_budget.fits_text_budget(
+        cluster, text_budget.job_text_size(job.spec, job.script), _reserve_uid(job)
     ):
         return rejected(cluster, Refusal.MAX_JOBS)
     if command.dependencies is not None:
@@ -191,10 +191,10 @@ def _validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: Up
         return Rejected(Refusal.JOB_NOT_PENDING)
     if "num_tasks" in changes and (job.spec.num_tasks or UNLIMITED) < job.spec.min_nodes:
         return Rejected(Refusal.BAD_TASK_COUNT)
-    if not changes.keys().isdisjoint(asks.TRES_FIELDS):
+    if not changes.keys().isdisjoint(gres_request.TRES_FIELDS):
         try:
-            asks.gres_requests_of(job.spec)
-        except asks.InvalidGresError as error:
+            gres_request.gres_requests_of(job.spec)
+        except gres_request.InvalidGresError as error:
             return Rejected(error.refusal)
     spec = job.spec if job.spec.partitions else job.spec.with_(partitions=(job.partition,))
     spec = spec if accounts.ACCOUNTING_FIELDS.isdisjoint(changes) else accounts.with_account_defaults(cluster, spec)
@@ -203,14 +203,14 @@ def _validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: Up
         spec = apply_label(cluster.settings.mcs, spec)
         if not mcs.has_valid_label(cluster.settings.mcs, spec):
             return Rejected(Refusal.INVALID_MCS_LABEL)
-    spec = waivers.update_overrides(spec, changes, by_operator=is_operator(cluster, command.user_id))
+    spec = admin_overrides.update_overrides(spec, changes, by_operator=is_operator(cluster, command.user_id))
     checked_fields = (*accounts.ACCOUNTING_FIELDS, "reservation", *(ResourceRequest._fields if job.is_pending else ()))
     tasks = arrays.array_task_mask(job).bit_count() if job.array else 1
     checked_spec = spec if job.is_pending else spec.with_(partitions=(job.partition,))
     refusal = (
         None
         if changes.keys().isdisjoint(checked_fields)
-        else entitlement.check_access(cluster, checked_spec, tasks, previous)
+        else access_checks.check_access(cluster, checked_spec, tasks, previous)
     )
     return refusal or job.with_(spec=spec, revision=job.revision + 1)
 
@@ -232,16 +232,16 @@ def _is_forbidden_after_start(cluster: Cluster, previous: Job, job: Job, command
 
 def _update_and_shrink(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     """Apply the other changes of an update and, if they succeed, shrink the running job."""
-    names = shrinking.nodes_to_release(job, command.spec_changes)
+    names = resize.nodes_to_release(job, command.spec_changes)
     if isinstance(names, Refusal):
         return rejected(cluster, names)
     if names and not cluster.settings.jobs_may_shrink:
         return rejected(cluster, Refusal.NOT_SUPPORTED)
-    other_changes = {name: value for name, value in command.spec_changes.items() if name not in shrinking.SIZE_FIELDS}
+    other_changes = {name: value for name, value in command.spec_changes.items() if name not in resize.SIZE_FIELDS}
     outcome = _update_one(cluster, job, command.with_(spec_changes=other_changes))
     if isinstance(outcome.reply, Rejected) or not names:
         return outcome
-    return shrinking.release_nodes(outcome.cluster, outcome.cluster.jobs[job.id], names, command.now_s)
+    return resize.release_nodes(outcome.cluster, outcome.cluster.jobs[job.id], names, command.now_s)
 
 
 def _is_release_in_inactive_partition(cluster: Cluster, job: Job, command: UpdateJob) -> bool:

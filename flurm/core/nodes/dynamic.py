@@ -9,10 +9,10 @@ from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.nodes.numbering import is_dynamic, recompute_partitions, renumber_nodes
 from flurm.core.nodes.power.states import mark_powered_down
 from flurm.core.outcome import Outcome, is_administrator, rejected
-from flurm.core.places.names import NodeListError, expand
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node
+from flurm.core.select.node_names import NodeListError, expand
 
 _LOCATION_FIELDS = ("hostname", "address", "port", "partitions")
 _HARDWARE_FIELDS = (

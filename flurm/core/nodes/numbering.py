@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 from immutables import Map
 
-from flurm.core.places.names import NodeListError, expand
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.tables import put_node
+from flurm.core.select.node_names import NodeListError, expand
 
 
 def renumber_nodes(cluster: Cluster, names: list[str]) -> Cluster:

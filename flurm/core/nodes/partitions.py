@@ -2,18 +2,18 @@
 
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
 from flurm.core.effects import Rejected, ScheduleSoon
+from flurm.core.jobs.implicit_time_limit import refresh_pending_jobs
 from flurm.core.jobs.lifecycle import drop_deleted_partitions
-from flurm.core.jobs.open_times import refresh_pending_jobs
 from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic
 from flurm.core.outcome import Outcome, is_administrator, rejected
-from flurm.core.places.names import NodeListError, compress, expand, split
-from flurm.core.policy.terms import find_qos
+from flurm.core.policy.effective_limits import find_qos
 from flurm.core.policy.tres import parse_weights
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import restore_tuples
 from flurm.core.records.tables import put_job
+from flurm.core.select.node_names import NodeListError, compress, expand, split
 
 SIGNS = ("+", "-")
 """The prefixes of hostlist items that add nodes to a partition or remove them."""

@@ -6,21 +6,21 @@
     timed out         the node did not return within ResumeTimeout and stays DOWN
 
 `RebootTick` is proposed when `is_tick_due` is true. An unsent request stays in the state (`Reboot.is_delivered`) across
-leader changes. If the controller runs RebootProgram, it is queued in `flurm.core.around.programs` instead. Node reasons
+leader changes. If the controller runs RebootProgram, it is queued in `flurm.core.scripts.prolog_epilog` instead. Node reasons
 match slurmctld 22.05.
 """
 
-from flurm.core.around.programs import REBOOT, queue_program
 from flurm.core.commands import RebootNodes, RebootSent, RebootTick
 from flurm.core.effects import Effect, RebootNode, ScheduleSoon
-from flurm.core.hearing import is_in_grace_period
-from flurm.core.nodes.barred import is_drained_or_failing
+from flurm.core.failover_grace import is_in_grace_period
+from flurm.core.nodes.drain import is_drained_or_failing
 from flurm.core.outcome import Outcome, is_administrator, rejected
-from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, Reboot
 from flurm.core.records.tables import put_node
+from flurm.core.scripts.prolog_epilog import REBOOT, queue_program
+from flurm.core.select.node_names import known_nodes
 
 PROGRAM_TIMEOUT_S = 300
 _FLAGS = NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED

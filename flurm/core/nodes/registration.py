@@ -1,6 +1,5 @@
 """Node registration, unresponsive nodes, and the handling of jobs on failed nodes."""
 
-from flurm.core.around import mail
 from flurm.core.commands import NodesMissing, NodesResponded, RegisterNode
 from flurm.core.effects import (
     Effect,
@@ -11,10 +10,10 @@ from flurm.core.effects import (
     SrunEvent,
     TerminateJob,
 )
-from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
+from flurm.core.jobs import interactive, lifecycle, resize
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import equipment, reboots
-from flurm.core.nodes.barred import is_drained_or_failing
+from flurm.core.nodes import gres_validation, reboots
+from flurm.core.nodes.drain import is_drained_or_failing
 from flurm.core.nodes.power import jobs as power_jobs
 from flurm.core.nodes.power import states as power
 from flurm.core.outcome import Outcome, rejected
@@ -24,6 +23,9 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import vacate_node
 from flurm.core.records.tables import put_job, put_node
+from flurm.core.scripts import mail
+from flurm.core.steps import completion
+from flurm.core.steps import lifecycle as step_lifecycle
 
 NOT_RESPONDING = "Not responding"
 AUTOMATIC_DOWN_REASONS = (NOT_RESPONDING, "Node unexpectedly rebooted")
@@ -59,7 +61,7 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         and command.reported_gres not in (None, node.reported_gres)
         and (command.reported_gres or node.reported_gres or node.gres)
     ):
-        drain_reason = drain_reason or equipment.lost_devices_reason(node, command.reported_gres or ())
+        drain_reason = drain_reason or gres_validation.lost_devices_reason(node, command.reported_gres or ())
         node, cluster = (
             node.with_(reported_gres=command.reported_gres),
             cluster.with_(shape_version=cluster.shape_version + 1),
@@ -103,7 +105,10 @@ def _store_and_reconcile(
     cluster: Cluster, before: Node | None, node: Node, command: RegisterNode, has_powered_up: bool
 ) -> Outcome:
     """Store a registered node, and reconcile its jobs and steps with those that the daemon reports."""
-    lost, died = steps.find_lost_steps(cluster, node, command), steps.jobs_with_dead_steps(cluster, node, command)
+    lost, died = (
+        step_lifecycle.find_lost_steps(cluster, node, command),
+        step_lifecycle.jobs_with_dead_steps(cluster, node, command),
+    )
     if node == before and not command.startup and set(node.jobs) == set(command.jobs) and not (lost or died):
         return Outcome(cluster)
     cluster = put_node(cluster, node).with_(nodes_changed_s=command.now_s)
@@ -116,7 +121,7 @@ def _store_and_reconcile(
     )
     cluster, effects = _reconcile_jobs(cluster, cluster.nodes[node.name], command)
     for step in (end for end in lost if end.job_id not in died):
-        outcome = steps.handle_ended(cluster, step, is_lost=True)
+        outcome = step_lifecycle.handle_ended(cluster, step, is_lost=True)
         cluster, effects = outcome.cluster, (*effects, *outcome.effects)
     return Outcome(cluster, effects=(*eviction_effects, *effects, ScheduleSoon()))
 
@@ -157,7 +162,7 @@ def evict_jobs(cluster: Cluster, name: str, job_ids: tuple[int, ...], now_s: int
     effects: list[Effect] = []
     for job in (cluster.jobs[job_id] for job_id in job_ids if not cluster.jobs[job_id].is_completing):
         cluster, _, new_effects = _requeue_or_fail(cluster, job, cluster.nodes[name], now_s)
-        effects += (*allocators.notify_client(job, SrunEvent.NODE_LOST, name), *new_effects)
+        effects += (*interactive.notify_client(job, SrunEvent.NODE_LOST, name), *new_effects)
     return cluster, tuple(effects)
 
 
@@ -173,7 +178,7 @@ def _check_resources(node: Node, command: RegisterNode) -> str | None:
         )
     if facts.tmp_disk_mib < node.tmp_disk_mib:
         return f"Low TmpDisk (reported:{facts.tmp_disk_mib} < configured:{node.tmp_disk_mib})"
-    return None if command.reported_gres is None else equipment.validate(node, command.reported_gres)
+    return None if command.reported_gres is None else gres_validation.validate(node, command.reported_gres)
 
 
 def _mark_invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
@@ -244,7 +249,9 @@ def _reconcile_jobs(cluster: Cluster, node: Node, command: RegisterNode) -> tupl
     allocated = set(node.jobs)
     for job_id in sorted((reported | set(node.lost)) - allocated):
         effects.append(TerminateJob(job_id, (node.name,)))
-    if steps.jobs_unknown_to_flurmd(cluster, node, command, command.now_s):  # their launches may still be in flight
+    if step_lifecycle.jobs_unknown_to_flurmd(
+        cluster, node, command, command.now_s
+    ):  # their launches may still be in flight
         recheck_s = max(recheck_s, command.facts.daemon_start_s - command.since_s + 1)
     if recheck_s:
         effects.append(RequestRegistrationLater(node.name, min(recheck_s, _MAX_RECHECK_DELAY_S)))
@@ -254,11 +261,11 @@ def _reconcile_jobs(cluster: Cluster, node: Node, command: RegisterNode) -> tupl
 def _handle_node_failure(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
     """Notify a job's sruns of a failed node, then shrink the job if allowed, or else requeue or fail it."""
     notifications = (
-        *step_ends.notify_node_failure(cluster, job.id, node.name),
-        *allocators.notify_client(job, SrunEvent.NODE_LOST, node.name),
+        *completion.notify_node_failure(cluster, job.id, node.name),
+        *interactive.notify_client(job, SrunEvent.NODE_LOST, node.name),
     )
-    if shrinking.survives_node_failure(cluster, job, node.name):
-        outcome = shrinking.remove_failed_nodes(cluster, job, (node.name,), now_s)
+    if resize.survives_node_failure(cluster, job, node.name):
+        outcome = resize.remove_failed_nodes(cluster, job, (node.name,), now_s)
     else:
         outcome = _requeue_or_fail(cluster, job, node, now_s, may_requeue=may_requeue)
     return outcome._replace(effects=(*notifications, *outcome.effects))
@@ -335,7 +342,7 @@ def set_down(
     for job_id in node.jobs:
         job = cluster.jobs[job_id]
         if not job.completing:
-            survives = shrinking.survives_node_failure(cluster, job, node.name)
+            survives = resize.survives_node_failure(cluster, job, node.name)
             cluster, _, new_effects = _handle_node_failure(cluster, job, node, now_s, may_requeue=may_requeue)
             effects.extend(new_effects)
             if survives:

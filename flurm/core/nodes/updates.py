@@ -2,21 +2,21 @@
 
 from collections.abc import Iterable
 
-from flurm.core.around.trigger_events import record_trigger_event
 from flurm.core.commands import UpdateNode
 from flurm.core.effects import Done, Effect, Rejected, Reply, ScheduleSoon
+from flurm.core.nodes.admin_states import RESUME_AFTER_EXPIRED, explain_rejection, is_in_service, set_state
 from flurm.core.nodes.numbering import recompute_partitions
-from flurm.core.nodes.ordered_states import RESUME_AFTER_EXPIRED, explain_rejection, is_in_service, set_state
 from flurm.core.nodes.power import states as power
-from flurm.core.nodes.power.ceiling import PoweredNodeLimit
+from flurm.core.nodes.power.max_powered import PoweredNodeLimit
 from flurm.core.outcome import Outcome, is_administrator, rejected
-from flurm.core.places.names import NodeListError, expand, known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import restore_tuples
 from flurm.core.records.tables import put_node
 from flurm.core.records.triggers import TriggerKind
+from flurm.core.scripts.trigger_events import record_trigger_event
+from flurm.core.select.node_names import NodeListError, expand, known_nodes
 
 _PER_NODE_FIELDS = ("address", "hostname", "instance_id", "instance_type")
 

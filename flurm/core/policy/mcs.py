@@ -9,12 +9,12 @@ resolves them before it proposes a command (`flurm.bridge.jobs.mcs`).
 
 from functools import cache, partial
 
-from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.mcs import Mcs
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Node
-from flurm.core.records.sharing import intern_job
 from flurm.core.records.tables import put_changed_jobs
 
 EXCLUSIVE_MCS = 3

@@ -12,11 +12,11 @@ from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.outcome import Outcome
 from flurm.core.policy import tres
-from flurm.core.policy.terms import effective_limits_of, total_tres
-from flurm.core.records.case import ascii_lower
+from flurm.core.policy.effective_limits import effective_limits_of, total_tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, NODE, Association, Qos

@@ -4,15 +4,15 @@ import re
 from collections.abc import Collection
 from functools import lru_cache
 
-from flurm.core.places import licenses
-from flurm.core.places.asks import valid_gres_requests_of
-from flurm.core.places.means import cpus_for_gres, memory_for_gres
-from flurm.core.records import buffers
+from flurm.core.records import burst_buffer
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import Device, Grant, gres_totals
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.nodes import Node
 from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE
+from flurm.core.select import licenses
+from flurm.core.select.gres_budget import cpus_for_gres, memory_for_gres
+from flurm.core.select.gres_request import valid_gres_requests_of
 
 Amounts = dict[int, int]
 AmountsByName = dict[str, int]
@@ -37,7 +37,7 @@ def parse_weights(text: str) -> dict[str, float]:
         if (match := _WEIGHT.fullmatch(token)) is None:
             raise ValueError("expected weights such as CPU=1,Mem=0.25G")
         name, number, unit = match.groups()
-        kilo_exponent = -1 if name in ("mem", buffers.TRES) else 1
+        kilo_exponent = -1 if name in ("mem", burst_buffer.TRES) else 1
         weights[name] = float(number) / 1024 ** ("kmgtp".index(unit) + kilo_exponent if unit else 0)
     return weights
 
@@ -68,7 +68,7 @@ def by_name(gres: Collection[Grant | Device], license_list: str | None = None) -
 def _job_amounts_by_name(gres: Collection[Grant], spec: JobSpec) -> AmountsByName:
     """Return a job's GRES, licenses and burst buffer MiB keyed by TRES name."""
     named = by_name(gres, spec.licenses)
-    return named | {buffers.TRES: spec.buffer_bytes >> 20} if spec.buffer_bytes else named
+    return named | {burst_buffer.TRES: spec.buffer_bytes >> 20} if spec.buffer_bytes else named
 
 
 def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: AmountsByName) -> float:

@@ -13,11 +13,11 @@ from flurm.core.commands import DecayUsage, SetUsage
 from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome
 from flurm.core.policy import tres
-from flurm.core.policy.terms import NO_DECAY, effective_limits_of
-from flurm.core.records.case import ascii_lower
+from flurm.core.policy.effective_limits import NO_DECAY, effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import BILLING, Association, Qos, Registry, Row
 
 TresSeconds = dict[int, float]

@@ -13,23 +13,23 @@ import msgspec
 from immutables import Map
 
 from flurm.core.effects import Reply
-from flurm.core.records.awaiting import DependencyTarget
+from flurm.core.records.array_index import ArrayIndex
 from flurm.core.records.bits import bit_indexes
-from flurm.core.records.buffers import BufferPools, BurstBufferSettings
+from flurm.core.records.burst_buffer import BufferPools, BurstBufferSettings
 from flurm.core.records.crontabs import Crontab
+from flurm.core.records.dependency_index import DependencyTarget
+from flurm.core.records.federation import Membership
+from flurm.core.records.federation_messages import LockRequest, OutboxEntry, RemoteDependencies, SiblingChannel
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
-from flurm.core.records.letters import LockRequest, OutboxEntry, RemoteDependencies, SiblingChannel
 from flurm.core.records.mcs import Mcs
-from flurm.core.records.members import ArrayIndex
-from flurm.core.records.namesakes import SingletonIndex
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import INITIAL_REGISTRY, Registry
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.scheduling import LimitKey, PriorityState, SchedulingSettings, SubmittedCount
+from flurm.core.records.singleton_index import SingletonIndex
 from flurm.core.records.steps import JobSteps
-from flurm.core.records.ties import Membership
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
 
@@ -72,7 +72,7 @@ class Settings(Record, frozen=True):
     priority_type: str = "basic"
     user_may_top: bool = False
     licenses: str | None = None
-    """The configured licenses in slurm.conf syntax; see `flurm.core.places.licenses`."""
+    """The configured licenses in slurm.conf syntax; see `flurm.core.select.licenses`."""
     switches: tuple[Switch, ...] = ()
     """In topology.conf order. Empty for a flat topology."""
     prolog_slurmctld: tuple[str, ...] = ()
@@ -90,7 +90,7 @@ class Settings(Record, frozen=True):
     cpus_per_gpu: int = 0
     memory_per_gpu_mib: int = 0
     selection: tuple[str, ...] = ()
-    """The SelectTypeParameters options that control core allocation; see `flurm.core.places.demand`."""
+    """The SelectTypeParameters options that control core allocation; see `flurm.core.select.demand`."""
     allows_spec_resources: bool = msgspec.field(default=False, name="jobs_may_spare_cores")
     keeps_partitions: bool = False
     keeps_partition_states: bool = False
@@ -187,9 +187,9 @@ class Cluster(Record, frozen=True):
     planned: Index[Map[int, int]] = Map()
     """IDs of pending jobs that have `planned_nodes`."""
     dependents_by_target: Index[Map[DependencyTarget, Map[int, int]]] = msgspec.field(default=Map(), name="awaited")
-    """Dependent job IDs by dependency target (`flurm.core.records.awaiting`)."""
+    """Dependent job IDs by dependency target (`flurm.core.records.dependency_index`)."""
     singleton_index: Index[SingletonIndex] = msgspec.field(default=Map(), name="namesakes")
-    """IDs of pending and active jobs by user and job name (`flurm.core.records.namesakes`)."""
+    """IDs of pending and active jobs by user and job name (`flurm.core.records.singleton_index`)."""
     changed_targets: Index[Map[DependencyTarget, int]] = msgspec.field(default=Map(), name="stirred")
     """Dependency targets changed by the current command. Empty between commands."""
     changed_components: Index[tuple[int, ...]] = msgspec.field(default=(), name="moved_parts")
@@ -197,7 +197,7 @@ class Cluster(Record, frozen=True):
     changed_buffers: Index[tuple[int, ...]] = msgspec.field(default=(), name="moved_buffers")
     """Jobs with a burst buffer that the current command has updated."""
     text_sizes: Map[int, int] = msgspec.field(default=Map(), name="bulky")
-    """Text size in characters by job ID, for large jobs (`flurm.core.records.bulk`)."""
+    """Text size in characters by job ID, for large jobs (`flurm.core.records.text_budget`)."""
     arrays: Index[Map[int, ArrayIndex]] = Map()
     """The records of each array, by array job id."""
     tasks_without_record: Index[int] = 0
@@ -217,7 +217,7 @@ class Cluster(Record, frozen=True):
     closed: str | None = None
     """The reason that submissions are disabled (`flurm drain`), or None if they are enabled."""
     replies: Map[str, Reply] = msgspec.field(default=Map(), name="answers")
-    """Recent replies by request ID, for deduplication (`flurm.core.answers`)."""
+    """Recent replies by request ID, for deduplication (`flurm.core.request_dedup`)."""
     reply_order: Map[int, str] = msgspec.field(default=Map(), name="answered")
     """The request IDs of those replies by sequence number."""
     reply_times_s: Map[int, int] = msgspec.field(default=Map(), name="answered_s")
@@ -228,7 +228,7 @@ class Cluster(Record, frozen=True):
     revoked_logins: Map[int, RevokedLogins] = msgspec.field(default=Map(), name="ended_logins")
     """Revoked logins by uid (`flurm.core.logins`)."""
     programs: Map[int, ProgramRun] = Map()
-    """Programs that are queued or running on the leader (`flurm.core.around.programs`)."""
+    """Programs that are queued or running on the leader (`flurm.core.scripts.prolog_epilog`)."""
     mails: Index[Map[int, int]] = Map()
     """The number of mail runs in `programs`, by the job owner's uid."""
     next_program: int = 1
@@ -243,7 +243,7 @@ class Cluster(Record, frozen=True):
     """Recent power operations that count against ResumeRate and SuspendRate."""
     pools: BufferPools = BufferPools()
     buffers: Map[int, int] = Map()
-    """Creation time by job ID, for burst buffers that are not yet complete (`flurm.core.buffers`)."""
+    """Creation time by job ID, for burst buffers that are not yet complete (`flurm.core.burst_buffer`)."""
     accounting: AccountingSettings = AccountingSettings()
     own_registry: Registry = INITIAL_REGISTRY
     copied_registry: Registry = Registry()
@@ -277,9 +277,9 @@ class Cluster(Record, frozen=True):
     reported_index: int = 0
     """The accounting daemon has received all events up to this log index."""
     touched: Index[tuple[Any, ...] | None] = None
-    """A linked list of changed job IDs and node names, newest first, while `flurm.core.watching` tracks a command."""
+    """A linked list of changed job IDs and node names, newest first, while `flurm.core.change_set` tracks a command."""
     machine_version: int = 1
-    """The state machine version that determines how commands are applied (`flurm.core.machine`)."""
+    """The state machine version that determines how commands are applied (`flurm.core.versions`)."""
 
     @property
     def registry(self) -> Registry:

@@ -133,7 +133,7 @@ class Reason(StrEnum):
     OUT_OF_MEMORY = "OutOfMemory"
     TOO_MUCH_MEMORY = "MaxMemPerLimit"
     LIMIT = "AccountingPolicy"
-    """The reason text names the specific limit (`flurm.core.policy.limits`)."""
+    """The reason text names the specific limit (`flurm.core.policy.assoc_qos_limits`)."""
     INVALID_ACCOUNT = "InvalidAccount"
     INVALID_QOS = "InvalidQOS"
     QOS_NOT_ALLOWED = "QOSNotAllowed"

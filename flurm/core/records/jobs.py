@@ -5,13 +5,13 @@ from bisect import bisect_left
 import msgspec
 
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
-from flurm.core.records.buffers import BufferStage, BurstBuffer
+from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.federation import JobFederationState
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NO_RESOURCES, Resources
 from flurm.core.records.steps import Step
-from flurm.core.records.ties import JobFederationState
 
 HIGHEST_PRIORITY = 0xFFFF0000 - 1
 """Priority of the first job under priority/basic; each later one gets one less."""
@@ -66,7 +66,7 @@ class OriginalCpuMemory(Record, frozen=True):
 class JobSpec(Record, frozen=True, cache_hash=True):
     """A job's request with defaults applied. Only a job update changes it.
 
-    Jobs with equal requests share one instance (`flurm.core.records.sharing`). Per-job values are in `Script`.
+    Jobs with equal requests share one instance (`flurm.core.records.interning`). Per-job values are in `Script`.
     """
 
     user_id: int = 0
@@ -193,14 +193,14 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     oom_kill_step: int | None = None
     """If 1, an OOM kill of one process kills the whole step."""
     limit_overrides: tuple[str, ...] = msgspec.field(default=(), name="waivers")
-    """The values that an operator has set and that are exempt from limits (`flurm.core.policy.waivers`)."""
+    """The values that an operator has set and that are exempt from limits (`flurm.core.policy.admin_overrides`)."""
     takes_max_time: bool = False
     """Whether the time limit defaults to the partition's MaxTime even if it has a DefaultTime.
 
-    If `time_limit_min` is also set, it is a lower value imposed by the job's limits (`flurm.core.jobs.open_times`).
+    If `time_limit_min` is also set, it is a lower value imposed by the job's limits (`flurm.core.jobs.implicit_time_limit`).
     """
     license_choice: str | None = None
-    """The license alternatives from which this run's `licenses` were chosen (`flurm.core.places.licenses`)."""
+    """The license alternatives from which this run's `licenses` were chosen (`flurm.core.select.licenses`)."""
     original_request: OriginalCpuMemory | None = msgspec.field(default=None, name="unwidened")
     """The original request, on which updates are based. None if no limit has changed it."""
 
@@ -329,7 +329,7 @@ class Allocation(Record, frozen=True):
 
 
 class SuspendState(Record, frozen=True):
-    """The suspend and SIGSTOP state of a job's run (`flurm.core.jobs.suspension`)."""
+    """The suspend and SIGSTOP state of a job's run (`flurm.core.jobs.suspend_gang`)."""
 
     since_s: int = 0
     """The time of the last suspend or resume."""
@@ -433,7 +433,7 @@ class Job(Record, frozen=True):
     is_magnetic: bool = msgspec.field(default=False, name="is_drawn")
     """Whether a MAGNETIC reservation attracted the job without being requested."""
     het_components: tuple[int, ...] = msgspec.field(default=(), name="parts")
-    """The IDs of all components of the heterogeneous job (`flurm.core.jobs.parts`)."""
+    """The IDs of all components of the heterogeneous job (`flurm.core.jobs.hetjob`)."""
     buffer: BurstBuffer | None = None
     federation: JobFederationState | None = msgspec.field(default=None, name="tie")
     """The job's federation state (`flurm.core.federation`)."""
@@ -442,7 +442,7 @@ class Job(Record, frozen=True):
     awaits_preemption: bool = msgspec.field(default=False, name="is_heir")
     """Whether other jobs are being preempted to free this job's `planned_nodes`, if it has any."""
     pinged_by: str = msgspec.field(default="", name="heard_by")
-    """The controller whose last ping the job's salloc or srun answered (`flurm.core.jobs.allocators`)."""
+    """The controller whose last ping the job's salloc or srun answered (`flurm.core.jobs.interactive`)."""
     pending_signals: tuple[UndeliveredSignal, ...] = msgspec.field(default=(), name="owed_signals")
     """Undelivered signals of this run, in sending order for each node."""
     prolog_accepted: Mask = msgspec.field(default=EMPTY, name="prolog_taken")
@@ -573,7 +573,7 @@ class Job(Record, frozen=True):
 
 
 class ProgramRun(Record, frozen=True):
-    """A request to run an external program on the controller (`flurm.core.around.programs`)."""
+    """A request to run an external program on the controller (`flurm.core.scripts.prolog_epilog`)."""
 
     id: int
     kind: str

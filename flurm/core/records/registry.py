@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 from immutables import Map
 
-from flurm.core.records.case import ascii_lower
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.record import Record
 
 ROOT = "root"

@@ -14,7 +14,7 @@ from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NO_RESOURCES, Resources
-from flurm.core.records.used import NO_USAGE, StepUsage
+from flurm.core.records.step_usage import NO_USAGE, StepUsage
 
 INTERACTIVE = 0xFFFFFFFA
 """The ID of the step that runs salloc's shell (LaunchParameters=use_interactive_step)."""
@@ -108,7 +108,7 @@ class StepSpec(Record, frozen=True):
     launch_digests: tuple[str, ...] = msgspec.field(default=(), name="orders")
     """For a step without an attached srun, the digests of its stored launch data."""
     tres_per_job: str | None = None
-    """The total for the step. These fields are named like a job's; see `flurm.core.places.asks`."""
+    """The total for the step. These fields are named like a job's; see `flurm.core.select.gres_request`."""
     tres_per_node: str | None = None
     tres_per_socket: str | None = None
     tres_per_task: str | None = None
@@ -204,9 +204,9 @@ class JobSteps(Record, frozen=True):
     """Clients waiting for the steps to drain."""
     own_end_s: int = 0
     own_status: int = 0
-    """The end time and status of the step for which srun allocated the job (`flurm.core.jobs.allocators`)."""
+    """The end time and status of the step for which srun allocated the job (`flurm.core.jobs.interactive`)."""
     manager: str | None = None
-    """The node to which slurmctld delegated an imported job's steps (`flurm.bridge.jobs.managed`)."""
+    """The node to which slurmctld delegated an imported job's steps (`flurm.bridge.jobs.stepmgr`)."""
 
     @property
     def are_drained(self) -> bool:

@@ -11,17 +11,17 @@ from typing import TypeVar
 
 from immutables import Map
 
-from flurm.core.around.trigger_events import record_node_change
-from flurm.core.records import namesakes
-from flurm.core.records.awaiting import changed_targets, update_dependency_index
-from flurm.core.records.bulk import budgeted_text_size
+from flurm.core.records import singleton_index
+from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, ArrayIndex
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.dependency_index import changed_targets, update_dependency_index
 from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.federation import ID_BITS
 from flurm.core.records.jobs import Job, ProgramRun
-from flurm.core.records.members import EMPTY_ARRAY_INDEX, ArrayIndex
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import SubmittedCount, limit_key_of
-from flurm.core.records.ties import ID_BITS
+from flurm.core.records.text_budget import budgeted_text_size
+from flurm.core.scripts.trigger_events import record_node_change
 
 K = TypeVar("K", int, str)
 V = TypeVar("V")
@@ -56,7 +56,7 @@ def put_job(cluster: Cluster, job: Job) -> Cluster:
         if before is not None and _has_same_strings(before, job)
         else _update_text_size(cluster.text_sizes, job),
         dependents_by_target=update_dependency_index(cluster.dependents_by_target, before, job),
-        singleton_index=namesakes.update_job(
+        singleton_index=singleton_index.update_job(
             cluster.singleton_index, None if job.id in cluster.ended else before, job if ended is None else None
         ),
         changed_targets=dirty_targets,
@@ -134,7 +134,7 @@ def _add_to_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
         arrays=arrays,
         dependents_by_target=awaited,
         conditions=cluster.conditions + sum(dependent.values()),
-        singleton_index=namesakes.add_jobs(cluster.singleton_index, [job for job in jobs if job.id not in ended]),
+        singleton_index=singleton_index.add_jobs(cluster.singleton_index, [job for job in jobs if job.id not in ended]),
         tasks_without_record=cluster.tasks_without_record + task_delta,
         **{name: getattr(cluster, name).update(entries) for name, entries in zip(INDEXES, additions, strict=True)},
     )
@@ -180,7 +180,9 @@ def remove_job(cluster: Cluster, job: Job) -> Cluster:
         conditions=cluster.conditions - cluster.dependent.get(job.id, 0),
         text_sizes=_set_or_delete(cluster.text_sizes, job.id, None),
         dependents_by_target=update_dependency_index(cluster.dependents_by_target, job, None),
-        singleton_index=namesakes.update_job(cluster.singleton_index, None if job.id in cluster.ended else job, None),
+        singleton_index=singleton_index.update_job(
+            cluster.singleton_index, None if job.id in cluster.ended else job, None
+        ),
         arrays=arrays,
         tasks_without_record=cluster.tasks_without_record - _tasks_without_record(job),
     )

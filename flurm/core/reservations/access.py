@@ -2,15 +2,15 @@
 
 from collections.abc import Iterator
 
-from flurm.core.places.asks import parse_gres_counts
-from flurm.core.places.free import mask_of
-from flurm.core.policy.terms import REQ_RESV, effective_limits_of
+from flurm.core.policy.effective_limits import REQ_RESV, effective_limits_of
 from flurm.core.policy.tres import AmountsByName, by_name
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Grant, Grants
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.reservations import Reservation, access_list_allows
+from flurm.core.select.free_resources import mask_of
+from flurm.core.select.gres_request import parse_gres_counts
 
 
 def reserved_node_mask(cluster: Cluster, reservation: Reservation) -> int:
@@ -75,7 +75,7 @@ def allows_user(reservation: Reservation, user_id: int) -> bool:
 def allows_job(cluster: Cluster, reservation: Reservation, spec: JobSpec, partition: str) -> bool:
     """Return whether a job's user, account, QOS and partition may use the reservation.
 
-    Group membership depends on the host, so `flurm.sched.admission` checks it.
+    Group membership depends on the host, so `flurm.sched.partition_access` checks it.
     """
     accounts = {
         spec.account,

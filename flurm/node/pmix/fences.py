@@ -22,7 +22,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 
 from flurm.net.ports import listen_on_first_free
-from flurm.threads import background_thread
+from flurm.util.threads import background_thread
 
 __all__ = ["FenceClient", "FenceHub", "hub_ports"]
 

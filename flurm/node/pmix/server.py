@@ -21,11 +21,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from flurm.node import beside_tasks, scratch, task
+from flurm.node import scratch
 from flurm.node.cgroups import Cgroup
-from flurm.node.loop import EventLoop, wait_readable
+from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.pmix.fences import FenceClient, FenceHub
 from flurm.node.pmix.library import PmixError, PmixInfo, PmixLibrary, Rank, UInt16
+from flurm.node.stepd import helper_processes, task
 
 __all__ = ["PmixServer"]
 
@@ -47,7 +48,7 @@ class PmixServer:
         self._loop, self._abort_step, self._task_count = loop, abort_step, len(plan["tasks"])
         self._channel, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with server_end:
-            self.pid = beside_tasks.fork_as_user(
+            self.pid = helper_processes.fork_as_user(
                 plan, cgroup, partial(_run_server, plan, server_end), server_end.fileno()
             )
         loop.watch(self._channel.fileno(), select.POLLIN, self._read_messages)

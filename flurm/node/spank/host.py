@@ -29,13 +29,14 @@ import socket
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.node import identity, private_dirs, task
+from flurm.node import private_dirs, process_setup
 from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED, SLURM_PLUGIN_NAME_INVALID
-from flurm.node.meter import UsageMeter
 from flurm.node.spank.library import SpankContext
 from flurm.node.spank.stack import LogTarget, PluginStack
-from flurm.node.task_files import enter_directory, write_task_error
+from flurm.node.stepd import task
+from flurm.node.stepd.jobacct_gather import UsageMeter
+from flurm.node.stepd.task_files import enter_directory, write_task_error
 from flurm.portable import kernel
 from flurm.portable.sockets import receive_message, send_message
 from protocol.spank import OPTION_PREFIX, strip_spank_options
@@ -60,7 +61,7 @@ class PluginHost:
         self._tasks = tasks
         self._prefix = task.message_prefix(plan)
         log = fcntl.fcntl(2, fcntl.F_DUPFD_CLOEXEC, 3)
-        identity.close_fds_except(2, log, channel.fileno(), output_fd)
+        process_setup.close_fds_except(2, log, channel.fileno(), output_fd)
         self._stack = PluginStack(
             SpankContext.REMOTE, LogTarget(), LogTarget(log, plan["spank"]["level"], f"spank: {plan['name']}: ")
         )
@@ -76,9 +77,9 @@ class PluginHost:
     def run(self) -> None:
         """Run the step's hooks from init to exit, forking and reaping its tasks in between."""
         signal.set_wakeup_fd(-1)
-        identity.reset_signals()
+        process_setup.reset_signals()
         signal.signal(signal.SIGPIPE, lambda signum, frame: None)
-        identity.set_oom_score(0)
+        process_setup.set_oom_score(0)
         kernel.die_with_parent()
         os.environ.pop("PYTHONPATH", None)
         os.chdir("/")
@@ -134,7 +135,7 @@ class PluginHost:
             yield
             return
         groups, gid = os.getgroups(), os.getegid()
-        identity.set_supplementary_groups(self._plan["gids"], self._plan["uid"])
+        process_setup.set_supplementary_groups(self._plan["gids"], self._plan["uid"])
         os.setegid(self._plan["gid"])
         os.seteuid(self._plan["uid"])
         try:
@@ -142,7 +143,7 @@ class PluginHost:
         finally:
             os.seteuid(0)
             os.setegid(gid)
-            identity.set_supplementary_groups(groups, self._plan["uid"])
+            process_setup.set_supplementary_groups(groups, self._plan["uid"])
             kernel.die_with_parent()
 
     def _fork_tasks(self) -> bool:
@@ -228,11 +229,11 @@ class _SpankTaskHooks:
         if os.getresuid()[2] == 0:
             os.setresuid(0, 0, 0)
             os.setgid(self._root_groups[0])
-            identity.set_supplementary_groups(self._root_groups[1], self._plan["uid"])
+            process_setup.set_supplementary_groups(self._root_groups[1], self._plan["uid"])
             os.umask(_UMASK)
         work_dir_existed = os.path.isdir(self._plan["work_dir"]) if has_hook else False  # noqa: PTH112
         self._call_or_exit("task_init_privileged", environment, "spank_task_init_privileged failed")
-        identity.become_user(self._plan)
+        process_setup.become_user(self._plan)
         if has_hook:  # The hook may have changed the mounts.
             prefix = task.message_prefix(self._plan)
             if (warning := enter_directory(self._plan["work_dir"])) and work_dir_existed:

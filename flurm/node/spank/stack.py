@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from flurm.node.spank.answers import SpankCallbacks, SpankState
+from flurm.node.spank.callbacks import SpankCallbacks, SpankState
 from flurm.node.spank.library import ERROR, OptionStruct, Plugin, PluginLoadError, SpankContext, SpankInterface
 from protocol.spank import option_env_name
 

@@ -21,16 +21,17 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import beside_tasks, identity, processes, task
+from flurm.node import process_setup, processes
 from flurm.node.cgroups import Cgroup
-from flurm.node.child import TaskProcess
-from flurm.node.ending import StepTerminator
 from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED
-from flurm.node.meter import UsageSample
 from flurm.node.spank.host import PluginHost
-from flurm.node.srun_step import SrunStepd
-from flurm.node.stepd import Stepd
-from flurm.node.task_files import open_files
+from flurm.node.stepd import helper_processes, task
+from flurm.node.stepd.jobacct_gather import UsageSample
+from flurm.node.stepd.manager import Stepd
+from flurm.node.stepd.srun_step import SrunStepd
+from flurm.node.stepd.task_files import open_files
+from flurm.node.stepd.task_process import TaskProcess
+from flurm.node.stepd.termination import StepTerminator
 from flurm.portable.sockets import message_pair, receive_message, send_message
 
 __all__ = ["SpankSrunStepd", "SpankStepd"]
@@ -109,7 +110,7 @@ class SpankStepd(Stepd):
         try:
             self._host_channel, host_end = message_pair()
             self._output_fd, output_writer = os.pipe()
-            self._host.pid = identity.fork_with_signals_blocked()
+            self._host.pid = process_setup.fork_with_signals_blocked()
         except OSError:
             self._host_status |= {"fails": "fork", "slurm_rc": ESLURMD_FORK_FAILED}
             return False
@@ -259,7 +260,7 @@ class SpankStepd(Stepd):
 
         deadline_s = time.monotonic() + _FLUSH_TIMEOUT_S
         with contextlib.suppress(OSError):
-            self.terminator.epilog_pid = beside_tasks.fork_as_user(self.plan, self.cgroup, write)
+            self.terminator.epilog_pid = helper_processes.fork_as_user(self.plan, self.cgroup, write)
         while self.terminator.epilog_pid and time.monotonic() < deadline_s:
             self._run_once(200)
 

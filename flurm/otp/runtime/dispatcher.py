@@ -17,12 +17,12 @@ from typing import Any, Final
 from flurm.otp.gen_server import INFINITE_S, E, GenServer
 from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import PAUSE, TIMED_OUT, WAKE, Process
+from flurm.otp.runtime.run_queue import RunQueue
 from flurm.otp.runtime.sender import Sender
 from flurm.otp.runtime.system import Target
 from flurm.otp.runtime.threads import System, ThreadProcess, thread_state
 from flurm.otp.runtime.timers import Timers
-from flurm.otp.runtime.turns import RunQueue
-from flurm.threads import hand_off_dispatcher
+from flurm.util.threads import hand_off_dispatcher
 
 __all__ = ["Dispatcher"]
 

@@ -27,15 +27,15 @@ from flurm.otp.errors import (
 )
 from flurm.otp.gen_server import E, GenServer
 from flurm.otp.messages import MonitorRef, Pid, RuntimeEvent
-from flurm.otp.runtime.births import SpawnBarrierMixin
 from flurm.otp.runtime.groups import GroupsMixin
+from flurm.otp.runtime.links import LinksMixin
 from flurm.otp.runtime.process import CALL, CAST, IGNORED, INFO, Process
-from flurm.otp.runtime.relations import LinksMixin
 from flurm.otp.runtime.sender import DOWN, EXITING, REPLIED, AsyncSender, Outcome, Sender
+from flurm.otp.runtime.spawn_barrier import SpawnBarrierMixin
 from flurm.otp.runtime.timers import TimerRef
 from flurm.otp.specs import Child, Supervisor
 from flurm.otp.supervisor import SupervisorCallsMixin, describe_tree, flatten_thread_counts, instantiate_server
-from flurm.threads import ThreadCounts
+from flurm.util.threads import ThreadCounts
 
 _log = structlog.get_logger(__name__)
 _CRASH_MESSAGE = "crash requested"

@@ -22,7 +22,7 @@ from flurm.otp.runtime.process import CAST, Process
 from flurm.otp.runtime.sender import Outcome, Sender
 from flurm.otp.runtime.system import DEFAULT_PURPOSE, SystemCore
 from flurm.otp.runtime.timers import Timers
-from flurm.threads import ProcessThread, ThreadCounts, background_thread, count_threads_by_owner
+from flurm.util.threads import ProcessThread, ThreadCounts, background_thread, count_threads_by_owner
 
 KILLED_THREAD_PURPOSE = "still runs a callback of a killed process"
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from flurm.threads import APPLICATION, background_thread
+from flurm.util.threads import APPLICATION, background_thread
 
 
 class TimerRef:

@@ -8,7 +8,7 @@ from flurm.portable.processes.records import ProcessInfo, ProcessUsage
 if IS_LINUX:
     from flurm.portable.processes import linux as _system
 else:
-    from flurm.portable.processes import elsewhere as _system  # type: ignore[no-redef]
+    from flurm.portable.processes import psutil_backend as _system  # type: ignore[no-redef]
 
 __all__ = [
     "MAX_RSS_BYTES",

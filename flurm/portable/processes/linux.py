@@ -8,8 +8,8 @@ import resource
 from collections.abc import Callable
 from pathlib import Path
 
-import flurm.portable.processes.by_number as by_number
-from flurm.portable import newer_calls
+import flurm.portable.processes.signal_by_pid as by_number
+from flurm.portable import syscalls
 from flurm.portable.files import read_small_file
 from flurm.portable.processes.records import ProcessInfo, ProcessUsage
 
@@ -54,16 +54,16 @@ def send_signal(pid: int, signum: int, is_target: Callable[[], bool]) -> bool:
     The check runs after the pidfd is opened, so it applies to the process that receives the signal. Raises
     PermissionError.
     """
-    if not newer_calls.has_pidfd():
+    if not syscalls.has_pidfd():
         return by_number.send_signal(pid, signum, is_target)
     try:
-        pidfd = newer_calls.pidfd_open(pid)
+        pidfd = syscalls.pidfd_open(pid)
     except (ProcessLookupError, ValueError):
         return False
     try:
         if not is_target():
             return False
-        newer_calls.pidfd_send_signal(pidfd, signum)
+        syscalls.pidfd_send_signal(pidfd, signum)
     except ProcessLookupError:
         return False
     finally:

@@ -13,9 +13,9 @@ from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
 from flurm.rest import versions
 from flurm.rest.calls import ApiCall, Operation, Result
-from flurm.rest.kinds import read_csv
-from flurm.rest.operations import account_changes, accounts, cluster, hosts, jobs
-from flurm.rest.scene import ApiError, Diagnostic
+from flurm.rest.codecs import read_csv
+from flurm.rest.operations import accounting_queries, accounting_updates, cluster, hostlists, jobs
+from flurm.rest.request_context import ApiError, Diagnostic
 from protocol.errno import Errno
 from protocol.errors import EncodeError
 from protocol.hostlist import HostlistError
@@ -24,8 +24,8 @@ __all__ = ["AREAS", "execute", "resolve_route"]
 
 AREAS: dict[str, tuple[Operation, ...]] = {
     "slurm": (*jobs.OPERATIONS, *cluster.OPERATIONS),
-    "slurmdb": (*accounts.OPERATIONS, *account_changes.OPERATIONS),
-    "util": hosts.OPERATIONS,
+    "slurmdb": (*accounting_queries.OPERATIONS, *accounting_updates.OPERATIONS),
+    "util": hostlists.OPERATIONS,
 }
 _MAY_BE_EMPTY = ("flags", "partition")
 """DELETE query parameters for which an empty value is meaningful: no flags, or associations without a partition."""

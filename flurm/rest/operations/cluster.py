@@ -13,15 +13,15 @@ from flurm.core.records.reservations import PURGE_AFTER_S
 from flurm.net import rpc
 from flurm.net.persistent import PersistentRpcError
 from flurm.rest import versions
-from flurm.rest.answers import round_trip_codec
 from flurm.rest.calls import OMITTED, ApiCall, Operation, Result, with_defaults
-from flurm.rest.kinds import BOOL, TEXT, TEXTS, TIMESTAMP, U64, UNIX_TIME, read_csv
+from flurm.rest.codecs import BOOL, TEXT, TEXTS, TIMESTAMP, U64, UNIX_TIME, read_csv
 from flurm.rest.operations.jobs import INFO_QUERY
-from flurm.rest.scene import ApiError
-from flurm.rest.shapes import Deferred, ListOf, RecordCodec, Row
+from flurm.rest.record_codec import Deferred, ListOf, RecordCodec, Row
+from flurm.rest.request_context import ApiError
+from flurm.rest.responses import round_trip_codec
 from flurm.rest.tables.configuration import SLURM_CONF, SLURM_CONF_META
 from flurm.rest.tables.nodes import NODE, NODE_UPDATE, PARTITION, attach_partitions
-from flurm.rest.tables.partition_changes import PARTITION_UPDATE
+from flurm.rest.tables.partition_updates import PARTITION_UPDATE
 from flurm.rest.tables.reservations import LICENSE, RESERVATION, RESERVATION_UPDATE
 from flurm.rest.tables.statistics import SHARES, STATISTICS
 from protocol import messages as wire

@@ -6,19 +6,19 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge.jobs.new_values import parse_array_throttle
-from flurm.bridge.readable import sanitize_record
+from flurm.bridge.array_tasks import parse_task_ids
+from flurm.bridge.jobs.update_checks import parse_array_throttle
+from flurm.bridge.sanitize import sanitize_record
 from flurm.bridge.step_ids import format_selected_job
-from flurm.bridge.task_lists import parse_task_ids
 from flurm.core.records.bits import bit_indexes
 from flurm.net.persistent import PersistentRpcError
 from flurm.rest.calls import ApiCall, Operation, Result, with_defaults
-from flurm.rest.kinds import BOOL, LIMIT32, TEXT, TEXTS, TIMESTAMP, U32, UNIX_TIME, read_csv
-from flurm.rest.scene import ApiError, Diagnostic
-from flurm.rest.shapes import ListOf, RecordCodec, Row
-from flurm.rest.tables import words
+from flurm.rest.codecs import BOOL, LIMIT32, TEXT, TEXTS, TIMESTAMP, U32, UNIX_TIME, read_csv
+from flurm.rest.record_codec import ListOf, RecordCodec, Row
+from flurm.rest.request_context import ApiError, Diagnostic
+from flurm.rest.tables import enums
 from flurm.rest.tables.common import SIGNAL, STEP, parse_job_selector
-from flurm.rest.tables.descriptions import (
+from flurm.rest.tables.job_requests import (
     BATCH_JOB,
     JOB_DESCRIPTION,
     JOB_UPDATE,
@@ -26,7 +26,7 @@ from flurm.rest.tables.descriptions import (
     apply_sbatch_defaults,
     default_kill_request,
 )
-from flurm.rest.tables.holdings import NODE_LAYOUT
+from flurm.rest.tables.job_resources import NODE_LAYOUT
 from flurm.rest.tables.jobs import JOB, get_job_id
 from protocol import messages as wire
 from protocol.constants import (
@@ -236,7 +236,7 @@ def _send_requeue(call: ApiCall, name: str, flags: int) -> list[wire.JobArrayErr
 
 def _requeue_job(call: ApiCall) -> Result:
     options = [name for name, is_set in vars(call.query).items() if is_set]
-    return {"status": _send_requeue(call, call.name, words.REQUEUE.read(options, call.context))}
+    return {"status": _send_requeue(call, call.name, enums.REQUEUE.read(options, call.context))}
 
 
 def _requeue_jobs(call: ApiCall) -> Result:
@@ -267,11 +267,11 @@ def _add_show_flags(query: Any, flags: int) -> None:
 INFO_QUERY = RecordCodec(
     "changed_since",
     Row("update_time", UNIX_TIME),
-    Row("flags", words.SHOW, put=_add_show_flags),
+    Row("flags", enums.SHOW, put=_add_show_flags),
     factory=with_defaults(update_time=0, flags=int(ShowFlag.DETAIL)),
 )
 JOBS = Row("jobs", ListOf(JOB)), Row("last_backfill", TIMESTAMP), Row("last_update", TIMESTAMP)
-_STATE = RecordCodec("job_state", Row("job_id", TEXT, itemgetter(0)), Row("state", words.JOB_STATE, itemgetter(1)))
+_STATE = RecordCodec("job_state", Row("job_id", TEXT, itemgetter(0)), Row("state", enums.JOB_STATE, itemgetter(1)))
 _STATE_QUERY = RecordCodec("states_of", Row("job_id", TEXTS), factory=with_defaults(job_id=[]))
 
 _SUBMISSION = RecordCodec(
@@ -316,10 +316,10 @@ _SIGNAL_RESULT = RecordCodec(
     Row("job_id", LIMIT32, "real_job_id"),
     Row("federation.sibling", TEXT, "sibling_name"),
 )
-_SIGNAL = RecordCodec("signal", Row("signal", SIGNAL), Row("flags", words.KILL), factory=default_kill_request)
+_SIGNAL = RecordCodec("signal", Row("signal", SIGNAL), Row("flags", enums.KILL), factory=default_kill_request)
 _REQUEUE_QUERY = RecordCodec("requeue", *(Row(name, BOOL) for name in ("Incomplete", "Hold", "SpecialExit")))
 _REQUEUE_BODY = RecordCodec(
-    "requeue_req", Row("flags", words.REQUEUE), Row("jobs", TEXTS), factory=with_defaults(flags=0, jobs=[])
+    "requeue_req", Row("flags", enums.REQUEUE), Row("jobs", TEXTS), factory=with_defaults(flags=0, jobs=[])
 )
 
 OPERATIONS = (

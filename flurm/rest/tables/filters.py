@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from flurm.rest.kinds import BOOL, GROUP, PAST_TIME, TEXT, TEXTS, U32, USER, ValueCodec, read_csv, read_int
-from flurm.rest.scene import RequestContext
-from flurm.rest.shapes import RecordCodec, Row
-from flurm.rest.tables import words
+from flurm.rest.codecs import BOOL, GROUP, PAST_TIME, TEXT, TEXTS, U32, USER, ValueCodec, read_csv, read_int
+from flurm.rest.record_codec import RecordCodec, Row
+from flurm.rest.request_context import RequestContext
+from flurm.rest.tables import enums
 from flurm.rest.tables.common import parse_job_selector, resolve_qos_id
 from protocol import messages as wire
 from protocol.constants import JobReason, JobState
@@ -62,7 +62,7 @@ def _db_flag_row(key: str, flag: int) -> Row:
 
 
 def _read_job_state(text: str, context: RequestContext) -> int:
-    return int(text) if text.isdecimal() and int(text) <= max(JobState) else words.JOB_STATE.read(text, context)
+    return int(text) if text.isdecimal() and int(text) <= max(JobState) else enums.JOB_STATE.read(text, context)
 
 
 def _read_job_reason(text: str, context: RequestContext) -> int:
@@ -143,7 +143,7 @@ def _reject_without_defaults(cond: wire.DbUserCond, enabled: int) -> None:
 
 USERS = RecordCodec(
     "user_condition",
-    Row("admin_level", words.ADMIN_LEVEL),
+    Row("admin_level", enums.ADMIN_LEVEL),
     Row("default_account", _NAMES, "def_acct_list"),
     Row("default_wckey", _NAMES, "def_wckey_list"),
     *(Row(f"with_{what}", BOOL) for what in ("assocs", "coords", "deleted", "wckeys")),
@@ -176,7 +176,7 @@ QOS = RecordCodec(
     *_flag_rows("Include deleted QOS,with_deleted", QosCondFlag.WITH_DELETED, "with_deleted"),
     Row("id", _NAMES, "id_list"),
     Row("name", _NAMES, "name_list"),
-    Row("preempt_mode", words.QOS_PREEMPTION),
+    Row("preempt_mode", enums.QOS_PREEMPTION),
     factory=wire.DbQosCond,
 )
 CLUSTERS = RecordCodec(

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from flurm.accounting import tres
-from flurm.bridge import users
-from flurm.rest.kinds import BOOL, GROUP, HOSTS, LIMIT32, LIMIT64, TEXT, TIMESTAMP, U16, U32, U64, UNIX_TIME, USER
-from flurm.rest.scene import RequestContext
-from flurm.rest.shapes import ListOf, RecordCodec, Row
-from flurm.rest.tables import words
+from flurm.bridge import name_service
+from flurm.rest.codecs import BOOL, GROUP, HOSTS, LIMIT32, LIMIT64, TEXT, TIMESTAMP, U16, U32, U64, UNIX_TIME, USER
+from flurm.rest.record_codec import ListOf, RecordCodec, Row
+from flurm.rest.request_context import RequestContext
+from flurm.rest.tables import enums
 from flurm.rest.tables.common import (
     EXIT,
     MEMORY_PER_CPU,
@@ -126,7 +126,7 @@ _STEP = RecordCodec(
     Row("CPU.requested_frequency.max", LIMIT32, "req_cpufreq_max"),
     Row("CPU.governor", TEXT, lambda step: _GOVERNORS.get(step.req_cpufreq_gov, "Unknown")),
     Row("kill_request_user", USER, "requid"),
-    Row("state", words.JOB_STATE),
+    Row("state", enums.JOB_STATE),
     Row("statistics.CPU.actual_frequency", U64, "stats.act_cpufreq"),
     Row("statistics.energy.consumed", LIMIT64, "stats.consumed_energy"),
     Row("step.id", TEXT, lambda step: format_step_id(step.step_id)),
@@ -204,7 +204,7 @@ ACCOUNTING_JOB = RecordCodec(
     Row("exit_code", EXIT, "exitcode"),
     Row("extra", TEXT),
     Row("failed_node", TEXT),
-    Row("flags", words.DB_JOB_FLAGS),
+    Row("flags", enums.DB_JOB_FLAGS),
     Row("group", GROUP, "gid"),
     Row("het.job_id", U32, "het_job_id"),
     Row("het.job_offset", LIMIT32, "het_job_offset"),
@@ -232,16 +232,16 @@ ACCOUNTING_JOB = RecordCodec(
     Row("original_sluid", _SLUID, "sluid", since=45),
     *(Row(f"{key}_expanded", TEXT, _job_stdio_getter(field), since=41) for key, field in _STREAMS.items()),
     *(Row(key, TEXT, attrgetter(field), since=41) for key, field in _STREAMS.items()),
-    Row("state.current", words.JOB_STATE, "state"),
+    Row("state.current", enums.JOB_STATE, "state"),
     Row("state.reason", REASON, "state_reason_prev"),
     Row("steps", ListOf(_STEP)),
     Row("submit_line", TEXT),
     Row("tres.allocated", TRES_LIST, "tres_alloc_str"),
     Row("tres.requested", TRES_LIST, "tres_req_str"),
     Row("used_gres", TEXT, lambda job: None),
-    Row("user", TEXT, lambda job: job.user or users.user_name(job.uid)),
+    Row("user", TEXT, lambda job: job.user or name_service.user_name(job.uid)),
     Row("wckey.wckey", TEXT, lambda job: (job.wckey or "").removeprefix("*")),
-    Row("wckey.flags", words.WCKEY_FLAGS, lambda job: (job.wckey or "").startswith("*")),
+    Row("wckey.flags", enums.WCKEY_FLAGS, lambda job: (job.wckey or "").startswith("*")),
     Row("working_directory", TEXT, "work_dir"),
 )
 ACCOUNTING_JOB_UPDATE = RecordCodec(

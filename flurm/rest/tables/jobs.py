@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge import users
+from flurm.bridge import name_service
 from flurm.core.records.bits import bit_indexes
-from flurm.node.filenames import default_output_pattern
-from flurm.rest.kinds import BOOL, EMPTY_LIST, GROUP, LIMIT16, LIMIT32, RATIO, TEXT, TEXTS, TIMESTAMP, U16, U32, USER
-from flurm.rest.scene import RequestContext
-from flurm.rest.shapes import ListOf, RecordCodec, Row, whole_record
-from flurm.rest.tables import words
+from flurm.node.launch.filenames import default_output_pattern
+from flurm.rest.codecs import BOOL, EMPTY_LIST, GROUP, LIMIT16, LIMIT32, RATIO, TEXT, TEXTS, TIMESTAMP, U16, U32, USER
+from flurm.rest.record_codec import ListOf, RecordCodec, Row, whole_record
+from flurm.rest.request_context import RequestContext
+from flurm.rest.tables import enums
 from flurm.rest.tables.common import (
     EXIT,
     MEMORY_PER_CPU,
@@ -21,7 +21,7 @@ from flurm.rest.tables.common import (
     expand_stdio_path,
     format_array_tasks,
 )
-from flurm.rest.tables.holdings import JOB_RESOURCES, JOB_RESOURCES_V40
+from flurm.rest.tables.job_resources import JOB_RESOURCES, JOB_RESOURCES_V40
 from protocol.constants import CORE_SPEC_THREAD, NICE_OFFSET, NO_VAL, JobShared
 from protocol.messages import JobInfo
 
@@ -58,7 +58,7 @@ def _expand_path(job: JobInfo, pattern: str | None) -> str:
         "J": get_job_id(job),
         "N": job.batch_host,
         "s": "batch",
-        "u": job.user_name or users.user_name(job.user_id),
+        "u": job.user_name or name_service.user_name(job.user_id),
         "x": job.name,
         **dict.fromkeys("nt", 0),
     }
@@ -107,7 +107,7 @@ JOB = RecordCodec(
     Row("batch_features", TEXT),
     Row("batch_flag", BOOL),
     Row("batch_host", TEXT),
-    Row("flags", words.JOB_FLAGS, "bitflags"),
+    Row("flags", enums.JOB_FLAGS, "bitflags"),
     Row("burst_buffer", TEXT),
     Row("burst_buffer_state", TEXT),
     Row("cluster", TEXT),
@@ -152,11 +152,11 @@ JOB = RecordCodec(
     Row("job_resources", JOB_RESOURCES_V40, _allocated_resources, until=40),
     Row("job_resources", JOB_RESOURCES, _allocated_resources, since=41),
     Row("job_size_str", TEXTS, lambda job: job.job_size_str and map(str, bit_indexes(job.job_size_str.mask))),
-    Row("job_state", words.JOB_STATE),
+    Row("job_state", enums.JOB_STATE),
     Row("last_sched_evaluation", TIMESTAMP, "last_sched_eval"),
     Row("licenses", TEXT),
     Row("licenses_allocated", TEXT, since=43),
-    Row("mail_type", words.MAIL),
+    Row("mail_type", enums.MAIL),
     Row("mail_user", TEXT),
     Row("max_cpus", LIMIT32),
     Row("max_nodes", LIMIT32),
@@ -189,7 +189,7 @@ JOB = RecordCodec(
     Row("hold", BOOL, lambda job: job.priority == 0),
     Row("priority", LIMIT32),
     Row("priority_by_partition", ListOf(_PRIORITY), _priorities_by_partition, since=42),
-    Row("profile", words.PROFILE),
+    Row("profile", enums.PROFILE),
     Row("qos", TEXT),
     Row("reboot", BOOL),
     Row("required_nodes", TEXT, "req_nodes"),
@@ -202,10 +202,10 @@ JOB = RecordCodec(
     Row("scheduled_nodes", TEXT, "sched_nodes"),
     Row("segment_size", U16, since=43),
     Row("selinux_context", TEXT),
-    Row("shared", words.SHARED),
-    Row("exclusive", words.EXCLUSIVE, "shared", until=41),
+    Row("shared", enums.SHARED),
+    Row("exclusive", enums.EXCLUSIVE, "shared", until=41),
     Row("oversubscribe", BOOL, lambda job: job.shared != JobShared.NONE, until=41),
-    Row("show_flags", words.SHOW, until=41),
+    Row("show_flags", enums.SHOW, until=41),
     Row("step_id", _STEP_ID, whole_record, since=44),
     Row("sockets_per_board", U16, "boards_per_node.sockets_per_board"),
     Row("sockets_per_node", LIMIT16, "boards_per_node.sockets_per_node"),

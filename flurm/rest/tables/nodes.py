@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from flurm.rest.kinds import (
+from flurm.rest.codecs import (
     CSV,
     EMPTY_OBJECT,
     HOSTS,
@@ -21,8 +21,8 @@ from flurm.rest.kinds import (
     U64,
     USER,
 )
-from flurm.rest.shapes import RecordCodec, Row, no_effect, whole_record
-from flurm.rest.tables import words
+from flurm.rest.record_codec import RecordCodec, Row, no_effect, whole_record
+from flurm.rest.tables import enums
 from flurm.rest.tables.common import MEMORY_PER_CPU, MEMORY_PER_NODE
 from protocol import hostlist
 from protocol.constants import NODE_STATE_BASE, SHARED_FORCE, NodeState, PartitionFlag
@@ -72,7 +72,7 @@ NODE = RecordCodec(
     Row("boards", U16, "node.boards"),
     Row("boot_time", TIMESTAMP, "node.boot_time"),
     Row("tls_cert_last_renewal", TIMESTAMP, "node.cert_last_renewal", since=43),
-    Row("cert_flags", words.CERTIFICATE, "node.cert_flags", since=43),
+    Row("cert_flags", enums.CERTIFICATE, "node.cert_flags", since=43),
     Row("cluster_name", TEXT, lambda entry: None),
     Row("cores", U16, "node.cores"),
     Row("specialized_cores", U16, "node.core_spec_cnt"),
@@ -103,10 +103,10 @@ NODE = RecordCodec(
     Row("mcs_label", TEXT, "node.mcs_label"),
     Row("specialized_memory", U64, "node.mem_spec_limit"),
     Row("name", TEXT, "node.name"),
-    Row("next_state_after_reboot", words.NODE_STATE, "node.next_state"),
+    Row("next_state_after_reboot", enums.NODE_STATE, "node.next_state"),
     Row("address", TEXT, "node.node_addr"),
     Row("hostname", TEXT, "node.node_hostname"),
-    Row("state", words.NODE_STATE),
+    Row("state", enums.NODE_STATE),
     Row("operating_system", TEXT, "node.os"),
     Row("owner", USER, "node.owner"),
     Row("partitions", TEXTS),
@@ -147,7 +147,7 @@ NODE_UPDATE = RecordCodec(
     Row("address", HOSTS, "node_addr"),
     Row("hostname", HOSTS, "node_hostname"),
     Row("name", HOSTS, "node_names"),
-    Row("state", words.NODE_STATE, "node_state"),
+    Row("state", enums.NODE_STATE, "node_state"),
     Row("reason", TEXT),
     no_effect(Row("reason_uid", USER), "the reason is always attributed to the requesting user"),
     Row("resume_after", LIMIT32),
@@ -195,9 +195,9 @@ PARTITION = RecordCodec(
     Row("tres.billing_weights", TEXT, "billing_weights_str"),
     Row("tres.configured", TEXT, "tres_fmt_str"),
     Row("cluster", TEXT, lambda part: None),
-    Row("select_type", words.SELECT, "cr_type", since=41),
+    Row("select_type", enums.SELECT, "cr_type", since=41),
     Row("cpus.task_binding", U32, "cpu_bind", until=44),
-    Row("cpus.task_binding", words.TASK_BIND, "cpu_bind", since=45),
+    Row("cpus.task_binding", enums.TASK_BIND, "cpu_bind", since=45),
     Row("cpus.total", U32, "total_cpus"),
     Row("defaults.memory_per_cpu", U64, lambda part: _to_int64(part.def_mem_per_cpu), until=44),
     Row("defaults.memory_per_cpu", U64, lambda part: 0, since=45),
@@ -205,7 +205,7 @@ PARTITION = RecordCodec(
     Row("defaults.partition_memory_per_node", MEMORY_PER_NODE, "def_mem_per_cpu"),
     Row("defaults.time", LIMIT32, "default_time"),
     Row("defaults.job", TEXT, _format_job_defaults),
-    Row("flags", words.PARTITION_FLAGS, since=45),
+    Row("flags", enums.PARTITION_FLAGS, since=45),
     Row("grace_time", U32),
     Row("maximums.cpus_per_node", LIMIT32, "max_cpus_per_node"),
     Row("maximums.cpus_per_socket", LIMIT32, "max_cpus_per_socket"),
@@ -218,14 +218,14 @@ PARTITION = RecordCodec(
     Row("maximums.shares", U16, lambda part: 0, since=45),
     Row("maximums.oversubscribe.jobs", U16, lambda part: part.max_share & ~SHARED_FORCE, until=44),
     Row("maximums.oversubscribe.jobs", U16, lambda part: 0, since=45),
-    Row("maximums.oversubscribe.flags", words.OVERSUBSCRIBE_FLAGS, "max_share", until=44),
-    Row("maximums.oversubscribe.flags", words.OVERSUBSCRIBE_FLAGS, lambda part: 0, since=45),
+    Row("maximums.oversubscribe.flags", enums.OVERSUBSCRIBE_FLAGS, "max_share", until=44),
+    Row("maximums.oversubscribe.flags", enums.OVERSUBSCRIBE_FLAGS, lambda part: 0, since=45),
     Row("maximums.time", LIMIT32, "max_time"),
     Row("maximums.over_time_limit", LIMIT16, "over_time_limit"),
     Row("minimums.nodes", U32, "min_nodes"),
     Row("name", TEXT),
     Row("node_sets", TEXT, "nodesets"),
-    Row("preempt_mode", words.PARTITION_PREEMPTION, since=45),
+    Row("preempt_mode", enums.PARTITION_PREEMPTION, since=45),
     Row("priority.job_factor", U16, "priority_job_factor"),
     Row("priority.tier", U16, "priority_tier"),
     Row("timeouts.resume", LIMIT16, "resume_timeout"),
@@ -233,6 +233,6 @@ PARTITION = RecordCodec(
     Row("topology", TEXT, "topology_name", since=43),
     Row("partition.exclusive", TEXT, _format_exclusive, since=45),
     Row("partition.oversubscribe", TEXT, _format_oversubscribe, since=45),
-    Row("partition.state", words.PARTITION_STATE, "state_up"),
+    Row("partition.state", enums.PARTITION_STATE, "state_up"),
     Row("suspend_time", LIMIT32),
 )

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flurm.core.records.bits import bit_indexes
-from flurm.rest.kinds import BOOL, LIMIT32, RATIO, TEXT, TEXTS, U16, U32, U64, UNIX_TIME, Codec, Schemas, read_csv
-from flurm.rest.scene import RequestContext
-from flurm.rest.shapes import FlagSet, ListOf, RecordCodec, Row, no_effect, whole_record
-from flurm.rest.tables import words
+from flurm.rest.codecs import BOOL, LIMIT32, RATIO, TEXT, TEXTS, U16, U32, U64, UNIX_TIME, Codec, Schemas, read_csv
+from flurm.rest.record_codec import FlagSet, ListOf, RecordCodec, Row, no_effect, whole_record
+from flurm.rest.request_context import RequestContext
+from flurm.rest.tables import enums
 from flurm.rest.tables.common import QOS, QOS_LIST, TRES_COUNT, TRES_LIST
 from protocol import messages as wire
 from protocol.constants import NO_VAL
@@ -68,7 +68,7 @@ WCKEY = RecordCodec(
     Row("id", U32),
     Row("name", TEXT),
     Row("user", _NAME),
-    Row("flags", _RecordFlags(words.DELETED)),
+    Row("flags", _RecordFlags(enums.DELETED)),
     factory=wire.DbWckey,
 )
 ACCOUNT = RecordCodec(
@@ -78,18 +78,18 @@ ACCOUNT = RecordCodec(
     Row("description", TEXT),
     Row("name", TEXT),
     Row("organization", TEXT),
-    Row("flags", _RecordFlags(words.ACCOUNT_FLAGS)),
+    Row("flags", _RecordFlags(enums.ACCOUNT_FLAGS)),
     factory=wire.DbAccount,
 )
 USER_RECORD = RecordCodec(
     "user",
-    Row("administrator_level", words.ADMIN_LEVEL, "admin_level"),
+    Row("administrator_level", enums.ADMIN_LEVEL, "admin_level"),
     Row("associations", ListOf(ASSOC_SHORT), "assoc_list"),
     Row("coordinators", ListOf(_COORDINATOR), "coord_accts"),
     no_effect(Row("default.qos", U32, "def_qos_id", since=44), _DEFAULT_QOS_HINT),
     Row("default.account", _NAME, "default_acct"),
     Row("default.wckey", _NAME, "default_wckey"),
-    Row("flags", _RecordFlags(words.USER_FLAGS)),
+    Row("flags", _RecordFlags(enums.USER_FLAGS)),
     Row("name", TEXT),
     Row("old_name", _NAME),
     Row("wckeys", ListOf(WCKEY), "wckey_list"),
@@ -127,7 +127,7 @@ ASSOCIATION = RecordCodec(
     Row("accounting", ListOf(_USAGE), lambda assoc: assoc.accounting_list),
     Row("account", _NAME, "acct"),
     Row("cluster", _NAME),
-    Row("flags", _RecordFlags(words.ASSOCIATION_FLAGS)),
+    Row("flags", _RecordFlags(enums.ASSOCIATION_FLAGS)),
     Row("id", ASSOC_SHORT, whole_record, until=40),
     Row("id", U32, since=41),
     Row("is_default", BOOL, "is_def"),
@@ -165,7 +165,7 @@ BULK_ADD = {
             RecordCodec("users_add_cond", *_ADD_ROWS, *_ADD_USER_ROWS, factory=wire.DbAddAssocCond),
             "cond",
         ),
-        Row("user.adminlevel", words.ADMIN_LEVEL, "rec.admin_level"),
+        Row("user.adminlevel", enums.ADMIN_LEVEL, "rec.admin_level"),
         no_effect(Row("user.defaultqos", U32, "rec.def_qos_id", since=44), _DEFAULT_QOS_HINT),
         Row("user.defaultaccount", _NAME, "rec.default_acct"),
         Row("user.defaultwckey", _NAME, "rec.default_wckey"),
@@ -186,7 +186,7 @@ def _set_preempt_list(qos: wire.DbQos, ids: list[str | None]) -> None:
 QOS_RECORD = RecordCodec(
     "qos",
     Row("description", TEXT),
-    Row("flags", _RecordFlags(words.QOS_FLAGS)),
+    Row("flags", _RecordFlags(enums.QOS_FLAGS)),
     Row("id", U32),
     Row("limits.grace_time", U32, "grace_time"),
     Row("limits.max.active_jobs.accruing", LIMIT32, "grp_jobs_accrue"),
@@ -215,7 +215,7 @@ QOS_RECORD = RecordCodec(
     Row("limits.min.tres.per.job", TRES_LIST, "min_tres_pj"),
     Row("name", TEXT),
     Row("preempt.list", QOS_LIST, _preemptable_qos_ids, put=_set_preempt_list),
-    Row("preempt.mode", words.QOS_PREEMPTION, "preempt_mode"),
+    Row("preempt.mode", enums.QOS_PREEMPTION, "preempt_mode"),
     Row("preempt.exempt_time", LIMIT32, "preempt_exempt_time"),
     Row("priority", LIMIT32),
     Row("usage_factor", RATIO),
@@ -233,7 +233,7 @@ CLUSTER = RecordCodec(
     "cluster_rec",
     Row("controller.host", TEXT, _read_only("control_host")),
     Row("controller.port", U16, _read_only("control_port")),
-    Row("flags", words.CLUSTER_FLAGS, lambda cluster: 0 if cluster.flags == NO_VAL else cluster.flags),
+    Row("flags", enums.CLUSTER_FLAGS, lambda cluster: 0 if cluster.flags == NO_VAL else cluster.flags),
     Row("name", TEXT),
     Row("nodes", TEXT, _read_only("nodes")),
     Row("select_plugin", TEXT, lambda cluster: None, until=44),

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from flurm.accounting import tres
-from flurm.rest.kinds import BOOL, CSV, EMPTY_OBJECT, HOSTS, LIMIT32, TEXT, TIMESTAMP, U32, UNIX_TIME
-from flurm.rest.shapes import ListOf, RecordCodec, Row, whole_record
-from flurm.rest.tables import words
+from flurm.rest.codecs import BOOL, CSV, EMPTY_OBJECT, HOSTS, LIMIT32, TEXT, TIMESTAMP, U32, UNIX_TIME
+from flurm.rest.record_codec import ListOf, RecordCodec, Row, whole_record
+from flurm.rest.tables import enums
 from flurm.rest.tables.common import TRES_COUNT
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbTresNoalloc, LicenseInfo, ReservationUpdate
@@ -21,7 +21,7 @@ RESERVATION = RecordCodec(
     Row("core_specializations", ListOf(_CORES), "core_spec"),
     Row("end_time", TIMESTAMP),
     Row("features", TEXT),
-    Row("flags", words.RESERVATION_FLAGS),
+    Row("flags", enums.RESERVATION_FLAGS),
     Row("groups", TEXT),
     Row("licenses", TEXT),
     Row("max_start_delay", U32),
@@ -66,7 +66,7 @@ RESERVATION_UPDATE = RecordCodec(
     Row("duration", LIMIT32),
     Row("end_time", _TIMESTAMP32),
     Row("features", TEXT),
-    Row("flags", words.RESERVATION_FLAGS),
+    Row("flags", enums.RESERVATION_FLAGS),
     Row("groups", CSV),
     Row("licenses", CSV),
     Row("max_start_delay", LIMIT32),

@@ -7,9 +7,23 @@ from itertools import zip_longest
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
-from flurm.rest.kinds import BOOL, LIMIT32, LIMIT64, RATIO, REAL, TEXT, TEXTS, TIMESTAMP, U16, U32, U64, UNIX_TIME, USER
-from flurm.rest.shapes import ListOf, RecordCodec, Row
-from flurm.rest.tables import words
+from flurm.rest.codecs import (
+    BOOL,
+    LIMIT32,
+    LIMIT64,
+    RATIO,
+    REAL,
+    TEXT,
+    TEXTS,
+    TIMESTAMP,
+    U16,
+    U32,
+    U64,
+    UNIX_TIME,
+    USER,
+)
+from flurm.rest.record_codec import ListOf, RecordCodec, Row
+from flurm.rest.tables import enums
 from protocol import hostlist
 from protocol.codec import message_name
 from protocol.constants import NO_VAL64
@@ -164,7 +178,7 @@ _SHARE = RecordCodec(
     Row("usage", U64, "assoc.usage_raw"),
     *(Row(key, REAL, source, until=41) for key, source in _FACTORS.items()),
     *(Row(key, RATIO, source, since=42) for key, source in _FACTORS.items()),
-    Row("type", words.SHARE_TYPE, "assoc.user"),
+    Row("type", enums.SHARE_TYPE, "assoc.user"),
 )
 SHARES = RecordCodec("shares", Row("shares", ListOf(_SHARE), _list_shares), Row("total_shares", U64, "tot_shares"))
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from flurm.bridge import states, users
-from flurm.bridge.shown.cores import iter_job_nodes
+from flurm.bridge import name_service, state_names
+from flurm.bridge.info.cores import iter_job_nodes
 from flurm.rest import versions
-from flurm.rest.kinds import BOOL, TEXT, TEXTS, ValueCodec
-from flurm.rest.shapes import RecordCodec, Row, enum_flags
+from flurm.rest.codecs import BOOL, TEXT, TEXTS, ValueCodec
+from flurm.rest.record_codec import RecordCodec, Row, enum_flags
 from flurm.rest.tables import jobs, nodes
 from flurm.rest.tables.common import REASON
 from protocol.constants import (
@@ -92,10 +92,10 @@ JOB = RecordCodec("job_info", *_derive_rows(
     flags=lambda job: [flag.name for flag in _FLAGS if job.bitflags & flag.value],
     core_spec=lambda job: job.core_spec,
     billable_tres=lambda job: None if job.billable_tres == NO_VAL else job.billable_tres,
-    group_name=lambda job: users.group_name(job.group_id),
-    user_name=lambda job: users.user_name(job.user_id),
+    group_name=lambda job: name_service.group_name(job.group_id),
+    user_name=lambda job: name_service.user_name(job.user_id),
     job_resources=_job_resources,
-    job_state=lambda job: states.format_job_state(job.job_state),
+    job_state=lambda job: state_names.format_job_state(job.job_state),
     nice=lambda job: job.nice - NICE_OFFSET or None,
     cpus=lambda job: None if job.num_tasks in (NO_VAL, INFINITE) else job.num_cpus,
     memory_per_node=lambda job: None if job.pn_min_memory & MEM_PER_CPU else _none_if_sentinel(job.pn_min_memory) or None,
@@ -120,9 +120,9 @@ NODE = RecordCodec("node", *_derive_rows(
     gres_drained=lambda entry: entry.node.gres_drain or "N/A",
     next_state_after_reboot=lambda entry: "invalid",
     next_state_after_reboot_flags=lambda entry: [],
-    state=lambda entry: states.node_base_name(entry.node.node_state).lower(),
-    state_flags=lambda entry: states.node_flag_names(entry.node.node_state),
-    owner=lambda entry: None if (uid := entry.node.owner) == NO_VAL else users.user_name(uid) or str(uid),
-    reason_set_by_user=lambda entry: users.user_name(entry.node.reason_uid) if entry.node.reason_time else None,
+    state=lambda entry: state_names.node_base_name(entry.node.node_state).lower(),
+    state_flags=lambda entry: state_names.node_flag_names(entry.node.node_state),
+    owner=lambda entry: None if (uid := entry.node.owner) == NO_VAL else name_service.user_name(uid) or str(uid),
+    reason_set_by_user=lambda entry: name_service.user_name(entry.node.reason_uid) if entry.node.reason_time else None,
     tres_used=lambda entry: entry.node.select_nodeinfo.tres_alloc_fmt_str or None,
 ))  # fmt: skip

@@ -14,16 +14,18 @@ from typing import Any
 
 import msgspec
 
-from actors.environment import ControllerEnvironment
-from actors.names import CONSENSUS
-from actors.net import agent, blob_exchange, forwarding, node_probes
-from actors.net.asking_managers import ManagerCoroutine
-from actors.net.serving import RpcService
-from actors.published import Published
 from flurm.bridge.requests import ServedBy, lookup_rpc
 from flurm.config import Config
-from flurm.core import machine
-from flurm.environment import attach_environment
+from flurm.controller.agent import node_probes, node_rpcs
+from flurm.controller.build_environment import attach_environment
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.ha import blob_sync
+from flurm.controller.names import CONSENSUS
+from flurm.controller.published import Published
+from flurm.controller.rpc import forwarding
+from flurm.controller.rpc.dispatch import RpcService
+from flurm.controller.rpc.manager_calls import ManagerCoroutine
+from flurm.core import versions
 from flurm.net import rpc
 from flurm.otp import Child, OtpError
 from flurm.otp.runtime.sim import SimClock, Simulation
@@ -32,7 +34,7 @@ from flurm.raft.events import Received
 from flurm.simulation.tree.disk import SimDisk, SimStore
 from flurm.simulation.tree.listener import SimListener
 from flurm.simulation.tree.network import SimExchange, SimNetwork, SimPeers
-from flurm.simulation.tree.programs import SimScriptdClient
+from flurm.simulation.tree.scripts import SimScriptdClient
 from flurm.storage.errors import StorageError
 from protocol.auth import Identity, Signer
 from protocol.auth.munge import MungeKey
@@ -151,7 +153,7 @@ class SimController:
         self.system: Simulation[ControllerEnvironment] | None = None
         self.store: SimStore | None = None
         self.boot_count = 0
-        self.machine_versions = machine.supported_range()
+        self.machine_versions = versions.supported_range()
         """The state machine versions that it supports. Override this to simulate another release."""
         self.start_error: str | None = None
         """The reason why it can no longer start, or None."""
@@ -257,7 +259,7 @@ class SimController:
         """Handle a call from another controller. Return False if it cannot be accepted."""
         if self.system is None:
             return False
-        if kind == blob_exchange.BLOBS_CALL:
+        if kind == blob_sync.BLOBS_CALL:
             responder: Any = SimPeerResponder(exchange)
             blob_service: Any = self.system.env.blob_exchange
             self.system.beside(lambda: blob_service.serve_request(payload, responder))
@@ -300,12 +302,12 @@ class SimAgentPool:
         self._controller = controller
 
     def start(
-        self, task: agent.AgentTask, attempt: int, cluster: Any, on_done: Callable[[agent.TaskResult], None]
+        self, task: node_rpcs.AgentTask, attempt: int, cluster: Any, on_done: Callable[[node_rpcs.TaskResult], None]
     ) -> None:
         """Execute an agent task in the background and pass its result to the callback."""
         system = self._controller.system
         if system is not None:
-            system.beside(lambda: agent.run_task(task, attempt, cluster, system.env, on_done))
+            system.beside(lambda: node_rpcs.run_task(task, attempt, cluster, system.env, on_done))
 
     def close(self) -> None:
         """Do nothing, because the pool holds no resources."""

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from actors.names import CONSENSUS
+from flurm.controller.names import CONSENSUS
 from flurm.otp import OtpError
 from flurm.otp.runtime.sim import Scheduler
 from flurm.raft.events import Campaign, TransferLeadership

@@ -14,7 +14,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.gres import NO_INDEX
 from flurm.otp.errors import Crash
 from flurm.raft.records import Role
-from flurm.simulation.tree import cloud
+from flurm.simulation.tree import power_save
 from flurm.simulation.tree.clients import Operation
 from flurm.storage.errors import CorruptFileError
 
@@ -248,7 +248,7 @@ class InvariantChecker:
             self.record_violation("controllers end in different states")
         cluster: Cluster = running[0].published.cluster
         self._check_jobs(cluster)
-        if self._world.plan.on_demand and (powered_on := cloud.nodes_not_powered_down(self._world, cluster)):
+        if self._world.plan.on_demand and (powered_on := power_save.nodes_not_powered_down(self._world, cluster)):
             self.record_violation(f"idle nodes were not powered down: {powered_on}")
 
     def _check_jobs(self, cluster: Cluster) -> None:

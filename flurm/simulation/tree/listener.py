@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from actors.net.forwarding import ForwardedConnection, ForwardedRequest
-from actors.net.listener import IncomingRequest
-from actors.net.reception import IdleHandlers
-from actors.net.request_memory import MemoryAccount
-from actors.published import Published
+from flurm.controller.published import Published
+from flurm.controller.rpc.acceptor import IdleHandlers
+from flurm.controller.rpc.forwarding import ForwardedConnection, ForwardedRequest
+from flurm.net.server.listener import IncomingRequest
+from flurm.net.server.request_memory import MemoryAccount
 from flurm.otp.ports import ProcessPort
 from flurm.simulation.tree.network import SimExchange
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from actors.net.peers import PeerTimeoutError, PeerUnreachableError, TimeoutExtender
+from flurm.controller.peers import PeerTimeoutError, PeerUnreachableError, TimeoutExtender
 from flurm.otp.runtime.sim import Scheduler, SimEvent
 from flurm.raft import messages
 from flurm.raft.messages import Message

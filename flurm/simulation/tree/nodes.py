@@ -1,4 +1,4 @@
-"""Simulated node daemons, which follow the rules of `actors.node_daemon.steps` but run no programs.
+"""Simulated node daemons, which follow the rules of `actors.flurmd.steps` but run no programs.
 
 A job runs for a random time, and its completion is resent until a controller acknowledges it. A duplicate launch is
 ignored. Jobs keep running when the daemon crashes. A power loss kills them, and the node reports that when it restarts.

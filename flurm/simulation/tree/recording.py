@@ -12,13 +12,13 @@ import os
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from flurm.core import commands, machine
+from flurm.core import commands, versions
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.raft.machine import decode
+from flurm.raft.machine_versions import decode
 from flurm.raft.records import Entry, EntryKind
 
 
@@ -55,7 +55,7 @@ class JobTraceRecorder:
                 self._cluster = apply(self._cluster, command).cluster
                 self._record_step(world, type(command).__name__)
             elif entry.kind is EntryKind.MACHINE_VERSION:
-                self._cluster = machine.switch_version(self._cluster, decode(entry.payload))
+                self._cluster = versions.switch_version(self._cluster, decode(entry.payload))
         if self._cluster.version == cluster.version and self._cluster.jobs == cluster.jobs:
             return None
         return f"the state of {controller} at entry {index} differs from a replay of its log"

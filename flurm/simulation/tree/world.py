@@ -23,7 +23,7 @@ import structlog
 
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
 from flurm.otp.runtime.sim import Scheduler
-from flurm.simulation.tree import cloud, linear
+from flurm.simulation.tree import linearizability, power_save
 from flurm.simulation.tree.clients import Operation, SimClient
 from flurm.simulation.tree.controller import SimController
 from flurm.simulation.tree.faults import FAULT_INJECTORS
@@ -31,9 +31,9 @@ from flurm.simulation.tree.invariants import InvariantChecker
 from flurm.simulation.tree.network import SimNetwork
 from flurm.simulation.tree.nodes import SimNode
 from flurm.simulation.tree.plan import NODES, Fault, Plan, controller_names
-from flurm.simulation.tree.programs import SCRIPT_SETTINGS
 from flurm.simulation.tree.recording import JobTraceRecorder
-from flurm.simulation.tree.sruns import SimSrun
+from flurm.simulation.tree.scripts import SCRIPT_SETTINGS
+from flurm.simulation.tree.srun import SimSrun
 
 NODE_CPUS = 4
 CLIENT_COUNT = 4
@@ -143,7 +143,7 @@ class ClusterWorld:
         self.controllers: dict[str, SimController] = {}
         for name in names:
             config = _controller_config(name, names, plan.seed, with_scripts=plan.programs and recorder is None)
-            config = cloud.with_cloud_nodes(config) if plan.on_demand else config
+            config = power_save.with_cloud_nodes(config) if plan.on_demand else config
             self.controllers[name] = SimController(config, self.network, directory / name, self)
         self.nodes = {name: SimNode(name, NODE_CPUS, self) for name in NODES}
         self.clients = [SimClient(f"u{number}", self) for number in range(1, CLIENT_COUNT + 1)]
@@ -187,7 +187,7 @@ class ClusterWorld:
             self.checker.check_final_state()
         if not self.checker.violations:
             final_state = next(c.published.cluster for c in self.controllers.values() if c.is_up)
-            self.checker.violations.extend(linear.check_history(self.history, final_state))
+            self.checker.violations.extend(linearizability.check_history(self.history, final_state))
 
     def _release_all_jobs(self) -> None:
         """Release every job that the clients know of, so that held jobs can finish."""
@@ -212,7 +212,7 @@ class ClusterWorld:
         ):
             return False
         cluster = controllers[0].published.cluster
-        if self.plan.on_demand and cloud.nodes_not_powered_down(self, cluster):
+        if self.plan.on_demand and power_save.nodes_not_powered_down(self, cluster):
             return False
         pending_jobs = [cluster.jobs[job_id] for job_id in cluster.pending]
         return not cluster.active and all(job.priority == 0 for job in pending_jobs)

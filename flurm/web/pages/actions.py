@@ -11,9 +11,9 @@ from starlette.responses import RedirectResponse, Response
 
 from flurm.client.scontrol.update import empty_job_update
 from flurm.core.records.cluster import Cluster
-from flurm.web.asking import HttpUser, PersistentRpcError
-from flurm.web.pages.answers import Form
-from flurm.web.pages.visit import PageError, PageRequest, safe_redirect_path
+from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages.handlers import Form
+from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import errno_text
 from protocol.errors import EncodeError

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from flurm.web.pages import words
-from flurm.web.pages.meter import UsageSample
+from flurm.web.pages import filters
 from flurm.web.pages.rows import JobRow
+from flurm.web.pages.usage_sampler import UsageSample
 
 __all__ = ["Chart", "build_charts"]
 
@@ -39,7 +39,7 @@ def build_charts(samples: list[UsageSample], row: JobRow) -> list[Chart]:
     memory = [(sample.at_s, sample.memory_mib) for sample in samples]
     return [
         _build_chart("CPUs", cpus, row.cpus, lambda amount: f"{amount:.1f}".removesuffix(".0")),
-        _build_chart("Memory", memory, row.memory_mib, words.format_memory),
+        _build_chart("Memory", memory, row.memory_mib, filters.format_memory),
     ]
 
 
@@ -51,7 +51,7 @@ def _build_chart(
     if to_s == from_s:
         points, to_s = [*points, (to_s + 1, points[-1][1])], to_s + 1
     coordinates = (
-        f"{words.percent(at_s - from_s, to_s - from_s)},{100 - 100 * amount / top:.1f}" for at_s, amount in points
+        f"{filters.percent(at_s - from_s, to_s - from_s)},{100 - 100 * amount / top:.1f}" for at_s, amount in points
     )
     return Chart(
         name,

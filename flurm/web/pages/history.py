@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from flurm.config.accounting import accounting_backend
-from flurm.web.pages import past
+from flurm.web.pages import purged_jobs
 from flurm.web.pages.queue import PAGE_SIZE
+from flurm.web.pages.request import PageRequest
 from flurm.web.pages.rows import JobRow
-from flurm.web.pages.visit import PageRequest
 
 __all__ = ["gather", "view"]
 
@@ -21,7 +21,7 @@ async def gather(page: PageRequest) -> None:
     user, since_s = page.user, page.context.now_s - int(_selected_days(page)) * 24 * 3600
     if "jobs" not in page.gathered:
         page.gathered["jobs"] = (
-            await user.run_in_thread(lambda: past.fetch_jobs_ended_since(user, since_s)) if user else []
+            await user.run_in_thread(lambda: purged_jobs.fetch_jobs_ended_since(user, since_s)) if user else []
         )
 
 

@@ -9,26 +9,26 @@ from typing import Any, NamedTuple
 
 from starlette.responses import Response, StreamingResponse
 
+from flurm.bridge.authorization import nodes_hidden_from_caller
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.will_run import explain_for_caller
-from flurm.bridge.rights import nodes_hidden_from_caller
 from flurm.bridge.step_ids import to_wire
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.arrays import cancelled_placeholder, format_job_id, sorted_records
 from flurm.core.jobs.lifecycle import OUT_OF_MEMORY
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.outcome import is_operator
-from flurm.core.places.names import compress
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.gres import gres_totals
 from flurm.core.records.jobs import Job
-from flurm.core.records.statuses import describe_signal
+from flurm.core.records.wait_status import describe_signal
+from flurm.core.select.node_names import compress
 from flurm.rest.tables.common import format_step_id
-from flurm.web.asking import HttpUser, PersistentRpcError
-from flurm.web.pages import past, rows
+from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages import purged_jobs, rows
 from flurm.web.pages.charts import build_charts
 from flurm.web.pages.probes import NodeQueryError
-from flurm.web.pages.visit import PageError, PageRequest
+from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.viewer import filter_visible_jobs
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -143,7 +143,7 @@ async def _find_job(page: PageRequest) -> Job:
             )
         # Skip accounting for a page that is already open, so that it keeps the details only the controller had.
         if not records and user and "job" not in gathered:
-            gathered["past"] = await user.run_in_thread(lambda: past.fetch_finished_job(user, target))
+            gathered["past"] = await user.run_in_thread(lambda: purged_jobs.fetch_finished_job(user, target))
         if not records and gathered.get("past"):
             records = [gathered["past"].job]
         if not records and _was_cancelled_while_pending(context, target):

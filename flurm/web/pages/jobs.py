@@ -6,8 +6,8 @@ from typing import Any
 
 from flurm.web.pages import queue
 from flurm.web.pages.nodes import Utilization
+from flurm.web.pages.request import PageRequest
 from flurm.web.pages.rows import JobRow
-from flurm.web.pages.visit import PageRequest
 
 __all__ = ["view"]
 

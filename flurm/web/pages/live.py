@@ -19,9 +19,9 @@ from starlette.responses import StreamingResponse
 from starlette.types import Message, Send
 
 from flurm.core import pools
-from flurm.web.asking import HttpUser, PersistentRpcError
-from flurm.web.pages import drawing
-from flurm.web.pages.visit import PageError, PageRequest
+from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages import render
+from flurm.web.pages.request import PageError, PageRequest
 
 __all__ = ["MEDIA_TYPE", "PageEventStream"]
 
@@ -73,14 +73,14 @@ class PageEventStream(StreamingResponse):
         page, sent = self._page, dict[str, str]()
         is_overloaded = self._is_overloaded
         yield f"retry: {OVERLOAD_RETRY_DELAY_MS if is_overloaded else RETRY_DELAY_MS}\n" + _format_event(
-            "user", drawing.login_name(page)
+            "user", render.login_name(page)
         )
         while True:
             page.cost_s = 0.0
             page.refresh_context()
             try:
-                await drawing.gather(page, self._name)
-                blocks = await page.compute(lambda: drawing.render_blocks(page, self._name))
+                await render.gather(page, self._name)
+                blocks = await page.compute(lambda: render.render_blocks(page, self._name))
             except PageError as error:
                 if error.status != HTTPStatus.SERVICE_UNAVAILABLE:  # After a temporary failure, the browser reconnects.
                     yield _format_event("gone", error.heading)
@@ -99,7 +99,7 @@ class PageEventStream(StreamingResponse):
     async def _wait_for_refresh(self) -> bool:
         """Wait until the page should be rendered again. Return False if the stream should end."""
         page, started_s = self._page, time.monotonic()
-        idle_refresh_s = 0.0 if drawing.should_always_refresh(self._name) else IDLE_REFRESH_S
+        idle_refresh_s = 0.0 if render.should_always_refresh(self._name) else IDLE_REFRESH_S
         while True:
             await anyio.sleep(POLL_S)
             now_s = time.monotonic()

@@ -9,10 +9,10 @@ import anyio.to_thread
 from starlette.responses import RedirectResponse, Response
 
 from flurm.client.login import JWT_REQUIRED_MESSAGE, NoTokenError, request_login_token
-from flurm.web.asking import HttpUser, PersistentRpcError
-from flurm.web.pages import drawing, sessions
-from flurm.web.pages.answers import Form
-from flurm.web.pages.visit import PageError, PageRequest, safe_redirect_path
+from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages import render, sessions
+from flurm.web.pages.handlers import Form
+from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
 from protocol.auth import CredentialError
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
@@ -44,7 +44,7 @@ async def log_in(page: PageRequest, form: Form) -> Response:
         return await anyio.to_thread.run_sync(_create_session, page, form, back)
     except (CredentialError, PersistentRpcError, NoTokenError) as error:
         values = view(page) | {"back": back, "failure": str(error)}
-        return await page.compute(lambda: drawing.render_page(page, "login", values, 403))
+        return await page.compute(lambda: render.render_page(page, "login", values, 403))
 
 
 async def log_out(page: PageRequest, form: Form) -> Response:
@@ -65,7 +65,7 @@ async def log_out(page: PageRequest, form: Form) -> Response:
                 PageRequest(page.site, page.request),
             )
             response = await page.compute(
-                lambda: drawing.render_page(anonymous_page, "trouble", {"trouble": page_error}, 503)
+                lambda: render.render_page(anonymous_page, "trouble", {"trouble": page_error}, 503)
             )
     sessions.clear_session_cookie(page.request, response)
     return response

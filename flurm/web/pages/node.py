@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.bridge.rights import nodes_hidden_from_caller
-from flurm.bridge.shown.nodes import derived_node_flags
+from flurm.bridge.authorization import nodes_hidden_from_caller
+from flurm.bridge.info.nodes import derived_node_flags
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import gres_totals
 from flurm.core.records.nodes import Node
 from flurm.web.pages.nodes import NodeView
 from flurm.web.pages.queue import PAGE_SIZE
+from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.pages.rows import JobRow
-from flurm.web.pages.visit import PageError, PageRequest
 from flurm.web.viewer import filter_visible_jobs
 from protocol.messages import PingResponse
 

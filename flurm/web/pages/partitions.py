@@ -9,7 +9,7 @@ from flurm.core.jobs.arrays import count_jobs
 from flurm.core.records.enums import JobState
 from flurm.core.records.record import UNLIMITED
 from flurm.web.pages.nodes import Utilization
-from flurm.web.pages.visit import PageRequest
+from flurm.web.pages.request import PageRequest
 
 __all__ = ["view"]
 

@@ -22,12 +22,12 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from actors.environment import ControllerEnvironment
+from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
 from flurm.node.output_file import FOREIGN_LINK
-from flurm.node.outputs import CHUNK_BYTES
+from flurm.node.output_records import CHUNK_BYTES
 from protocol.auth import ANY
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text

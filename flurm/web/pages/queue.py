@@ -13,14 +13,14 @@ from itertools import chain, groupby, islice
 from typing import Any, NamedTuple
 
 from flurm.bridge.context import Context
-from flurm.bridge.states import format_job_state_compact, parse_job_state
+from flurm.bridge.state_names import format_job_state_compact, parse_job_state
 from flurm.core.jobs.targets import parse_target
-from flurm.core.records.case import ascii_lower
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
+from flurm.core.records.name_case import ascii_lower
 from flurm.web.pages import rows
-from flurm.web.pages.kinds import JobGroup
-from flurm.web.pages.visit import PageError, PageRequest
+from flurm.web.pages.job_groups import JobGroup
+from flurm.web.pages.request import PageError, PageRequest
 
 __all__ = ["SORT_KEYS", "STATE_FILTERS", "JobSelection", "name_filter", "select_jobs"]
 

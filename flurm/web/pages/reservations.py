@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.core.places.names import compress
-from flurm.web.pages.visit import PageRequest
+from flurm.core.select.node_names import compress
+from flurm.web.pages.request import PageRequest
 
 __all__ = ["view"]
 

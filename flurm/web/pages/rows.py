@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import job_run_time_s, time_limit_min, wire_job_state
-from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
-from flurm.bridge.states import format_job_state
-from flurm.bridge.users import uid_of, user_name
+from flurm.bridge.info.jobs import job_run_time_s, time_limit_min, wire_job_state
+from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
+from flurm.bridge.name_service import uid_of, user_name
+from flurm.bridge.state_names import format_job_state
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
 from flurm.core.outcome import can_modify_job
-from flurm.core.places.asks import valid_gres_requests_of
-from flurm.core.places.names import compress
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
+from flurm.core.select.gres_request import valid_gres_requests_of
+from flurm.core.select.node_names import compress
 
 __all__ = [
     "JobRow",

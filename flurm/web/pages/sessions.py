@@ -19,11 +19,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from starlette.requests import Request
 from starlette.responses import Response
 
-from actors.environment import ControllerSystem
-from flurm.bridge.users import uid_and_gid
+from flurm.bridge.name_service import uid_and_gid
 from flurm.config.addresses import is_loopback
+from flurm.controller.environment import ControllerSystem
 from flurm.net.ports import local_peer_uid_by_address
-from flurm.web.asking import HttpUser
+from flurm.web.auth import HttpUser
 from protocol.auth import Identity
 
 __all__ = [

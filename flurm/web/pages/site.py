@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 
-from actors.environment import ControllerSystem
-from flurm.web.pages.drawer import RenderQueue
-from flurm.web.pages.foresight import ForecastCache
-from flurm.web.pages.kinds import JobGroupCache
-from flurm.web.pages.meter import UsageSampler
+from flurm.controller.environment import ControllerSystem
+from flurm.web.pages.forecast import ForecastCache
+from flurm.web.pages.job_groups import JobGroupCache
 from flurm.web.pages.probes import NodeProbes
+from flurm.web.pages.render_queue import RenderQueue
+from flurm.web.pages.usage_sampler import UsageSampler
 
 __all__ = ["Site"]
 

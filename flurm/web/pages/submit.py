@@ -13,18 +13,18 @@ from typing import Any, NamedTuple
 import anyio
 from starlette.responses import RedirectResponse, Response
 
-from flurm.bridge.users import identity_of
+from flurm.bridge.name_service import identity_of
+from flurm.client.batch_submit import PATH_OPTIONS, dedent_script
 from flurm.client.errors import CommandError
 from flurm.client.options import UsageError, parse
 from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.environment import exported_env, option_env
 from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options
 from flurm.client.sbatch.request import Script, build_base_description
-from flurm.client.submitting import PATH_OPTIONS, dedent_script
-from flurm.web.asking import HttpUser, PersistentRpcError
-from flurm.web.pages import drawing
-from flurm.web.pages.answers import Form
-from flurm.web.pages.visit import PageRequest
+from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages import render
+from flurm.web.pages.handlers import Form
+from flurm.web.pages.request import PageRequest
 from protocol.constants import JobFlag, MessageType
 from protocol.errors import EncodeError
 from protocol.messages import JobDescription, SubmitResponse
@@ -87,7 +87,7 @@ async def submit_job(page: PageRequest, form: Form) -> Response:
         line.removeprefix("sbatch: ").removeprefix("error: ").removeprefix("fatal: ") for line in failure.split("\n")
     ]
     values = {"form": form, "failure": lines}
-    return await page.compute(lambda: drawing.render_page(page, "submit", view(page) | values, status))
+    return await page.compute(lambda: render.render_page(page, "submit", view(page) | values, status))
 
 
 async def _show_submitted_job(page: PageRequest, response: SubmitResponse) -> Response:
@@ -99,7 +99,7 @@ async def _show_submitted_job(page: PageRequest, response: SubmitResponse) -> Re
     if not response.job_submit_user_msg:
         return RedirectResponse(f"/jobs/{job_id}", 303)
     values = {"job_id": job_id, "lines": response.job_submit_user_msg.splitlines()}
-    return await page.compute(lambda: drawing.render_page(page, "submitted", values, 201))
+    return await page.compute(lambda: render.render_page(page, "submitted", values, 201))
 
 
 def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:

@@ -8,13 +8,13 @@ from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
 from flurm.core.jobs.arrays import format_squeue_id
-from flurm.core.places.names import compress
 from flurm.core.records.jobs import Job
-from flurm.sched.calendars import local_windows, utc_offset_s
-from flurm.sched.replay import NO_END_S, run_end_s
+from flurm.core.select.node_names import compress
+from flurm.sched.diagnostics.what_if import NO_END_S, run_end_s
+from flurm.sched.local_time import local_windows, utc_offset_s
 from flurm.web.pages import rows
 from flurm.web.pages.queue import PAGE_SIZE, name_filter
-from flurm.web.pages.visit import PageRequest
+from flurm.web.pages.request import PageRequest
 from flurm.web.viewer import filter_visible_jobs
 
 __all__ = ["gather", "view"]

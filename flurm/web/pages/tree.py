@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.web.pages.visit import PageRequest
+from flurm.web.pages.request import PageRequest
 
 __all__ = ["view"]
 

@@ -6,12 +6,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from flurm.bridge import rights
+from flurm.bridge import authorization
 from flurm.core.jobs.arrays import count_jobs
 from flurm.core.records.enums import JobState
 from flurm.web.pages import rows
 from flurm.web.pages.nodes import Utilization
-from flurm.web.pages.visit import PageRequest
+from flurm.web.pages.request import PageRequest
 from protocol.constants import MessageType, PrivateData
 from protocol.messages import AssocSharesObject, SharesRequest
 
@@ -29,7 +29,7 @@ class ShareRow(NamedTuple):
 
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the usage page. PrivateData=usage limits them to the user's own."""
-    context, is_private = page.context, rights.is_hidden_from_caller(page.context, PrivateData.USAGE)
+    context, is_private = page.context, authorization.is_hidden_from_caller(page.context, PrivateData.USAGE)
     accounts: dict[str, Counter[str]] = defaultdict(Counter)
     users: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
     for first, jobs in page.site.job_groups.visible_groups(context):

@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from flurm.core import machine
+from flurm.core import versions
 from tests.upgrade.frozen import capture, corpus, directory_of, installation, schema
 
 SOURCES = (
@@ -19,7 +19,7 @@ SOURCES = (
 
 
 def main() -> None:
-    target = directory_of(machine.supported_range()[1])
+    target = directory_of(versions.supported_range()[1])
     if target.exists():
         sys.exit(f"{target} exists. If that version is on main, add a new one. If it is not, delete the directory.")
     with tempfile.TemporaryDirectory() as scratch:

@@ -14,7 +14,7 @@ import pytest
 
 import flurm.core.apply
 from flurm.core import commands, snapshot
-from flurm.core.jobs import acceptance
+from flurm.core.jobs import validation
 from flurm.core.records.cluster import Cluster
 
 OUTPUT_VARIABLE = "FLURM_CAPTURE"
@@ -35,7 +35,7 @@ class CapturedLog:
 
 _logs: list[CapturedLog] = []
 _applying = threading.local()
-_apply, _check = flurm.core.apply.apply, acceptance.validate_submission
+_apply, _check = flurm.core.apply.apply, validation.validate_submission
 
 
 def _capture(before, command, after=None):
@@ -73,7 +73,7 @@ def _capturing_check(cluster, command, *args, **options):
 
 
 def pytest_load_initial_conftests():
-    flurm.core.apply.apply, acceptance.validate_submission = _capturing_apply, _capturing_check
+    flurm.core.apply.apply, validation.validate_submission = _capturing_apply, _capturing_check
 
 
 @pytest.hookimpl(trylast=True)

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgpack
 import msgspec
 
-from flurm.core import commands, machine, snapshot
+from flurm.core import commands, snapshot, versions
 from flurm.core.apply import apply
 from flurm.core.digest import Digester
 from flurm.core.effects import Reply
@@ -64,7 +64,7 @@ def replay(source: str, first_snapshot: bytes, inputs: Iterable[tuple[bytes, boo
         outcome = apply(cluster, commands.decode(command))
         steps.append(Step(command, is_kept, outcome.reply, digester.digest(outcome.cluster)[:DIGEST_PREFIX_BYTES]))
         cluster = outcome.cluster if is_kept else cluster
-    migrated = digester.digest(machine.switch_version(cluster, version))
+    migrated = digester.digest(versions.switch_version(cluster, version))
     return Log(source, first_snapshot, steps, snapshot.dump(cluster), migrated)
 
 
@@ -87,13 +87,13 @@ def first_difference(log: Log, version: int) -> str | None:
 def record(captured: Path, directory: Path) -> None:
     """Write the corpus for the commands in the output file of `capture`."""
     logs, probed = [], Counter()
-    oldest_unfrozen, newest = max(frozen_versions(), default=0) + 1, machine.supported_range()[1]
+    oldest_unfrozen, newest = max(frozen_versions(), default=0) + 1, versions.supported_range()[1]
     for source, first_snapshot, inputs in _select_logs(captured):
         try:
             first, steps = snapshot.load(first_snapshot), _with_probes(inputs, probed)
             # Many tests start from an older version. Their commands must pin the newest one too.
             for version in sorted({newest, max(first.machine_version, oldest_unfrozen)}):
-                logs.append(replay(source, snapshot.dump(machine.switch_version(first, version)), steps, newest))
+                logs.append(replay(source, snapshot.dump(versions.switch_version(first, version)), steps, newest))
         except (msgspec.DecodeError, OverflowError) as error:
             print(f"left out, because its values cannot be stored: {source}: {error}")
     (directory / FILE).write_bytes(lzma.compress(msgspec.msgpack.encode(logs), preset=9))

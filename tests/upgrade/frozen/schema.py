@@ -13,7 +13,7 @@ import msgspec
 from immutables import Map
 from msgspec import inspect
 
-from flurm.accounting import reports
+from flurm.accounting import event_types
 from flurm.core import commands, snapshot
 from flurm.core.digest import canonical
 from flurm.core.records.cluster import Cluster
@@ -29,7 +29,7 @@ OTHER_ROOTS = {
     "raft entry kind": records.EntryKind,
     "snapshot compression": snapshots.Compression,
     "backup manifest": backup.Manifest,
-    **{f"accounting record {int(number)}": kind for number, kind in reports.RECORD_TYPES.items()},
+    **{f"accounting record {int(number)}": kind for number, kind in event_types.RECORD_TYPES.items()},
 }
 REQUIRED = "required"
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
-from flurm.core.places.names import NodeListError, expand
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 from flurm.core.records.power import PowerSaving, SuspendExclusions
+from flurm.core.select.node_names import NodeListError, expand
 
 _FLAGS = {
     "CLOUD": NodeFlag.CLOUD, "DRAIN": NodeFlag.DRAIN, "DYNAMIC_NORM": NodeFlag.DYNAMIC_NORM, "FAIL": NodeFlag.FAIL,

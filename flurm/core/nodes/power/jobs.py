@@ -7,15 +7,15 @@ devices when it registers.
 
 from collections.abc import Iterable
 
-from flurm.core.around.program_ends import launch_if_ready
 from flurm.core.outcome import Outcome
-from flurm.core.places import devices
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, NodeFlag
 from flurm.core.records.gres import SHARED_GRES, Devices, Grants, sum_grants
 from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.tables import put_job, put_node
+from flurm.core.scripts.results import launch_if_ready
+from flurm.core.select import gres_select
 
 
 def await_nodes(cluster: Cluster, job: Job, component_allocations: Iterable[Allocation]) -> tuple[Cluster, Job]:
@@ -56,7 +56,7 @@ def assign_detected_devices(cluster: Cluster, node: Node) -> tuple[Cluster, list
         assert job.allocation is not None
         shares = list(job.allocation.shares)
         index = next(index for index, share in enumerate(shares) if share.node == node.index)
-        actual = _match_grants(shares[index].gres, devices.available_devices(node.devices, taken))
+        actual = _match_grants(shares[index].gres, gres_select.available_devices(node.devices, taken))
         if actual is None:
             unsatisfied.append(job.id)
         shares[index] = shares[index].with_(gres=actual or ())
@@ -71,12 +71,12 @@ def _match_grants(provisional: Grants, available: Devices) -> Grants | None:
 
     The fractions of a shared GPU must all come from one device.
     """
-    if devices.has_all(available, provisional):
+    if gres_select.has_all(available, provisional):
         return provisional
     matched: Grants = ()
     for grant in provisional:
         count = grant.count
-        for device in devices.available_devices(available, matched):
+        for device in gres_select.available_devices(available, matched):
             is_same_kind = device.name == grant.name and grant.type in ("", device.type)
             if count and is_same_kind and (device.name not in SHARED_GRES or device.count >= count):
                 matched, count = (*matched, device.grant(min(count, device.count))), count - min(count, device.count)

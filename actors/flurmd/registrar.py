@@ -1,0 +1,229 @@
+"""The actor that registers this node: at startup, on request, and when no controller is in contact.
+
+Casts    "register"; "prolog failed": register and report that the node cannot run jobs
+Infos    "register" (retry), "heartbeat", "partitions", "programs"
+Effects  runs the health check before the first registration; sends registrations to the active controller;
+         warns about requested partitions that lack this node, and about site programs that cannot run because
+         the node has no slurm.conf
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import msgspec
+import structlog
+
+from flurm.flurmd import messages as m
+from flurm.flurmd.controllers import ControllerClient, describe_controller_error, retry_delay_s, return_code
+from flurm.flurmd.environment import NodeEnvironment
+from flurm.flurmd.registration import (
+    build_registration,
+    configured_node_programs,
+    effective_hardware,
+    find_missing_partitions,
+)
+from flurm.flurmd.settings import FlurmdSettings
+from flurm.net import rpc
+from flurm.node import inventory
+from flurm.node.gres.device import present_devices
+from flurm.node.inventory import Hardware
+from flurm.node.launch.spec import StepKey
+from flurm.otp import GenServer, NoReply, Ok, OtpError, TimerRef
+from protocol.constants import MessageType, ShowFlag
+from protocol.errno import Errno
+from protocol.errors import ProtocolError
+from protocol.hostlist import HostlistError
+from protocol.messages import BuildInfoResponse, LastUpdate, PartitionInfoRequest, PartitionInfoResponse, ReturnCodeText
+
+REGISTER, HEARTBEAT, PARTITIONS, PROGRAMS = "register", "heartbeat", "partitions", "programs"
+PROLOG_FAILED = "prolog failed"
+MAX_RETRY_DELAY_S = 10.0
+PROPAGATION_DELAY_S = 1.0
+"""The time after which every controller has applied a registration."""
+
+log = structlog.get_logger(__name__)
+
+
+class State(msgspec.Struct):
+    """The node's registration status, failure count and retry timer."""
+
+    settings: FlurmdSettings
+    controllers: ControllerClient
+    hardware: Hardware
+    registered: bool = False
+    should_join: bool = True
+    """Whether a dynamic node sends its definition.
+
+    It does so only at startup and on request, or a deleted node would return with its next heartbeat.
+    """
+    status: int = 0
+    """The error code that the next registration reports for the last job."""
+    failures: int = 0
+    retry: TimerRef | None = None
+    last_registered_s: float = 0.0
+    missing_partitions: dict[str, str] = {}
+    """The requested partitions that lack this node, with the reasons that were last logged."""
+    checked_settings: FlurmdSettings | None = None
+    """The settings for which the site programs were last checked. The check runs once per reconfiguration."""
+    has_missing_device: bool = False
+    """Whether a GRES device was missing at the last heartbeat."""
+    due_to_silence: bool = False
+    """Whether the controllers' silence is the only reason for the next registration."""
+
+
+class Registrar(GenServer[NodeEnvironment]):
+    """The actor that keeps this node registered with the controllers."""
+
+    vsn = 1
+
+    def init(self, args: dict[str, Any]) -> Ok:
+        env = self.system.env
+        state = State(
+            env.settings,
+            env.controllers,
+            effective_hardware(env.settings, inventory.detect_hardware(env.settings.tmp_fs)),
+        )
+        self.send_after(state.settings.heartbeat_s, HEARTBEAT)
+        return Ok(state, continue_=REGISTER)
+
+    def handle_continue(self, what: Any, state: State) -> NoReply:
+        self.system.env.maintenance.run_health_check()
+        self._register(state)
+        return NoReply(state)
+
+    def handle_cast(self, message: Any, state: State) -> NoReply:
+        if message == PROLOG_FAILED:
+            state.status, state.due_to_silence = Errno.ESLURMD_PROLOG_FAILED, False
+            self._register(state)
+        if message == REGISTER:
+            state.settings = self.system.env.settings
+            state.hardware = effective_hardware(state.settings, inventory.detect_hardware(state.settings.tmp_fs))
+            state.should_join, state.due_to_silence = True, False
+            self._register(state)
+        return NoReply(state)
+
+    def handle_info(self, message: Any, state: State) -> NoReply:
+        match message:
+            case "register":
+                state.retry = None
+                self._register(state)
+            case "heartbeat":
+                silent_s = time.monotonic() - max(state.controllers.last_contact_monotonic_s, state.last_registered_s)
+                devices = state.settings.node_gres.devices
+                had_missing_device, state.has_missing_device = (
+                    state.has_missing_device,
+                    len(present_devices(devices)) < len(devices),
+                )
+                if (
+                    silent_s >= state.settings.heartbeat_s * 0.9 or had_missing_device or state.has_missing_device
+                ) and state.retry is None:
+                    state.due_to_silence = not (had_missing_device or state.has_missing_device)
+                    self._register(state)
+                self.send_after(state.settings.heartbeat_s, HEARTBEAT)
+            case "partitions":
+                self._check_partitions(state)
+            case "programs":
+                self._check_site_programs(state)
+        return NoReply(state)
+
+    def _check_partitions(self, state: State) -> None:
+        """Warn about requested partitions in which the controller does not list this node."""
+        request = PartitionInfoRequest(show_flags=ShowFlag.ALL)
+        try:
+            response = state.controllers.call(MessageType.REQUEST_PARTITION_INFO, request).body
+            if not isinstance(response, PartitionInfoResponse):
+                return
+            missing = find_missing_partitions(state.settings, response.partition_array)
+        except (rpc.UnreachableError, ProtocolError, HostlistError) as error:
+            log.debug("cannot check this node's partitions with the controller", reason=str(error))
+            return
+        for name, reason in missing.items():
+            if state.missing_partitions.get(name) != reason:
+                log.warning("node was not added to a partition that it requested", partition=name, reason=reason)
+        state.missing_partitions = missing
+
+    def _check_site_programs(self, state: State) -> None:
+        """Warn if the controller configures site programs that this node cannot run without a slurm.conf."""
+        try:
+            build_info = state.controllers.call(MessageType.REQUEST_BUILD_INFO, LastUpdate()).body
+        except (rpc.UnreachableError, ProtocolError) as error:
+            log.debug(
+                "cannot query the controller for the configured prolog, epilog and other site programs",
+                reason=str(error),
+            )
+            return
+        state.checked_settings = state.settings
+        if isinstance(build_info, BuildInfoResponse) and (keys := configured_node_programs(build_info)):
+            log.warning(
+                "prolog, epilog and other site programs will not run, because this node has no slurm.conf",
+                keys=",".join(keys),
+                remedy="set slurm_conf in the node's flurm.toml, or run `flurm slurmd --conf-server HOST`",
+            )
+
+    def _register(self, state: State) -> None:
+        """Send a registration, and schedule a retry if it fails."""
+        if state.retry is not None:
+            self.cancel_timer(state.retry)
+            state.retry = None
+        try:
+            steps = self.call(m.STEPS, m.ListSteps())
+            response = state.controllers.register(
+                lambda version: build_registration(
+                    state.settings,
+                    state.hardware,
+                    steps,
+                    version,
+                    started_s=self.system.env.started_s,
+                    now_s=int(time.time()),
+                    first=not state.registered,
+                    joins=state.should_join,
+                    status=int(state.status),
+                    due_to_silence=state.due_to_silence,
+                ),
+            )
+        except (rpc.UnreachableError, ProtocolError, OtpError) as error:
+            self._retry_later(str(error), state)
+            return
+        code = response.body.return_code if isinstance(response.body, ReturnCodeText) else return_code(response)
+        if code == Errno.ESLURM_DUPLICATE_JOB_ID and state.due_to_silence:
+            if lost := _stale_steps(steps, response):
+                log.warning(
+                    "another host has registered under this node name; terminating the stale job steps on this host",
+                    steps=len(lost),
+                )
+                self.cast(m.STEPS, m.DisownSteps(lost))
+        elif code:
+            self._retry_later(describe_controller_error(code), state)
+            return
+        if not state.registered or state.failures:
+            address, version = state.controllers.addresses[0], state.controllers.version
+            log.info(
+                "registered with the controller",
+                controller=f"{address[0]}:{address[1]}",
+                version=hex(version),
+                jobs=len(steps),
+            )
+        if state.should_join and state.settings.partitions:
+            self.send_after(PROPAGATION_DELAY_S, PARTITIONS)
+        if not state.settings.programs.slurm_conf and state.checked_settings is not state.settings:
+            self.send_after(PROPAGATION_DELAY_S, PROGRAMS)
+        state.should_join, state.status = False, 0
+        state.registered, state.failures, state.last_registered_s = True, 0, time.monotonic()
+
+    def _retry_later(self, reason: str, state: State) -> None:
+        state.failures += 1
+        delay_s = retry_delay_s(state.failures, MAX_RETRY_DELAY_S)
+        log.warning("node registration failed; will retry", reason=reason, retry_s=round(delay_s, 1))
+        state.retry = self.send_after(delay_s, REGISTER)
+
+    def format_status(self, state: State) -> Any:
+        return {"registered": state.registered, "failures": state.failures}
+
+
+def _stale_steps(steps: tuple[StepKey, ...], response: rpc.RpcResponse) -> tuple[StepKey, ...]:
+    """Return all steps except the srun steps of the latest runs of the jobs that the response lists."""
+    job_ids = (response.body.err_msg or "").split(",") if isinstance(response.body, ReturnCodeText) else []
+    last_run = {key.job_id: key.restart_count for key in sorted(steps) if str(key.job_id) in job_ids}
+    return tuple(key for key in steps if not (key.is_srun_step and last_run.get(key.job_id) == key.restart_count))

@@ -1,0 +1,291 @@
+"""The actor that owns the launcher and tracks the state of every job on this node.
+
+Calls    Launch, LaunchProlog -> Errno | 0; Terminate -> TerminateResult; GetJobOwner -> uid | None;
+         Signal, Suspend, Notify, SendPmiData, TerminateStep, SendToZygote, PrepareToStop -> bool;
+         ListSteps -> tuple[StepKey]; Attach -> dict[task, pid]; ResolveComponent -> job ID
+Casts    ResendReports, Acknowledged, DisownSteps, EpilogDelivered, ResendSrunEvents, SrunEventsDelivered
+Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent and StepAbortRequested;
+         PrologFinished, AllocationChecked, EpilogFinished
+Effects  starts, signals and terminates steps; runs prologs and epilogs; sends reports to the reporter and task
+         events to the srun notifier
+
+The logic is in flurm/flurmd: step_launch.py, step_completion.py and prolog_epilog.py, with the state in job_state.py.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from flurm.bridge.nodes.return_codes import LAUNCH_TIMED_OUT
+from flurm.flurmd import messages as m
+from flurm.flurmd import reports, step_completion, step_launch
+from flurm.flurmd.environment import NodeEnvironment
+from flurm.flurmd.job_state import NodeJob, State, job_owner_uid
+from flurm.flurmd.pending_srun_events import PendingSrunEvents
+from flurm.flurmd.prolog_epilog import EpilogFinished, PrologEpilogRunner, PrologFinished
+from flurm.node import shutdown, spool
+from flurm.node.launch.spec import (
+    BATCH_STEP,
+    NO_VAL,
+    FinishedStep,
+    RunningStep,
+    SignalTarget,
+    StepAbortRequested,
+    StepEnded,
+    StepFailedToStart,
+    StepKey,
+    StepStarted,
+    TaskEvent,
+    WaitingStep,
+)
+from flurm.node.launcher import Launcher, StepFilter
+from flurm.node.suspend_state import SuspendedJobs
+from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
+from flurm.portable.machine import boot_id
+from protocol.constants import Signal
+
+SWEEP_INTERVAL_S = 600.0
+SHUTDOWN_NOTICE_S = 2.0
+"""The result of an interrupted step is withheld this long, in case the daemon is about to be stopped as well."""
+LAUNCH_REPLY_TIMEOUT_S = 2.0
+"""How long a launch reply waits for the prolog's result. srun would give up on a later reply, so it then gets a success
+and learns of any failure as a task event.
+"""
+
+log = structlog.get_logger(__name__)
+
+
+class StepTracker(GenServer[NodeEnvironment]):
+    """The only actor that starts and terminates steps on this node."""
+
+    vsn = 1
+
+    def init(self, args: dict[str, Any]) -> Ok:
+        settings = self.system.env.settings
+        pid, system = self.pid, self.system
+        launcher = Launcher(
+            settings.spool_dir,
+            settings.node_name,
+            lambda event: None if isinstance(event, StepStarted) else system.info(pid, event),
+        )
+        scripts = PrologEpilogRunner(
+            lambda: system.env.settings.programs, lambda event: system.info(pid, event), settings.spool_dir
+        )
+        srun_events = PendingSrunEvents(settings.spool_dir, self.cast, self.reply)
+        state = State(launcher, scripts, settings, srun_events, SuspendedJobs(settings.spool_dir))
+        try:
+            launcher.start()
+            self._recover(state)
+            step_completion.resend(self, state)
+            self.send_after(SWEEP_INTERVAL_S, "sweep")
+        except BaseException:  # `terminate` is not called, so each attempt would leak a zygote.
+            launcher.stop()
+            raise
+        return Ok(state)
+
+    def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
+        match request:
+            case m.Launch() | m.LaunchProlog() if request.deadline_s < time.monotonic():
+                return Reply(LAUNCH_TIMED_OUT, state)
+            case m.Launch():
+                rc = step_launch.launch(self, request, state)
+                if rc or not (request.wait_for_prolog and request.spec.key in state.jobs[request.spec.job_id].waiting):
+                    return Reply(rc, state)
+                if request.reply_fallback and state.scripts.is_prolog_running(request.spec.job_id):
+                    self._start_reply_fallback(request.reply_fallback, state)
+                state.srun_events.defer_launch_reply(request.spec.key, sender)
+                self.send_after(LAUNCH_REPLY_TIMEOUT_S, ("answer", request.spec.key))
+                return NoReply(state)
+            case m.LaunchProlog():
+                return Reply(step_launch.launch_prolog(self, request, state), state)
+            case m.ResolveComponent(job_id, uid):
+                return Reply(_local_component(job_id, uid, state), state)
+            case m.SendPmiData(job_id, step_id, data):
+                return Reply(state.launcher.send_pmi_data(job_id, data, only=lambda key: key.step_id == step_id), state)
+            case m.TerminateStep(job_id, step_id, grace_s, reason):
+                return Reply(
+                    state.launcher.terminate(job_id, grace_s, reason, only=lambda key: key.step_id == step_id), state
+                )
+            case m.Attach(key, address, init_message):
+                pids = state.srun_events.running_tasks(key)
+                return Reply(pids if pids and state.launcher.attach(key, address, init_message) else {}, state)
+            case m.SendToZygote(zygote_request, fds):
+                return Reply(self._send_to_zygote(zygote_request, fds, state), state)
+            case m.Terminate():
+                return Reply(step_completion.terminate(self, request, state), state)
+            case m.Signal():
+                return Reply(self._signal(request, state), state)
+            case m.Suspend():
+                return Reply(self._suspend(request, state), state)
+            case m.Notify():
+                return Reply(state.launcher.notify(request.job_id, request.text), state)
+            case m.GetJobOwner(job_id):
+                return Reply(job_owner_uid(job_id, state), state)
+            case m.ListSteps():
+                return Reply(tuple(self._active_steps(state)), state)
+            case m.PrepareToStop():
+                state.scripts.is_stopping = True
+                return Reply(state.scripts.is_busy, state)
+        raise NotImplementedError(f"{request!r}")
+
+    def handle_cast(self, message: Any, state: State) -> NoReply:
+        match message:
+            case m.ResendReports():
+                step_completion.resend(self, state)
+            case m.Acknowledged(key, nothing_left):
+                step_completion.on_acknowledged(key, nothing_left, state)
+            case m.DisownSteps(keys):
+                step_completion.disown(keys, state)
+            case m.EpilogDelivered(job_id):
+                step_completion.purge_job(job_id, state)
+            case m.ResendSrunEvents():
+                state.srun_events.resend_all({key for job in state.jobs.values() for key in job.running})
+            case m.SrunEventsDelivered(key):
+                step_completion.on_srun_notified(self, key, state)
+        return NoReply(state)
+
+    def handle_info(self, message: Any, state: State) -> NoReply:
+        match message:
+            case StepAbortRequested(key):
+                self.cast(m.REPORTER, reports.cancel_step(key))
+            case TaskEvent():
+                state.srun_events.add(message)
+            case StepEnded(interrupted=True):
+                self.send_after(SHUTDOWN_NOTICE_S, ("interrupted", message))
+            case ("interrupted", event) if not state.scripts.is_stopping:  # Otherwise the next daemon decides.
+                step_completion.on_step_ended(self, event, state)
+            case StepEnded() | StepFailedToStart():
+                step_completion.on_step_ended(self, message, state)
+            case PrologFinished():
+                step_launch.on_prolog_finished(self, message, state)
+            case step_launch.AllocationChecked():
+                step_launch.on_allocation_checked(self, message, state)
+            case EpilogFinished():
+                step_completion.on_epilog_finished(self, message, state)
+            case ("answer", key):
+                state.srun_events.reply_to_launch(key, 0)
+            case ("release", key):
+                state.srun_events.release(key)
+            case "sweep":
+                step_completion.sweep(state)
+                self.send_after(SWEEP_INTERVAL_S, "sweep")
+        return NoReply(state)
+
+    def terminate(self, reason: Any, state: State) -> None:
+        state.launcher.stop()
+
+    def format_status(self, state: State) -> Any:
+        return {"jobs": {job_id: len(job.running) for job_id, job in state.jobs.items()}}
+
+    def _recover(self, state: State) -> None:
+        """Rebuild the job table from the spool after a restart of flurmd or of this actor."""
+        state.suspended.recover()
+        recovered = state.launcher.recover()
+        dead = self._steps_lost_with_node(recovered, state) | _killed_by_shutdown(recovered, state)
+        # Older releases write no prolog records.
+        for key in (entry.key for entry in recovered if isinstance(entry, RunningStep)):
+            state.scripts.mark_prolog_done((key.job_id, key.restart_count))
+        for step in recovered:
+            directory = Path(state.settings.spool_dir) / step.key.name
+            plan = spool.read_record(directory, spool.PLAN) or {}
+            job = state.jobs.setdefault(step.key.job_id, NodeJob(plan.get("uid", 0), plan.get("het_job_id", 0)))
+            if not isinstance(step, FinishedStep):
+                job.running.add(step.key)
+                if isinstance(step, WaitingStep):
+                    step_launch.await_prolog(step.key, step.prolog, job, state)
+                continue
+            # Neither reported nor registered, so the controller finds it missing, as after a slurmd reboot.
+            if step.key in dead:
+                job.acknowledged.add(step.key)
+                continue
+            if step.key.is_srun_step:
+                state.srun_events.on_step_ended(step.event, step.task_events)
+                self.send_after(step_completion.SRUN_RELEASE_TIMEOUT_S, ("release", step.key))
+            if (directory / step_completion.REPORTED).exists():
+                job.acknowledged.add(step.key)
+            else:
+                job.unacknowledged[step.key] = m.StepResult(step.event)
+        if state.jobs:
+            log.info("recovered jobs from the spool directory", jobs=len(state.jobs))
+
+    def _steps_lost_with_node(
+        self, recovered: Sequence[RunningStep | FinishedStep | WaitingStep], state: State
+    ) -> set[StepKey]:
+        """Return the steps whose stepd died before this flurmd started and whose job has no live step."""
+        live_jobs = {entry.key.job_id for entry in recovered if not isinstance(entry, FinishedStep)}
+        results = (
+            entry.event for entry in recovered if isinstance(entry, FinishedStep) and entry.key.job_id not in live_jobs
+        )
+        dead = set()
+        for key in (entry.key for entry in results if isinstance(entry, StepEnded) and entry.lost):
+            started = spool.read_record(Path(state.settings.spool_dir) / key.name, spool.STARTED) or {}
+            is_same_boot = started.get("boot") == boot_id()  # The clock may be behind after a reboot.
+            if not is_same_boot or started.get("started_s", 0) < self.system.env.started_s + 1:
+                dead.add(key)
+        return dead
+
+    def _send_to_zygote(self, text: str, fds: Any, state: State) -> bool:
+        """Pass a file operation to the zygote, adding the job's private directories so that it sees the job's /tmp."""
+        request = json.loads(text)
+        if "for_job" in request and (bases := self.system.env.settings.private_dirs):
+            try:
+                request["private"] = state.launcher.ensure_private_dirs(
+                    request["for_job"], request["uid"], request["gid"], bases
+                )
+            except OSError:
+                return False
+        return state.launcher.send_to_zygote(json.dumps(request), fds)
+
+    def _start_reply_fallback(self, fallback: m.ReplyFallback, state: State) -> None:
+        fds = fallback.connection.fileno(), fallback.channel.fileno()
+        if min(fds) >= 0:  # Otherwise the handler has already closed them.
+            state.launcher.send_to_zygote(fallback.request, fds)
+
+    def _suspend(self, request: m.Suspend, state: State) -> bool:
+        if request.resume:
+            state.suspended.discard(request.job_id)
+            return state.launcher.resume(request.job_id)
+        state.suspended.add(request.job_id)
+        return state.launcher.suspend(request.job_id)
+
+    def _signal(self, request: m.Signal, state: State) -> bool:
+        job = state.jobs.get(request.job_id)
+        if job is None or not job.running:
+            return False
+        if request.target is None:
+            state.launcher.signal(request.job_id, request.signum, only=lambda key: key.is_srun_step)
+            return True
+        step_id = BATCH_STEP if request.target is SignalTarget.SCRIPT else request.step_id
+        matches: StepFilter = lambda key: step_id in (NO_VAL, key.step_id)  # noqa: E731
+        if request.signum == Signal.TERM_KILL:
+            return state.launcher.terminate(request.job_id, self.system.env.settings.kill_wait_s, only=matches)
+        return state.launcher.signal(request.job_id, request.signum, request.target, only=matches)
+
+    def _active_steps(self, state: State) -> list[StepKey]:
+        """Return the keys of the steps that are running or have unacknowledged results."""
+        return sorted(key for job in state.jobs.values() for key in (*job.running, *job.unacknowledged))
+
+
+def _killed_by_shutdown(steps: Sequence[RunningStep | FinishedStep | WaitingStep], state: State) -> set[StepKey]:
+    """Return the keys of the recovered steps that a node shutdown killed."""
+    killed = set()
+    for step in steps:
+        directory = Path(state.settings.spool_dir) / step.key.name
+        started, status = (spool.read_record(directory, name) for name in (spool.STARTED, spool.STATUS))
+        if started and status and shutdown.killed_by_shutdown(started, status):
+            killed.add(step.key)
+    return killed
+
+
+def _local_component(job_id: int, uid: int, state: State) -> int:
+    """Return the ID of the user's component of a heterogeneous job on this node, or else `job_id`."""
+    components = (
+        component_id for component_id, job in state.jobs.items() if (job.het_leader_id, job.uid) == (job_id, uid)
+    )
+    return job_id if job_id in state.jobs else next(components, job_id)

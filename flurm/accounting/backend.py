@@ -1,0 +1,217 @@
+"""The interface shared by the controllers' built-in accounting and flurmdbd.
+
+The base class rejects the operations that only flurmdbd supports.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import structlog
+
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.event_types import AccountingEvent
+from flurm.accounting.outbox import Outbox
+from flurm.accounting.registry.transaction import RegistryTransaction
+from flurm.accounting.store import AccountingStore
+from flurm.accounting.uids import UidResolver
+from flurm.config import Config
+from flurm.core.records.registry import ClusterRecord, Registry, Row
+from flurm.net.persistent import PersistentRpcError
+from flurm.storage.errors import StorageError
+from protocol.errno import Errno
+from protocol.persist import PersistTarget
+
+__all__ = ["AccountingBackend"]
+
+MAINTENANCE_INTERVAL_S = 60.0
+
+log = structlog.get_logger(__name__)
+
+
+class AccountingBackend(ABC):
+    """Base class of the services that keep the registry and history for accounting clients.
+
+    Thread-safe. Methods that need the database may raise `AccountingUnavailableError`.
+    """
+
+    local_cluster = ""
+    """The controller's cluster name, or empty in flurmdbd."""
+    connection_type = PersistTarget.ACCOUNTING
+    """The type of persistent connection that this backend accepts."""
+    must_announce = False
+    """Set when a federation sibling seems not to know this controller's address, so that the daemon must announce
+    it.
+    """
+
+    def __init__(self, store: AccountingStore) -> None:
+        self.store = store
+        self.outboxes: tuple[Outbox, ...] = (store.outbox,)
+        self.maintenance_lock = threading.Lock()
+        """Held while `run_maintenance` runs."""
+        self.clients: dict[object, int] = {}
+        """The uid of each open client session."""
+        self.request_counts: Counter[tuple[int, int]] = Counter()
+        self.request_times_us: Counter[tuple[int, int]] = Counter()
+        """Total handling time, keyed like `request_counts` by message type and uid."""
+        self.forwarded_queries = 0
+        self.stats_since_s = int(time.time())
+        self._next_maintenance_s = time.monotonic() + MAINTENANCE_INTERVAL_S
+        self._uid_resolver = UidResolver()
+
+    @property
+    @abstractmethod
+    def config(self) -> Config:
+        """The configuration currently in effect."""
+
+    @abstractmethod
+    def registry(self) -> Registry:
+        """Return the latest registry."""
+
+    @abstractmethod
+    def commit(self, base_version: int, rows: Sequence[Row], events: Sequence[AccountingEvent]) -> bool:
+        """Commit changed rows and their events. Return False if the registry is no longer at `base_version`."""
+
+    def check_can_commit(self) -> None:
+        """Raise `AccountingUnavailableError` if `commit` is already known to fail."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this instance runs the tasks that only one instance should run."""
+        return True
+
+    @property
+    def has_replicas(self) -> bool:
+        """Whether other controllers keep the same history in their own databases."""
+        return False
+
+    def queue_events(self, index: int, time_s: int, events: list[AccountingEvent]) -> None:
+        """Queue the accounting events of one Raft log entry without blocking."""
+        self.store.outbox.add(index, time_s, events)
+
+    def discard_divergent_history(self, index: int) -> None:
+        """Drop the history up to the applied `index`, because it was derived from a divergent state.
+
+        Call this before applying further entries. The history is then fetched from other controllers in the background.
+        """
+        steps: list[Callable[[], None]] = [partial(outbox.discard, index) for outbox in self.outboxes]
+        for step in (*steps, self.store.request_rebuild):
+            try:
+                step()
+            except (OSError, StorageError) as error:  # each step has taken effect in memory
+                log.error("cannot record on disk that the accounting history is divergent", reason=str(error))
+
+    def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
+        """Run one of the history queries of `flurm.accounting.queries` on a store that works."""
+        return self.query_locally(name, argument, txn)
+
+    def query_locally(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
+        """Run a history query on this daemon's own store."""
+        from flurm.accounting.queries import QUERIES
+
+        query = QUERIES[name]
+        with (
+            self.store.best_effort_database() if query.allows_stale else self.store.flushed_database()
+        ).reading() as connection:
+            return query.run(argument, txn, connection)
+
+    def on_connection_accepted(self, init_frame: bytes) -> None:
+        """Hook called with the first frame of an accepted client connection."""
+
+    def await_controllers(self) -> None:
+        """Wait briefly for registered controllers to receive the committed changes."""
+
+    def report_drained(self, *, leaves: bool) -> None:
+        """Ask the accounting daemon to mark this cluster inactive or, with `leaves`, remove it from its federation.
+
+        Blocks, and raises `AccountingUnavailableError` on failure.
+        """
+        raise AccountingUnavailableError("a federation needs an accounting daemon")
+
+    def on_registry_changed(self) -> None:
+        """Hook called when the accounting daemon announces a change to its registry."""
+
+    def backlog(self) -> int:
+        """Return the number of events queued for an external daemon or database.
+
+        The built-in database is written lazily, so its queue does not count.
+        """
+        return self.store.outbox.backlog if self.store.url else 0
+
+    def run_maintenance(self) -> bool:
+        """Run one round of flushing, rollup, purging and uid lookups. Return True if more work remains.
+
+        The database is opened lazily, so a short-lived controller that gets no queries, as in tests, never opens it.
+        """
+        try:
+            return self._maintain_store()
+        finally:  # users need their uids even while the store fails
+            self._refresh_uids()
+
+    def _maintain_store(self) -> bool:
+        """Flush queued events, probe the store, and roll up or purge if due. Return True if work remains."""
+        store, is_due = self.store, time.monotonic() >= self._next_maintenance_s
+        if store.outbox.pending_batches > (0 if store.is_open or store.url or store.is_rebuilding or is_due else 2):
+            store.outbox.seal_batch()
+            store.flush_oldest()
+        store.probe()
+        if is_due and not self._roll_up_or_purge():
+            self._next_maintenance_s = time.monotonic() + MAINTENANCE_INTERVAL_S
+        return is_due or store.outbox.pending_batches > 2
+
+    def _roll_up_or_purge(self) -> bool:
+        """Do one unit of rollup or purge work. Return False if there was none."""
+        config, now_s = self.config, int(time.time())
+        if not (self.is_leader or self.has_replicas):
+            return False
+        return self.store.roll_up(now_s) or self.store.purge(
+            config.accounting_purge, config.accounting_archive_dir, now_s
+        )
+
+    def _refresh_uids(self) -> None:
+        """Commit changes to users' uids. Users are often added before the host knows them, and uids get reused."""
+        registry = self.registry() if self.is_leader else Registry()
+        if rows := self._uid_resolver.poll_changes(registry, self._requester_uids):
+            self.commit(registry.version, rows, ())
+
+    def _requester_uids(self) -> list[int]:
+        """Return the uids that have made requests outside accounting sessions."""
+        return []
+
+    def register(self, cluster: ClusterRecord, session: object) -> ClusterRecord:
+        """Register the address at which a controller receives updates while `session` is open."""
+        raise self.daemon_required_error()
+
+    def store_events(self, cluster: str, events: Sequence[AccountingEvent], session: object) -> None:
+        """Durably store the accounting events sent by a cluster's controller."""
+        raise self.daemon_required_error()
+
+    def reconfigure(self) -> None:
+        """Reload the daemon's configuration."""
+        raise self.daemon_required_error()
+
+    def shut_down(self) -> None:
+        """Stop the accounting daemon."""
+        raise self.daemon_required_error()
+
+    def close(self) -> None:
+        """Close the store and save queued events to files, where a backup can find them."""
+        self.store.close()
+        with contextlib.suppress(StorageError):  # replaying the log regenerates unsaved events
+            for outbox in self.outboxes:
+                outbox.save()
+
+    def daemon_required_error(self) -> PersistentRpcError:
+        """Return the error for an operation that only flurmdbd supports."""
+        text = (
+            f"This operation requires flurmdbd, but cluster {self.local_cluster} uses the controller's built-in "
+            "accounting"
+        )
+        return PersistentRpcError(Errno.ESLURM_NOT_SUPPORTED, text)

@@ -1,0 +1,120 @@
+"""Fetches one cluster's part of an accounting daemon's registry through ordinary client requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from flurm.accounting import tres
+from flurm.accounting.registry import limits
+from flurm.bridge.sanitize import sanitize_record
+from flurm.core.records.bits import bit_indexes
+from flurm.core.records.name_case import ascii_lower
+from flurm.core.records.registry import (
+    Association,
+    ClusterRecord,
+    Federation,
+    Qos,
+    Registry,
+    Row,
+    SharedResource,
+    Tres,
+    User,
+    WcKey,
+)
+from protocol import messages as wire
+from protocol.constants import NO_VAL
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import AssocCondFlag
+
+__all__ = ["diff_rows", "fetch_registry_rows"]
+
+
+def fetch_registry_rows(
+    call_dbd: Callable[[int, Any], Any],
+    cluster: str,
+    uids_of: Callable[[list[str]], dict[str, int | None]],
+    cached: Registry,
+) -> Iterator[Row]:
+    """Yield the accounting daemon's registry rows that concern `cluster`.
+
+    `call_dbd` sends a request and returns the response. `cached` is the previous copy, whose users keep their uids.
+    """
+    call_dbd = partial(_call_and_sanitize, call_dbd)
+    cond = wire.DbAssocCond(None, [cluster], without_parent_limits=1, with_raw_qos=1)
+    cond.flags = AssocCondFlag.WOPL | AssocCondFlag.RAW_QOS
+    assocs = call_dbd(Dbd.DBD_GET_ASSOCS, cond).items or ()
+    keys = call_dbd(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond([cluster])).items or ()
+    accounts = {record.user: {cluster: record.acct} for record in assocs if record.is_def == 1}
+    wckeys = {record.user: {cluster: record.name} for record in keys if record.is_def == 1}
+    yield ClusterRecord(cluster)
+    for record in call_dbd(Dbd.DBD_GET_FEDERATIONS, wire.DbFederationCond([cluster])).items or ():
+        yield Federation(record.name, int(record.flags))
+        yield from (_federation_member_row(item, record.name, cached) for item in record.cluster_list or ())
+    for record in call_dbd(Dbd.DBD_GET_TRES, wire.DbTresCond()).items or ():
+        yield Tres(tres.format_name(record.type, record.name), record.id)
+    for record in call_dbd(Dbd.DBD_GET_QOS, wire.DbQosCond()).items or ():
+        preempts = tuple(bit_indexes(record.preempt_bitstr.mask)) if record.preempt_bitstr else ()
+        yield Qos(
+            record.name,
+            record.id,
+            record.description or "",
+            record.flags,
+            preempts,
+            record.preempt_mode,
+            limits.apply_record({}, record),
+        )
+    users = call_dbd(Dbd.DBD_GET_USERS, wire.DbUserCond(with_coords=1)).items or ()
+    uids = {name: user.uid for name, user in cached.users.items() if not user.deleted}
+    uids |= uids_of([record.name for record in users if record.name not in uids])
+    for record in users:
+        coordinated, level = (
+            tuple(sorted(item.name for item in record.coord_accts or ())),
+            min(max(record.admin_level, 1), 3),
+        )
+        yield User(
+            record.name,
+            uids.get(record.name),
+            level,
+            coordinated,
+            accounts.get(record.name, {}),
+            wckeys.get(record.name, {}),
+        )
+    for record in assocs:
+        assoc_key = cluster, record.acct, record.user or "", record.partition or ""
+        qos = tuple(sorted(filter(None, record.qos_list or ())))
+        yield Association(
+            *assoc_key, record.id, "" if record.user else record.parent_acct or "", qos, limits.apply_record({}, record)
+        )
+    yield from (WcKey(cluster, record.user, record.name, record.id) for record in keys)
+    for record in call_dbd(Dbd.DBD_GET_RES, wire.DbResCond(cluster_list=[cluster], with_clusters=1)).items or ():
+        allowed = {share.cluster: share.allowed or share.percent_allowed for share in record.clus_res_list or ()}
+        consumed = 0 if record.last_consumed == NO_VAL else record.last_consumed
+        name = f"{record.name}@{record.server}"
+        yield SharedResource(name, record.id, "", "", record.count, consumed, record.flags, allowed, record.last_update)
+
+
+def _call_and_sanitize(call_dbd: Callable[[int, Any], Any], message_type: int, cond: Any) -> Any:
+    """Send a request and make the response's strings valid text, since slurmdbd stores arbitrary bytes."""
+    sanitize_record(response := call_dbd(message_type, cond))
+    return response
+
+
+def _federation_member_row(record: wire.DbCluster, federation: str, cached: Registry) -> ClusterRecord:
+    """Convert a federation member to a cluster row. An offline member keeps its last known address."""
+    name = ascii_lower(record.name or "")
+    before = cached.sites.get(name, ClusterRecord(name))
+    address = (record.control_host or "", record.control_port) if record.control_port else (before.host, before.port)
+    return ClusterRecord(
+        name, record.id, *address, int(record.rpc_version), int(record.flags), is_disconnected=not record.control_port,
+        federation=federation, fed_id=record.fed_id, fed_state=int(record.fed_state),
+        features=tuple(filter(None, record.fed_feature_list or ())),
+    )  # fmt: skip
+
+
+def diff_rows(cached: Registry, rows: list[Row]) -> list[Row]:
+    """Return the updates and deletions that make `cached` contain exactly `rows`."""
+    new = Registry().with_rows(rows)
+    deleted = [row.with_(deleted=True) for row in cached.rows_since(new) if not (row.deleted or new.has(row))]
+    return [*deleted, *new.rows_since(cached)]

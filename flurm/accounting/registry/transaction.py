@@ -1,0 +1,179 @@
+"""A client's uncommitted view of the registry, and helpers shared by the request handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from flurm.accounting.event_types import AccountingEvent, FlurmEventType
+from flurm.core.outcome import AdminLevel
+from flurm.core.records.name_case import ascii_lower
+from flurm.core.records.registry import Association, Registry, Row, User
+from flurm.net.persistent import PersistentRpcError
+from protocol.errno import Errno
+from protocol.messages import DbdLines, DbTxn
+from protocol.versions import NEWEST
+
+__all__ = [
+    "RegistryTransaction",
+    "access_denied_error",
+    "list_reply",
+    "list_rows",
+    "lowercase_names",
+    "matches_filter",
+    "no_change_error",
+    "validate_name",
+]
+
+R = TypeVar("R", bound=Row)
+NameList = Sequence[str | None] | None
+MAX_NAME_LENGTH = 128
+
+
+@dataclass
+class RegistryTransaction:
+    """A client's working copy of the registry, with the client's identity and the events to commit.
+
+    `private_data` holds the PrivateData values. `jobs_of` finds pending and running jobs by association, and `jobs_in`
+    by QOS id.
+    """
+
+    registry: Registry
+    uid: int = 0
+    is_super_user: bool = True
+    name: str = "root"
+    version: int = NEWEST
+    now_s: int = 0
+    private_data: frozenset[str] = frozenset()
+    uid_of: Callable[[str], int | None] = lambda name: None
+    jobs_of: Callable[[Sequence[Association]], list[tuple[int, Association]]] = lambda associations: []
+    jobs_in: Callable[[Sequence[int]], list[int]] = lambda qos_ids: []
+    events: list[AccountingEvent] = field(default_factory=list)
+
+    @property
+    def user(self) -> User | None:
+        """The client's user row, or None if the client is not in the registry."""
+        return self.registry.user_by_uid(self.uid)
+
+    @property
+    def admin_level(self) -> int:
+        """The client's AdminLevel."""
+        return AdminLevel.SUPER_USER if self.is_super_user else (self.user or User("")).admin_level
+
+    def is_hidden(self, category: str) -> bool:
+        """Return whether PrivateData hides this category from the client."""
+        return category in self.private_data and self.admin_level < AdminLevel.OPERATOR
+
+    def is_caller(self, name: str) -> bool:
+        """Return whether `name` is the client's own user."""
+        return self.user is not None and self.user.name == name
+
+    def can_manage(self, account: str, cluster: str | None = None) -> bool:
+        """Return whether the client is an operator or coordinates the account.
+
+        Without `cluster`, the client must coordinate it on every cluster that has it.
+        """
+        if self.admin_level >= AdminLevel.OPERATOR:
+            return True
+        clusters = [cluster] if cluster else self.clusters_with(account)
+        return bool(clusters) and all(self.registry.is_coordinator(self.user, name, account) for name in clusters)
+
+    def can_manage_any(self) -> bool:
+        """Return whether the client is an operator or coordinates at least one account."""
+        return self.admin_level >= AdminLevel.OPERATOR or bool(self.user and self.user.coordinates)
+
+    def clusters_with(self, account: str) -> list[str]:
+        """Return the clusters on which the account has an association."""
+        return [cluster for cluster in self.registry.sites if self.registry.association(cluster, account)]
+
+    def put(self, *rows: Row) -> None:
+        """Insert or replace rows without logging a transaction record."""
+        self.registry = self.registry.with_rows(rows)
+
+    def allocate_id(self, cluster: str) -> int:
+        """Allocate the cluster's next association or wckey id."""
+        row = self.registry.sites[cluster]
+        self.put(row.with_(last_id=row.last_id + 1))
+        return row.last_id + 1
+
+    def log_action(self, action: int, where: str, info: object = "", **subjects: Any) -> None:
+        """Add a record for `sacctmgr list transactions`."""
+        fields: Any = {"actor_name": self.name, "timestamp": self.now_s, "id": self.registry.version + 1} | subjects
+        self.events.append(
+            (FlurmEventType.TRANSACTION, DbTxn(action=action, where_query=where, set_info=str(info), **fields))
+        )
+
+    def update_row(self, action: int, row: Row, **values: Any) -> None:
+        """Store a row with the given values and log the changed ones as a transaction record."""
+        new = {name: value for name, value in values.items() if getattr(row, name) != value}
+        self.put(row.with_(**new))
+        key_by_kind = {str(row.__struct_config__.tag).lower(): row.key}
+        self.log_action(
+            action,
+            " ".join(row.key.split()),
+            ", ".join(f"{name}={_format_sql_value(value)}" for name, value in _flatten_changes(row, new).items()),
+            accts=getattr(row, "account", key_by_kind.get("account")),
+            users=getattr(row, "user", key_by_kind.get("user")),
+            clusters=getattr(row, "cluster", key_by_kind.get("site")),
+        )
+
+
+def lowercase_names(names: NameList) -> list[str]:
+    """Return the names in lower case, as the registry stores them. None becomes an empty list or string."""
+    return [ascii_lower(name or "") for name in names or ()]
+
+
+def matches_filter(value: object, allowed: NameList) -> bool:
+    """Return whether a filter list contains `value`, ignoring case. An empty filter matches everything."""
+    return not allowed or ascii_lower(str(value)) in lowercase_names(allowed)
+
+
+def list_rows(table: Mapping[str, R], with_deleted: object = False, names: NameList = None) -> list[R]:
+    """Return a table's rows sorted by key, restricted to `names` if any are given."""
+    keys = [name for name in set(lowercase_names(names)) if name in table] if names else table
+    return [row for row in map(table.__getitem__, sorted(keys)) if with_deleted or not row.deleted]
+
+
+def validate_name(name: str | None) -> str:
+    """Return the name for a new row in lower case. Raises `PersistentRpcError` if it is invalid."""
+    if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
+        raise PersistentRpcError(Errno.ESLURM_BAD_NAME, f"A name must have 1 to {MAX_NAME_LENGTH} printable characters")
+    return ascii_lower(name)
+
+
+def list_reply(items: Iterable[str], error: int = 0) -> DbdLines:
+    """Build a reply that lists the changed items or, with `error`, those that block the change."""
+    return DbdLines(list(items), error)
+
+
+def access_denied_error(text: str = "Your user doesn't have privilege to perform this action") -> PersistentRpcError:
+    """Return an ESLURM_ACCESS_DENIED error."""
+    return PersistentRpcError(Errno.ESLURM_ACCESS_DENIED, text)
+
+
+def no_change_error(text: str = "Request didn't affect anything") -> PersistentRpcError:
+    """Return the error for a request that changes nothing."""
+    return PersistentRpcError(Errno.SLURM_NO_CHANGE_IN_DATA, text)
+
+
+def _flatten_changes(row: Row, new: dict[str, Any]) -> dict[str, Any]:
+    """Return the new values with each changed limit as its own entry. A removed limit is None."""
+    before = getattr(row, "limits", {})
+    after = new.get("limits", before)
+    limits = {name: after.get(name) for name in sorted({*before, *after}) if before.get(name) != after.get(name)}
+    return limits | {name: value for name, value in new.items() if name != "limits"}
+
+
+def _format_sql_value(value: object) -> str:
+    """Format a value as in slurmdbd's transaction log, which scripts parse: `5`, `'1=4,2=800'`, `NULL`."""
+    match value:
+        case None:
+            return "NULL"
+        case int() | float():
+            return str(+value)  # unary plus turns bools and flags into numbers
+        case Mapping():
+            return _format_sql_value(tuple(f"{key}={item}" for key, item in value.items()))
+        case tuple():
+            return _format_sql_value(",".join(map(str, value)))
+    return f"'{value}'"

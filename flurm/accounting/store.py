@@ -1,0 +1,342 @@
+"""The accounting store: a history database and the outbox of events that are queued for it.
+
+Readers flush the outbox first, so a query sees every event recorded before it.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+import msgspec
+import structlog
+
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.outbox import EventBatch, Outbox
+from flurm.storage.errors import StorageError
+from flurm.storage.files import make_directory, sync_directory, write_atomically
+from flurm.storage.install_state import RESTORED_HISTORY
+
+if TYPE_CHECKING:
+    from flurm.accounting.history.database import Database
+
+__all__ = ["DIRECTORY", "AccountingStore", "sqlite_file"]
+
+LOCK_TIMEOUT_S = 30
+STUCK_S = 2.0
+STALL_TIMEOUT_S = 10.0
+PROBE_INTERVAL_S = 5.0
+DIRECTORY = "accounting"
+
+log = structlog.get_logger(__name__)
+
+
+def sqlite_file(state_dir: Path, url: str | None) -> Path | None:
+    """Return the file that holds the history, or None if a database server does."""
+    if url is None:
+        return state_dir / DIRECTORY / "history.db"
+    if not url.startswith("sqlite"):
+        return None
+    from flurm.accounting.history.database import create_engine
+
+    return Path(create_engine(url).url.database or "")
+
+
+class AccountingStore:
+    """The history database and its queue of unwritten accounting events.
+
+    Both live under `accounting` in the state directory, unless `url` names another database. Thread-safe. Methods raise
+    `AccountingUnavailableError` if the database cannot be used.
+    """
+
+    def __init__(self, state_dir: Path, url: str | None = None, cluster: str = "") -> None:
+        self.directory, self.url = state_dir / DIRECTORY, url
+        self.outbox = Outbox(self.directory / "waiting", cluster)
+        self.fill_gap: Callable[[Database, int, int], None] = lambda database, after, upto: None
+        """Callback that recovers the events of log entries `(after, upto]` that the database has missed."""
+        self.check_writable: Callable[[], object] = lambda: None
+        """Callback run before each write. It raises `AccountingUnavailableError` to forbid the write."""
+        self.has_gap = self.is_closed = False
+        self._restore_dir = state_dir / RESTORED_HISTORY
+        self._may_be_restored = True
+        self._cluster = cluster
+        self._restore_status: str | None = None
+        """A description of the backup restore step in progress, if any."""
+        self._writing_since_s: float | None = None
+        """When the current write, or the current series of failed writes, began."""
+        self._database: Database | None = None
+        self._lock = threading.RLock()
+        self._busy_since_s: float | None = None
+        """When the thread that holds the lock began its latest operation."""
+        self._failure: str | None = None
+        self._probe_at_s = 0.0
+        self._rebuild_marker = self.directory / "rebuild"
+        self._must_set_aside = self.is_rebuilding = any(self.directory.glob(self._rebuild_marker.name))
+        """A rebuild first sets the old store aside, and lasts until the new one has been filled."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the database has been opened, which happens on first use."""
+        return self._database is not None
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether the state was restored from a backup and `reconcile_after_restore` has yet to run."""
+        return self._may_be_restored and self._restore_dir.is_dir()
+
+    @property
+    def blocking_operation(self) -> str | None:
+        """A description of the long-running restore or copy that blocks the store, or None."""
+        return self._restore_status or (
+            "the accounting history is being copied from another controller" if self.has_gap else None
+        )
+
+    @property
+    def fault(self) -> str | None:
+        """The reason why the store cannot answer queries, or None. Reading it never blocks."""
+        database = self._database
+        if failure := (database and database.corruption) or self._failure:
+            return failure
+        if self._is_busy_for(STALL_TIMEOUT_S):
+            return (
+                self.blocking_operation
+                or "the accounting database does not respond: it may be locked, or its disk frozen"
+            )
+        return None
+
+    @property
+    def is_responsive(self) -> bool:
+        """Whether a query can be expected to start promptly and succeed."""
+        return not (self.fault or self._is_busy_for(STUCK_S))
+
+    def _is_busy_for(self, duration_s: float) -> bool:
+        since_s = self._busy_since_s
+        return since_s is not None and time.monotonic() - since_s >= duration_s
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Hold the store's lock, recording storage errors and raising them as `AccountingUnavailableError`."""
+        if self.is_closed or not self._lock.acquire(timeout=LOCK_TIMEOUT_S):
+            raise AccountingUnavailableError(
+                self.blocking_operation
+                or "the accounting database is busy: it may be locked by another process, or unresponsive"
+            )
+        is_outermost, self._busy_since_s = self._busy_since_s is None, time.monotonic()
+        try:
+            yield
+        except (AccountingUnavailableError, OSError, StorageError) as error:
+            self._failure = str(error)
+            if isinstance(error, AccountingUnavailableError):
+                raise
+            raise AccountingUnavailableError(str(error)) from error
+        finally:
+            if is_outermost:
+                self._busy_since_s = None
+            self._lock.release()
+
+    def position(self) -> int:
+        """Return the log index up to which the database is complete.
+
+        Raises `AccountingUnavailableError` if its rows cannot be trusted.
+        """
+        from flurm.accounting.history.log_ingest import applied_index
+
+        if self._must_set_aside:
+            return 0
+        database = self.database()
+        if database.corruption:
+            raise AccountingUnavailableError(database.corruption)
+        return applied_index(database, self._cluster)
+
+    def probe(self) -> None:
+        """Test the store if that is due, so that `fault` stays accurate while nothing is written."""
+        if self.fault or (self.is_open and time.monotonic() >= self._probe_at_s):
+            self._probe_at_s = time.monotonic() + PROBE_INTERVAL_S
+            with self._locked():
+                if self._failure and not self.flush_oldest():
+                    self.database().ensure_schema()  # the database may have been recreated
+                self.position()
+                self._failure = None
+
+    def request_rebuild(self) -> None:
+        """Have the next write set the SQLite store aside and fill a new one. Raises StorageError."""
+        try:
+            make_directory(self.directory)
+            write_atomically(self._rebuild_marker, [])
+        finally:  # without the marker, the request holds until the next restart
+            self._must_set_aside = self.is_rebuilding = True
+            self.outbox.request_gap_check()
+
+    def _set_store_aside(self) -> None:
+        """Close the SQLite database and rename its files, so that a rebuild starts with an empty one."""
+        if (file := sqlite_file(self.directory.parent, self.url)) is not None:
+            database, self._database, file = self._database, None, file.resolve()
+            if database is not None:
+                database.close()
+            target = file.with_name(f"{file.name}.replaced-{time.time_ns()}")
+            for suffix in ("", "-wal", "-shm"):
+                with suppress(FileNotFoundError):
+                    Path(f"{file}{suffix}").rename(f"{target}{suffix}")
+            # A faulty release may be repaired again and again. Only the first and the latest store are kept.
+            for old in sorted(file.parent.glob(f"{file.name}.replaced-*[0-9]"))[1:-1]:
+                for suffix in ("", "-wal", "-shm"):
+                    Path(f"{old}{suffix}").unlink(missing_ok=True)
+            sync_directory(file.parent)
+            log.warning("rebuilding the accounting history from other controllers", old_store=str(target))
+        self._rebuild_marker.unlink(missing_ok=True)
+        self._must_set_aside, self._failure = False, None
+        self.outbox.request_gap_check()
+        self.outbox.seal_batch()
+
+    def database(self) -> Database:
+        """Return the database, opening it if necessary, without flushing queued events."""
+        if self._database is None:
+            with self._locked():
+                self._database = self._database or self._open_database()
+        return self._database
+
+    def _open_database(self) -> Database:
+        """Open the database and load any history pages left by a backup restore."""
+        from flurm.accounting.history.database import Database
+
+        database = Database(self.url or f"sqlite:///{quote(str(make_directory(self.directory)))}/history.db")
+        if files := sorted(self._restore_dir.glob("*")):
+            self._load_backup_pages(database, files)
+        return database
+
+    def _load_backup_pages(self, database: Database, files: list[Path]) -> None:
+        """Load restored history pages into the database, deleting each file once it is loaded."""
+        from flurm.accounting.history import pages
+        from flurm.accounting.history.log_ingest import applied_index
+
+        is_empty = not applied_index(database, self._cluster)
+        try:
+            for done, file in enumerate(files):
+                self._restore_status = (
+                    f"the accounting history is being restored from the backup ({100 * done // len(files)} % so far)"
+                )
+                page = msgspec.msgpack.decode(file.read_bytes(), type=pages.Page)
+                pages.load_page(
+                    database, page if is_empty else pages.drop_outdated_rows(database, page), is_full_copy=is_empty
+                )
+                file.unlink()
+        finally:
+            self._restore_status = None
+        log.info("accounting history restored from the backup")
+
+    def flushed_database(self) -> Database:
+        """Write all events queued so far and return the database."""
+        last = self.outbox.seal_batch()
+        while True:
+            with self._locked():  # a rebuild must not swap in an empty store between these two steps
+                if not 0 < self.flush_oldest() < last:
+                    return self.database()
+
+    def best_effort_database(self) -> Database:
+        """Return the database, flushing queued events first unless writes are stuck."""
+        since_s = self._writing_since_s
+        return self.flushed_database() if since_s is None or time.monotonic() - since_s < STUCK_S else self.database()
+
+    def flush_oldest(self) -> int:
+        """Write the oldest queued batches to the database and remove them from the outbox.
+
+        Return the sequence number of the last batch written, or 0 if none was queued.
+        """
+        with self._locked():
+            if self._must_set_aside:
+                self._set_store_aside()
+            batches = self.outbox.oldest_batches()
+            if batches:
+                self.write(batches.values())
+                self._failure, self.is_rebuilding = None, self._must_set_aside
+            for number in batches:
+                self.outbox.mark_delivered(number)
+            return max(batches, default=0)
+
+    def mark_log_replaced(self) -> None:
+        """Schedule reconciliation because the Raft log is gone and its replacement may come from a backup.
+
+        Raises StorageError.
+        """
+        if self.directory.is_dir():
+            make_directory(self._restore_dir)
+
+    def reconcile_after_restore(self, resync: Callable[[Database], None]) -> None:
+        """Call `resync` on the database once after a backup restore.
+
+        The restored history may contain jobs whose end the cluster will never report.
+        """
+        if self.is_restored:
+            with self._locked():
+                database = self.flushed_database()
+                self._restore_status = (
+                    "the restored accounting history is being reconciled with the cluster's current jobs"
+                )
+                try:
+                    resync(database)
+                finally:
+                    self._restore_status = None
+                self._restore_dir.rmdir()
+        self._may_be_restored = False
+
+    def write(self, batches: Iterable[EventBatch]) -> None:
+        """Write event batches to the database. Rejected events are saved to files and do not block the rest."""
+        self.check_writable()
+        if self._writing_since_s is None:
+            self._writing_since_s = time.monotonic()
+        else:
+            self.database().ensure_schema()  # the database may have been recreated
+        self.write_batches(list(batches))
+        self.has_gap, self._writing_since_s = False, None
+
+    def write_batches(self, batches: list[EventBatch]) -> None:
+        """Write batches as a part of `write`. `fill_gap` calls this with the events that it has recovered."""
+        from flurm.accounting.history.log_ingest import ingest_batches
+
+        def fill_gap(after: int, upto: int) -> None:
+            self.has_gap = True
+            self.fill_gap(self.database(), after, upto)
+
+        ingest_batches(self.database(), batches, fill_gap, self._save_rejected)
+
+    def _save_rejected(self, name: str, content: bytes, reason: str) -> None:
+        """Save a record that the database rejected to a file and log an error."""
+        write_atomically(file := make_directory(self.directory / "refused") / name, [content])
+        log.error("accounting database rejected a record; saving it to a file", kept_in=str(file), reason=reason)
+
+    def roll_up(self, now_s: int) -> bool:
+        """Roll up the next portion of usage. Return False if none was due."""
+        from flurm.accounting.history import rollup
+
+        return rollup.roll_up_due(self.flushed_database(), now_s)
+
+    def purge(self, ages: Mapping[str, int], archive_dir: str | None, now_s: int, clusters: Iterable[str] = ()) -> bool:
+        """Purge, and optionally archive, one batch of expired records. Return False if there were none."""
+        from flurm.accounting.history import purge
+
+        try:
+            return purge.purge_next_batch(
+                self.flushed_database(), ages, Path(archive_dir or self.directory / "archive"), now_s, [*clusters]
+            )
+        except StorageError as error:
+            raise AccountingUnavailableError(
+                f"cannot archive old accounting records, so they are not purged: {error}"
+            ) from error
+
+    def backup_pages(self) -> Iterator[bytes]:
+        """Yield the whole history as encoded pages, or nothing for an external database with its own backups."""
+        if self.url is None:
+            from flurm.accounting.history import pages
+
+            yield from pages.dump_pages(self.flushed_database())
+
+    def close(self) -> None:
+        """Close the database. Never raises."""
+        self.is_closed = True
+        if self._database is not None:
+            self._database.close()

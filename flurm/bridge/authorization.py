@@ -1,0 +1,231 @@
+"""Authorization: RPC permissions, PrivateData and partition access by group.
+
+Root and SlurmUser may do anything. Other users have Slurm's usual rights over their own jobs, and the registry can make
+them coordinators, operators or administrators (see `flurm.core.outcome`). The error codes are those observed from
+slurmctld 22.05.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+from functools import cache, partial
+from typing import NamedTuple
+
+from flurm.bridge import name_service
+from flurm.bridge.context import Context
+from flurm.bridge.info.job_filter import without_hidden_jobs
+from flurm.bridge.info.nodes import hidden_nodes
+from flurm.bridge.jobs.mcs import has_label
+from flurm.core.effects import Rejected
+from flurm.core.outcome import is_administrator, is_coordinator, is_operator, is_super_user
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import Job
+from flurm.core.scripts.triggers import can_set_trigger
+from flurm.sched.partition_access import has_allowed_group
+from protocol.constants import PrivateData, ShowFlag
+
+__all__ = [
+    "ADMINS",
+    "ADMINS_EACCES",
+    "ANONYMOUS_UID",
+    "ANY_USER",
+    "CONFIG_CLIENTS",
+    "COORDINATORS",
+    "DAEMONS",
+    "OPERATORS",
+    "OPERATORS_ACCESS_DENIED",
+    "OWNER",
+    "OWNER_ONLY",
+    "RESERVATION_USERS",
+    "SAME_USER",
+    "TRIGGER_USERS",
+    "VIEW_ADDRESSES",
+    "VIEW_JOBS",
+    "VIEW_NODES",
+    "VIEW_PARTITIONS",
+    "VIEW_RESERVATIONS",
+    "Permission",
+    "Role",
+    "check_permission",
+    "describe_permission",
+    "effective_show_flags",
+    "filter_visible_jobs",
+    "is_daemon",
+    "is_hidden_from_caller",
+    "may_see_job",
+    "nodes_hidden_from_caller",
+    "partitions_denied_to_caller",
+    "partitions_denied_to_user",
+    "sees_jobs_by_label",
+]
+
+ANONYMOUS_UID = 0xFFFFFFFF
+"""The uid of a web visitor who is not logged in. No user or group has it."""
+
+
+class Role(StrEnum):
+    """The class of users that may send a request."""
+
+    ANY_USER = "any user"
+    OWNER = "the job's owner, operators"
+    OWNER_ONLY = "the job's owner"
+    SAME_USER = "users for themselves; root and SlurmUser for any user"
+    RESERVATION_USERS = "operators; also the reservation's users if USER_DELETE or user_resv_delete is set"
+    COORDINATORS = "operators; coordinators of the job's account"
+    OPERATORS = "operators"
+    ADMINISTRATORS = "administrators"
+    DAEMONS = "node daemons (root, SlurmUser)"
+    CONFIG_CLIENTS = "any user; only root and SlurmUser receive node daemon files and change notifications"
+    TRIGGER_USERS = "root and SlurmUser; any user if allow_user_triggers is set"
+
+
+class Permission(NamedTuple):
+    """The role that a request needs, the error for other users, and the PrivateData flag that applies."""
+
+    role: Role
+    error: Refusal | None = None
+    private: PrivateData = PrivateData(0)
+
+
+ANY_USER = Permission(Role.ANY_USER)
+OWNER = Permission(Role.OWNER)
+OWNER_ONLY = Permission(Role.OWNER_ONLY)
+SAME_USER = Permission(Role.SAME_USER)
+RESERVATION_USERS = Permission(Role.RESERVATION_USERS)
+CONFIG_CLIENTS = Permission(Role.CONFIG_CLIENTS)
+TRIGGER_USERS = Permission(Role.TRIGGER_USERS, Refusal.ACCESS_DENIED)
+COORDINATORS = Permission(Role.COORDINATORS, Refusal.ACCESS_DENIED)
+DAEMONS = Permission(Role.DAEMONS, Refusal.USER_ID_MISSING)
+OPERATORS = Permission(Role.OPERATORS, Refusal.USER_ID_MISSING)
+ADMINS = Permission(Role.ADMINISTRATORS, Refusal.USER_ID_MISSING)
+ADMINS_EACCES = Permission(Role.ADMINISTRATORS, Refusal.PERMISSION)
+OPERATORS_ACCESS_DENIED = Permission(Role.OPERATORS, Refusal.ACCESS_DENIED)
+"""Depending on the RPC, slurmctld reports a missing privilege with one of three error codes."""
+VIEW_JOBS = Permission(Role.ANY_USER, private=PrivateData.JOBS)
+"""Other users' jobs are filtered out individually."""
+VIEW_RESERVATIONS = Permission(Role.ANY_USER, private=PrivateData.RESERVATIONS)
+VIEW_ADDRESSES = Permission(Role.ANY_USER, private=PrivateData.NODES)
+"""Users may see the nodes on which they have a job."""
+VIEW_NODES = Permission(Role.ANY_USER, Refusal.ACCESS_DENIED, PrivateData.NODES)
+VIEW_PARTITIONS = Permission(Role.ANY_USER, Refusal.ACCESS_DENIED, PrivateData.PARTITIONS)
+
+
+def check_permission(permission: Permission, context: Context) -> Rejected | None:
+    """Return a rejection if the caller lacks the permission, or None if the handler should run."""
+    return None if permission.error is None or _has_permission(permission, context) else Rejected(permission.error)
+
+
+def _has_permission(permission: Permission, context: Context) -> bool:
+    match permission.role:
+        case Role.COORDINATORS:
+            user = context.cluster.registry.user_by_uid(context.uid)
+            return bool(user and user.coordinates) or is_operator(context.cluster, context.uid)
+        case Role.OPERATORS:
+            return is_operator(context.cluster, context.uid)
+        case Role.ADMINISTRATORS:
+            return is_administrator(context.cluster, context.uid)
+        case Role.DAEMONS:
+            return is_daemon(context)
+        case Role.TRIGGER_USERS:
+            return can_set_trigger(context.cluster, context.uid)
+    return not (permission.private and is_hidden_from_caller(context, permission.private))
+
+
+def describe_permission(permission: Permission) -> str:
+    """Return a human-readable description of a permission."""
+    if not permission.private:
+        return permission.role
+    flag_name = (permission.private.name or "").lower()
+    return (
+        f"{permission.role}; with PrivateData={flag_name}, "
+        f"{'only operators' if permission.error else 'users see only their own'}"
+    )
+
+
+def is_daemon(context: Context) -> bool:
+    """Return whether the caller is root or SlurmUser, and so may act as a cluster daemon."""
+    return is_super_user(context.cluster, context.uid)
+
+
+def is_hidden_from_caller(context: Context, category: PrivateData) -> bool:
+    """Return whether PrivateData hides this category of data from the caller."""
+    return (category.name or "").lower() in context.config.private_data and not is_operator(
+        context.cluster, context.uid
+    )
+
+
+def may_see_job(context: Context, job: Job) -> bool:
+    """Return whether PrivateData=jobs lets the caller see this job."""
+    owns_or_coordinates = job.spec.user_id == context.uid or is_coordinator(context.cluster, context.uid, job)
+    return (
+        owns_or_coordinates
+        or not is_hidden_from_caller(context, PrivateData.JOBS)
+        or _may_see_label(context, job.spec.mcs_label)
+    )
+
+
+def sees_jobs_by_label(context: Context) -> bool:
+    """Return whether MCSParameters=privatedata lets the caller see other users' jobs despite PrivateData=jobs."""
+    mcs = context.cluster.settings.mcs
+    return mcs is not None and mcs.private_data and context.uid != ANONYMOUS_UID
+
+
+def _may_see_label(context: Context, label: str | None) -> bool:
+    """Return whether MCS lets the caller see jobs with this label. As in Slurm, unlabelled jobs qualify."""
+    return sees_jobs_by_label(context) and (not label or has_label(context.cluster, context.uid, label))
+
+
+def effective_show_flags(context: Context, show_flags: int) -> int:
+    """Return the request's show flags, adding SHOW_ALL if the caller is an operator."""
+    return show_flags | ShowFlag.ALL if is_operator(context.cluster, context.uid) else show_flags
+
+
+def filter_visible_jobs(context: Context, jobs: Iterable[Job], show_flags: int = 0) -> Iterable[Job]:
+    """Return the jobs to list for the caller.
+
+    Jobs that PrivateData hides are omitted. Without SHOW_ALL, so are jobs whose partitions are all hidden or denied to
+    the caller.
+    """
+    cluster, uid = context.cluster, context.uid
+    if is_hidden_from_caller(context, PrivateData.JOBS):
+        may_see_label = cache(partial(_may_see_label, context))
+        jobs = (
+            job
+            for job in jobs
+            if job.spec.user_id == uid or may_see_label(job.spec.mcs_label) or is_coordinator(cluster, uid, job)
+        )
+    return without_hidden_jobs(
+        cluster, jobs, effective_show_flags(context, show_flags), partitions_denied_to_caller(context)
+    )
+
+
+def nodes_hidden_from_caller(context: Context, show_flags: int = 0) -> int:
+    """Return the mask of nodes to omit: all with PrivateData=nodes, else those of omitted partitions."""
+    if is_hidden_from_caller(context, PrivateData.NODES):
+        return (1 << len(context.cluster.node_order)) - 1
+    return hidden_nodes(
+        context.cluster, effective_show_flags(context, show_flags), partitions_denied_to_caller(context)
+    )
+
+
+def partitions_denied_to_user(cluster: Cluster, user_id: int) -> frozenset[str]:
+    """Return the names of the partitions that AllowGroups prevents a user from seeing and using."""
+    restricted = [partition for partition in cluster.partitions.values() if partition.allow_groups is not None]
+    if not restricted or is_super_user(cluster, user_id):
+        return frozenset()
+    allowed_groups = {name for partition in restricted for name in (partition.allow_groups or "").split(",")}
+    user_groups = name_service.groups_of(user_id).intersection(
+        sorted(allowed_groups)
+    )  # One batch, since lookups may be slow.
+    return frozenset(
+        partition.name
+        for partition in restricted
+        if not has_allowed_group(cluster, partition, user_id, lambda _: user_groups)
+    )
+
+
+def partitions_denied_to_caller(context: Context) -> frozenset[str]:
+    """Return the names of the partitions whose AllowGroups excludes the caller."""
+    return partitions_denied_to_user(context.cluster, context.uid)

@@ -1,0 +1,37 @@
+"""The results of RPC handlers: a command for a manager, an administrative request or a response."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from flurm.bridge.admin_requests import AdminRequest
+from flurm.core.commands import AnyCommand
+from flurm.core.effects import Done, Rejected
+from protocol.constants import MessageType
+from protocol.schema import Record
+
+JOB_MANAGER = "flurm_job_manager"
+PARTITION_MANAGER = "flurm_partition_manager"
+
+
+class ManagerCall(NamedTuple):
+    """A command and the name of the manager process that executes it."""
+
+    manager: str
+    command: AnyCommand
+
+
+Action = ManagerCall | AdminRequest | Rejected | Done
+"""The action that a request maps to. `Done` acknowledges the request without doing anything."""
+
+RpcResponse = tuple[MessageType, Record | bytes | None]
+"""The message type and body of a response. The body is bytes if it is assembled from cached encodings."""
+
+
+def to_job_manager(command: AnyCommand) -> ManagerCall:
+    """Address a command to the job manager.
+
+    Node commands take this route too: the job manager forwards them, so connection handlers need no other manager for
+    jobs and nodes.
+    """
+    return ManagerCall(JOB_MANAGER, command)

@@ -1,0 +1,279 @@
+"""Conversion of nodes to the `NodeInfo` records that clients read.
+
+The wire state is Slurm's base state with flag bits above it. A node with running jobs is reported as ALLOCATED; clients
+derive MIXED from its allocated CPUs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import reduce
+from operator import or_
+from typing import NamedTuple
+
+from flurm.bridge.info import gres
+from flurm.bridge.info.resources import format_tres_amounts
+from flurm.core.jobs.targets import format_tasks
+from flurm.core.nodes.power.idle import PowerTimeSetting
+from flurm.core.policy import tres
+from flurm.core.policy.mcs import node_label
+from flurm.core.records.bits import bit_indexes
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.jobs import Job
+from flurm.core.records.nodes import Node
+from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import BILLING, CPU, NODE
+from flurm.core.records.reservations import Reservation
+from protocol.constants import NO_VAL, NO_VAL64, SELECT_CONS_TRES, NodeStateFlag, ShowFlag
+from protocol.messages import AcctGatherEnergy, ExtSensorsData, NodeInfo, NodeInfoResponse, SelectNodeInfo
+from protocol.versions import Version
+from protocol.wire import Bits
+
+__all__ = [
+    "NEXT_STATES",
+    "NodeLoad",
+    "derived_node_flags",
+    "hidden_nodes",
+    "node_alias_list",
+    "node_info",
+    "nodes_response",
+    "one_node_response",
+    "wire_node_state",
+]
+
+
+class NodeLoad(NamedTuple):
+    """A node's last reported load average (in hundredths), free memory and power consumption."""
+
+    cpu_load: int
+    free_memory_mib: int
+    watts: int = 0
+    mean_watts: int = 0
+
+
+LoadLookup = Callable[[str], NodeLoad | None]
+
+NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
+_DYNAMIC_ADDRESS = NodeFlag.DYNAMIC_NORM | NodeFlag.DYNAMIC_FUTURE | NodeFlag.CLOUD
+_REPORTED_FLAGS = ~int(NodeFlag.POWER_DRAIN)
+_NO_CLUSTER = Cluster()
+_NO_SENSORS = ExtSensorsData(consumed_energy=NO_VAL64, temperature=NO_VAL)
+_UNKNOWN_LOAD = NodeLoad(NO_VAL, NO_VAL64)
+_EMPTY = NodeInfo(power=NO_VAL, select_nodeinfo=SelectNodeInfo(SELECT_CONS_TRES, 0, 0, None, 0.0))
+"""The placeholder for a hidden node in versions before 24.11."""
+
+
+def nodes_response(
+    cluster: Cluster, version: int, show_flags: int, now_s: int, loads: LoadLookup, hidden: int = 0
+) -> NodeInfoResponse:
+    """List all nodes in index order, with placeholders for those in the `hidden` mask."""
+    unknown = _unknown_load(version)
+    count = len(cluster.node_order)
+    infos: list[NodeInfo | None] = []
+    for node in cluster.nodes_in((1 << count) - 1):
+        if node.state is NodeState.FUTURE and not show_flags & ShowFlag.FUTURE:
+            infos.append(_placeholder(node))
+        elif not hidden >> node.index & 1:
+            infos.append(node_info(node, loads(node.name) or unknown, show_flags, cluster))
+        elif version >= Version.V24_11:
+            infos.append(None)
+        else:
+            infos.append(_EMPTY)
+    infos = _with_planned_flags(cluster, _with_reservations(cluster, _with_suspend_times(cluster, infos)), version)
+    return NodeInfoResponse(len(infos), now_s, infos, Bits(count, hidden))
+
+
+def _with_suspend_times(cluster: Cluster, infos: list[NodeInfo | None]) -> list[NodeInfo | None]:
+    """Set each record's SuspendTime if power saving is enabled, and return the list."""
+    if (power := cluster.settings.power) is not None:
+        suspend_times = PowerTimeSetting(cluster, "suspend_time_s", power.suspend_time_s)
+        for info in filter(None, infos):
+            if (node := cluster.nodes.get(info.name or "")) is not None:
+                info.suspend_time = suspend_times.for_node(node)
+    return infos
+
+
+def _with_planned_flags(cluster: Cluster, infos: list[NodeInfo | None], version: int) -> list[NodeInfo | None]:
+    """Flag idle and mixed nodes as PLANNED if backfill has reserved them; before 24.11 only idle ones."""
+    states = (NodeState.IDLE, NodeState.MIXED) if version >= Version.V24_11 else (NodeState.IDLE,)
+    planned = _planned_node_mask(cluster)
+    for info in filter(None, infos if planned else ()):
+        node = cluster.nodes.get(info.name or "")
+        if node is not None and planned >> node.index & 1 and node.display_state in states:
+            info.node_state |= int(NodeStateFlag.PLANNED)
+    return infos
+
+
+def _planned_node_mask(cluster: Cluster) -> int:
+    return reduce(or_, (cluster.jobs[job_id].planned_nodes for job_id in cluster.planned), 0)
+
+
+def derived_node_flags(cluster: Cluster) -> dict[str, int]:
+    """Return the RESERVED, MAINT and PLANNED flags by node name, as reported to the newest clients."""
+    flags = _reserved_node_flags(cluster)
+    for node in cluster.nodes_in(_planned_node_mask(cluster) & (1 << len(cluster.node_order)) - 1):
+        if node.display_state in (NodeState.IDLE, NodeState.MIXED):
+            flags[node.name] = flags.get(node.name, 0) | int(NodeStateFlag.PLANNED)
+    return flags
+
+
+def _reserved_node_flags(cluster: Cluster) -> dict[str, int]:
+    """Return the state flags that active reservations add, by node name."""
+    flags: dict[str, int] = {}
+    for resv in (resv for resv in cluster.reservations.values() if resv.has_begun):
+        bits = _reservation_flags(resv)
+        flags |= {name: flags.get(name, 0) | bits for name in resv.nodes}
+    return flags
+
+
+def _reservation_flags(reservation: Reservation) -> int:
+    return int(NodeStateFlag.RES | (NodeStateFlag.MAINT if reservation.has_flag("MAINT") else 0))
+
+
+def _with_reservations(cluster: Cluster, infos: list[NodeInfo | None]) -> list[NodeInfo | None]:
+    """Add the name and the RESERVED and MAINT flags of active reservations to the records."""
+    active = sorted((resv for resv in cluster.reservations.values() if resv.has_begun), key=lambda resv: resv.id)
+    by_name = {info.name: info for info in infos if info is not None} if active else {}
+    for resv in active:
+        for info in filter(None, map(by_name.get, resv.nodes)):
+            info.node_state |= _reservation_flags(resv)
+            info.resv_name = resv.name
+    return infos
+
+
+def _unknown_load(version: int) -> NodeLoad:
+    """Return the load of a node that has not reported one: "N/A" for older clients, 0 for newer ones."""
+    return NodeLoad(0, NO_VAL64) if version >= Version.V24_11 else _UNKNOWN_LOAD
+
+
+def _placeholder(node: Node) -> NodeInfo:
+    """Build a nameless record that clients skip. It preserves the node indices that partitions use."""
+    return NodeInfo(
+        node_state=wire_node_state(node),
+        next_state=NO_VAL,
+        ext_sensors=_NO_SENSORS,
+        select_nodeinfo=SelectNodeInfo(SELECT_CONS_TRES, 0, 0, None, 0.0),
+    )
+
+
+def one_node_response(
+    cluster: Cluster,
+    name: str | None,
+    version: int,
+    now_s: int,
+    loads: LoadLookup,
+    show_flags: int = 0,
+    hidden: int = 0,
+) -> NodeInfoResponse:
+    """List the node with this name or host name. The list is empty if the node is unknown or hidden."""
+    node = cluster.nodes.get(name or "")
+    if node is None:
+        node = next((other for other in cluster.nodes.values() if name and other.hostname == name), None)
+    if node is None or hidden >> node.index & 1:
+        return NodeInfoResponse(0, now_s, [], None)
+    load = loads(node.name) or _unknown_load(version)
+    infos = _with_reservations(cluster, [node_info(node, load, show_flags, cluster)])
+    return NodeInfoResponse(1, now_s, _with_planned_flags(cluster, _with_suspend_times(cluster, infos), version), None)
+
+
+def hidden_nodes(cluster: Cluster, show_flags: int, denied: frozenset[str] = frozenset()) -> int:
+    """Return the mask of nodes whose partitions are all hidden or `denied` to the caller."""
+    if show_flags & ShowFlag.ALL:
+        return 0
+    hidden = visible = 0
+    for partition in cluster.partitions.values():
+        if partition.hidden or partition.name in denied:
+            hidden |= partition.node_mask
+        else:
+            visible |= partition.node_mask
+    return hidden & ~visible
+
+
+def node_alias_list(cluster: Cluster, job: Job) -> str | None:
+    """Return `name:[address]:host` for a job's dynamic and cloud nodes, or "TBD" while it waits for them."""
+    nodes = [e for e in map(cluster.nodes.get, job.node_names) if e is not None and e.flags & _DYNAMIC_ADDRESS]
+    if nodes and job.awaits_power_up:
+        return "TBD"
+    return ",".join(f"{e.name}:[{e.address or e.hostname or e.name}]:{e.hostname or e.name}" for e in nodes) or None
+
+
+def wire_node_state(node: Node) -> int:
+    """Return a node's base state and flags as one wire value."""
+    base = node.display_state
+    if base is NodeState.MIXED:
+        base = NodeState.ALLOCATED
+    elif base is NodeState.IDLE and node.jobs and node.flags & NodeFlag.DRAIN:
+        base = NodeState.MIXED  # A node with suspended jobs is not drained yet.
+    return int(base) | int(node.flags) & _REPORTED_FLAGS
+
+
+def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: Cluster = _NO_CLUSTER) -> NodeInfo:
+    """Build the info record of one node."""
+    facts = node.facts
+    load = load or _UNKNOWN_LOAD
+    features = ",".join(node.features) or None
+    active = features if node.active_features is None else ",".join(node.active_features) or None
+    used = tres.build_amounts(cluster, "", node.occupied_cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
+    omitted = (BILLING,) if node.used.cpus else (BILLING, CPU)  # Suspended jobs keep everything except their CPUs.
+    used_tres = format_tres_amounts(cluster, used, *omitted) or None
+    # The node may have shrunk, and clients use unsigned subtraction.
+    used_cpus = min(node.occupied_cpus, node.job_cpus)
+    threads = node.cpus_per_core
+    system_cpus = sum((1 << threads) - 1 << core * threads for core in bit_indexes(node.system_cores))
+    return NodeInfo(
+        name=node.name,
+        node_hostname=node.hostname or node.name,
+        node_addr=node.address or node.name,
+        bcast_address=node.bcast_address,
+        port=node.port,
+        next_state=NEXT_STATES.get(node.reboot.next_state, NO_VAL) if node.reboot is not None else NO_VAL,
+        node_state=wire_node_state(node),
+        version=(facts.version or None) if facts else None,
+        cpus=node.cpus,
+        boards=node.boards,
+        sockets=node.sockets,
+        cores=node.cores_per_socket,
+        threads=node.threads_per_core,
+        real_memory=node.real_memory_mib,
+        tmp_disk=node.tmp_disk_mib,
+        owner=NO_VAL if node.owner is None else node.owner,
+        mcs_label=node_label(cluster, node),
+        cpus_efctv=node.job_cpus,
+        core_spec_cnt=node.system_cores.bit_count(),
+        cpu_spec_list=format_tasks(system_cpus) if system_cpus else None,
+        mem_spec_limit=node.system_memory_mib,
+        cpu_load=load.cpu_load,
+        free_mem=load.free_memory_mib,
+        energy=AcctGatherEnergy(current_watts=load.watts, ave_watts=load.mean_watts),
+        weight=node.weight,
+        cpu_bind=node.cpu_bind,
+        reason=node.reason,
+        reason_uid=node.reason_uid,
+        reason_time=node.reason_s,
+        resume_after=node.resume_s,
+        suspend_time=UNLIMITED,
+        boot_time=facts.boot_s if facts else 0,
+        last_busy=node.last_busy_s,
+        slurmd_start_time=facts.daemon_start_s if facts else 0,
+        select_nodeinfo=SelectNodeInfo(
+            SELECT_CONS_TRES, used_cpus, node.used.memory_mib, used_tres, float(node.occupied_cpus)
+        ),
+        alloc_cpus=used_cpus,
+        alloc_memory=node.used.memory_mib,
+        alloc_tres_fmt_str=used_tres,
+        arch=facts.arch if facts else None,
+        os=facts.os if facts else None,
+        features=features,
+        features_act=active,
+        gres=gres.format_node_gres(node),
+        gres_used=gres.format_gres_used(node) if show_flags & ShowFlag.DETAIL else None,
+        gres_drain="N/A" if show_flags & ShowFlag.DETAIL else None,
+        comment=node.comment,
+        extra=node.extra,
+        instance_id=node.instance_id,
+        instance_type=node.instance_type,
+        ext_sensors=_NO_SENSORS,
+        power=NO_VAL,
+        tres_fmt_str=format_tres_amounts(cluster, tres.tres_of_node(cluster, node), NODE),
+    )

@@ -1,0 +1,443 @@
+"""Cached lookups of users, groups and host names in this host's name service, which may be slow.
+
+Negative results expire quickly, because the user may be about to be added or the directory may have been down. An entry
+that is used in the second half of its lifetime is refreshed in the background, so callers do not wait again.
+
+Names are passed and returned in the form of `sanitize_text`. Password entries and identities keep the host's bytes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import grp
+import math
+import os
+import pwd
+import socket
+import threading
+import time
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from concurrent.futures import Future, wait
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from flurm.bridge.sanitize import restore_text, sanitize_text
+from flurm.config.addresses import is_loopback
+from flurm.core.records.name_case import ascii_lower
+from flurm.util.threads import APPLICATION, background_thread, blocking_section, run_in_thread
+from protocol.auth.identity import TokenIdentity
+from protocol.messages.common import UserIdentity
+
+__all__ = [
+    "UserGroups",
+    "clear_cache",
+    "display_host_name",
+    "get_passwd_entry",
+    "group_name",
+    "group_names",
+    "groups_of",
+    "has_case_variant",
+    "has_group",
+    "identity_of",
+    "invalidate_if_uid_reassigned",
+    "is_identity_cached",
+    "prefetch_token_identity",
+    "resolve_group",
+    "resolve_host_name",
+    "set_group_ttl",
+    "token_identity",
+    "uid_and_gid",
+    "uid_ignoring_case",
+    "uid_of",
+    "user_exists",
+    "user_name",
+]
+
+CACHE_TTL_S = 600.0
+NEGATIVE_TTL_S = 5.0
+SLOW_FACTOR = 30
+"""A negative result is cached for this multiple of its lookup time, if that exceeds NEGATIVE_TTL_S."""
+MAX_REFRESHES = 16
+"""The maximum number of concurrent background refreshes."""
+MAX_PARALLEL_LOOKUPS = 16
+"""The maximum number of concurrent lookups for one list of groups."""
+HOST_LOOKUP_TIMEOUT_S = 2.0
+"""Well below a client's timeout of ten seconds."""
+PASSWD = Path("/etc/passwd")
+_MIN_EVICTION_SIZE, _MAX_CACHE_SIZE = 10_000, 400_000
+"""In entries. Nothing is evicted below the minimum. Half the maximum holds the registry of the largest site."""
+_MAX_NAME_LENGTH = 256
+"""LOGIN_NAME_MAX from limits.h. Longer names are neither looked up nor cached."""
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class UserGroups:
+    """A user's group IDs. There may be hundreds, so only the group names being checked are resolved."""
+
+    gids: tuple[int, ...]
+
+    def intersection(self, names: Iterable[str], /) -> frozenset[str]:
+        """Return the given names that resolve to one of the user's groups, in any spelling the host accepts."""
+        candidates = tuple(names) if self.gids else ()
+        resolved = zip(candidates, _look_up_many("named", candidates, _gid_by_name), strict=True)
+        return frozenset(name for name, gid in resolved if gid and gid[0] in self.gids)
+
+
+@dataclass(slots=True)
+class _CacheEntry:
+    value: Any
+    expires_s: float
+    refresh_s: float
+
+
+_cache: dict[tuple[Any, ...], _CacheEntry] = {}
+_eviction_size = _MIN_EVICTION_SIZE
+"""The cache size at which `_evict` runs next."""
+_in_flight: dict[Hashable, tuple[Future[Any], float]] = {}
+"""Running lookups and their start times, by address, uid or list of groups."""
+_ttl_overrides_s: dict[str, float] = {}
+"""The lifetimes of the kinds of entries that do not use CACHE_TTL_S."""
+_case_variants: dict[str, frozenset[str]] = {}
+"""The login names with capital letters seen so far, by their lower-case form."""
+_refresh_slots = threading.Semaphore(MAX_REFRESHES)
+_lock = threading.Lock()
+
+
+def user_name(uid: int) -> str | None:
+    """Return the login name for a uid, or None if it is unknown."""
+    entry = _passwd_by_uid(uid)
+    return sanitize_text(entry.pw_name) if entry else None
+
+
+def group_name(gid: int) -> str | None:
+    """Return the group name for a gid, or None if it is unknown."""
+    entry = _get_cached(("group", gid), lambda: _look_up_or_none(grp.getgrgid, gid))
+    return sanitize_text(entry.gr_name) if entry else None
+
+
+def group_names(gids: Sequence[int]) -> list[str]:
+    """Return the name of each group, or its number if it has no name."""
+    return [name or str(gid) for gid, name in zip(gids, _look_up_many("group", gids, group_name), strict=True)]
+
+
+def groups_of(uid: int) -> UserGroups:
+    """Return all groups of a user. An unknown user has none."""
+    return UserGroups(_cached_gids(uid))
+
+
+def has_group(uid: int, gid: int) -> bool:
+    """Return whether a user is in a group. An unknown user is only in the group whose gid is the uid."""
+    return gid in (_cached_gids(uid) or (uid,))
+
+
+def uid_of(name: str) -> int | None:
+    """Resolve a login name (which may be all digits), or else a number, to a uid. Return None on failure."""
+    if entry := _passwd_by_name(name):
+        return entry.pw_uid
+    return _parse_id(name)
+
+
+def uid_ignoring_case(name: str) -> int | None:
+    """Resolve a lower-case name from accounting to a uid, falling back to a unique case-insensitive match.
+
+    Listing a directory's users may take minutes, so the fallback covers only /etc/passwd and logins already seen.
+    """
+    if (uid := uid_of(name)) is not None:
+        return uid
+    _get_cached(("own logins",), _scan_local_logins)
+    uids = {entry.pw_uid for entry in map(_passwd_by_name, _case_variants.get(name, ())) if entry}
+    return uids.pop() if len(uids) == 1 else None
+
+
+def has_case_variant(name: str) -> bool:
+    """Return whether a login with capital letters has been seen whose lower-case form is `name`."""
+    return name in _case_variants
+
+
+def user_exists(name: str) -> bool:
+    """Return whether a user with this login name exists."""
+    return _passwd_by_name(name) is not None
+
+
+def get_passwd_entry(name: str) -> pwd.struct_passwd:
+    """Return the password entry for a login name or numeric uid. Raises KeyError."""
+    if (uid := uid_of(name)) is None or (entry := _passwd_by_name(name) or _passwd_by_uid(uid)) is None:
+        raise KeyError(name)
+    return entry
+
+
+def gid_of(name: str) -> int | None:
+    """Return the gid for a group name, or None if it is unknown."""
+    entry = _look_up_or_none(grp.getgrnam, restore_text(name))
+    return None if entry is None else entry.gr_gid
+
+
+def resolve_group(text: str) -> int | None:
+    """Resolve a group name (which may be all digits), or else a number, to a gid. Return None on failure."""
+    if (gid := gid_of(text)) is not None:
+        return gid
+    return _parse_id(text)
+
+
+def uid_and_gid(user: str | int) -> tuple[int, int] | None:
+    """Return the (uid, primary gid) for a uid, login name or numeric string, or None if it is unknown."""
+    if isinstance(user, int):
+        entry = _passwd_by_uid(user)
+    elif (entry := _passwd_by_name(user)) is None and (uid := _parse_id(user)) is not None:
+        entry = _passwd_by_uid(uid)
+    return (entry.pw_uid, entry.pw_gid) if entry else None
+
+
+def identity_of(uid: int, gid: int) -> UserIdentity:
+    """Return a user's identity for launch credentials, with all of the user's groups, whatever `gid` is.
+
+    If this host cannot resolve the user, the name and the group list stay empty, so that the node looks them up.
+    """
+    entry = _passwd_by_uid(uid)
+    if entry is None:
+        return UserIdentity(uid=uid, gid=gid)
+    return UserIdentity(
+        uid=uid, gid=gid, pw_name=entry.pw_name, pw_gecos=entry.pw_gecos, pw_dir=entry.pw_dir, pw_shell=entry.pw_shell,
+        gids=list(_cached_gids(uid)),
+    )  # fmt: skip
+
+
+def token_identity(uid: int) -> TokenIdentity | None:
+    """Return the identity to embed in a user's tokens, or None if this host does not know the user."""
+    entry = _passwd_by_uid(uid)
+    if entry is None:
+        return None
+    name, gecos, home, shell = map(sanitize_text, (entry.pw_name, entry.pw_gecos, entry.pw_dir, entry.pw_shell))
+    gids = _cached_gids(uid)
+    return TokenIdentity(name, gecos, home, shell, groups=dict(zip(group_names(gids), gids, strict=True)))
+
+
+def prefetch_token_identity(uid: int) -> Future[Any] | None:
+    """Start the lookups that `token_identity` needs. Return their future, or None if all are cached."""
+    if is_identity_cached(uid) and (
+        _passwd_by_uid(uid) is None or all(_is_cached(("group", gid)) for gid in _cached_gids(uid))
+    ):
+        return None
+    return _start_lookup(uid, "looks up a user and the user's groups", lambda: token_identity(uid))[0]
+
+
+def is_identity_cached(uid: int) -> bool:
+    """Return whether `identity_of` can return this user without blocking."""
+    entry = _cache.get(("user", uid))
+    return entry is not None and _is_cached(("user", uid)) and (entry.value is None or _is_cached(("gids", uid)))
+
+
+def resolve_host_name(address: str) -> str:
+    """Return the short host name for an address, or the address if it has none.
+
+    The local host always has a name.
+    """
+    return _get_cached(("host", address), lambda: _reverse_lookup(address))
+
+
+def display_host_name(address: str) -> str:
+    """Resolve an address for display only, treating it as having no name if the lookup times out."""
+    if _is_cached(("host", address)):
+        return resolve_host_name(address)
+    future, started_s = _start_lookup(address, "looks up a host name", lambda: resolve_host_name(address))
+    try:
+        with blocking_section():
+            return future.result(max(started_s + HOST_LOOKUP_TIMEOUT_S - time.monotonic(), 0))
+    except TimeoutError:
+        return _fallback_host_name(address)
+
+
+def clear_cache() -> None:
+    """Discard all cached lookups."""
+    with _lock:
+        _cache.clear()
+
+
+def invalidate_if_uid_reassigned(name: str, uid: int) -> None:
+    """Drop the cache entries for a name and uid if the uid now has another name.
+
+    This always queries the name service.
+    """
+    if (entry := _look_up_uid(uid)) and ascii_lower(sanitize_text(entry.pw_name)) != ascii_lower(name):
+        with _lock:
+            for key in (
+                ("name", name),
+                ("user", uid),
+                ("gids", uid),
+                *(("name", e) for e in _case_variants.get(name, ())),
+            ):
+                _cache.pop(key, None)
+
+
+def set_group_ttl(seconds: float) -> None:
+    """Set how long group memberships are cached from now on (GroupUpdateTime). 0 selects the default."""
+    _ttl_overrides_s.update(dict.fromkeys(("named", "gids"), seconds or CACHE_TTL_S))
+
+
+def _parse_id(text: str) -> int | None:
+    return int(text) if text.isdecimal() and len(text) <= 10 else None
+
+
+def _passwd_by_uid(uid: int) -> pwd.struct_passwd | None:
+    return _get_cached(("user", uid), lambda: _look_up_uid(uid))
+
+
+def _look_up_uid(uid: int) -> pwd.struct_passwd | None:
+    """Look up a uid without the cache, and record the login name's capitalization."""
+    if entry := _look_up_or_none(pwd.getpwuid, uid):
+        _record_case_variant(entry.pw_name)
+    return entry
+
+
+def _scan_local_logins() -> None:
+    """Record the capitalization of the login names in /etc/passwd."""
+    with contextlib.suppress(OSError):  # The file need not exist.
+        for line in PASSWD.read_bytes().splitlines():
+            _record_case_variant(os.fsdecode(line.partition(b":")[0]))
+
+
+def _record_case_variant(login: str) -> None:
+    if (name := sanitize_text(login)) != ascii_lower(name):
+        with _lock:
+            _case_variants[ascii_lower(name)] = _case_variants.get(ascii_lower(name), frozenset()) | {name}
+
+
+def _passwd_by_name(name: str) -> pwd.struct_passwd | None:
+    if len(name) > _MAX_NAME_LENGTH:
+        return None
+    return _get_cached(("name", name), lambda: _look_up_or_none(pwd.getpwnam, restore_text(name)))
+
+
+def _cached_gids(uid: int) -> tuple[int, ...]:
+    return _get_cached(("gids", uid), lambda: _look_up_gids(_passwd_by_uid(uid)))
+
+
+def _look_up_gids(entry: pwd.struct_passwd | None) -> tuple[int, ...]:
+    if entry is None:
+        return ()
+    try:
+        return tuple(os.getgrouplist(entry.pw_name, entry.pw_gid))
+    except UnicodeEncodeError:  # os.getgrouplist accepts only UTF-8 names.
+        member_gids = (group.gr_gid for group in grp.getgrall() if entry.pw_name in group.gr_mem)
+        return tuple(dict.fromkeys((entry.pw_gid, *member_gids)))
+
+
+def _gid_by_name(name: str) -> tuple[int, ...]:
+    """Return a group's gid as a tuple of zero or one items. The cache would treat a bare 0 as not found."""
+
+    def look_up() -> tuple[int, ...]:
+        return () if "\0" in name or (gid := gid_of(name)) is None else (gid,)
+
+    return _get_cached(("named", name), look_up)
+
+
+def _look_up_many(kind: str, keys: Sequence[Any], look_up: Callable[[Any], T]) -> list[T]:
+    """Return `look_up(key)` for each key, fetching uncached keys in parallel.
+
+    `look_up` must cache its results under `kind`.
+    """
+    missing = [key for key in keys if not _is_cached((kind, key))]
+
+    def fetch_missing() -> None:
+        batches = (missing[first::MAX_PARALLEL_LOOKUPS] for first in range(min(len(missing), MAX_PARALLEL_LOOKUPS)))
+        wait([run_in_thread("looks up groups", partial(list, map(look_up, batch))) for batch in batches])
+
+    if len(missing) > 1:
+        with blocking_section():
+            _start_lookup((kind, *keys), "waits for a group lookup", fetch_missing)[0].result()
+    return [look_up(key) for key in keys]
+
+
+def _reverse_lookup(address: str) -> str:
+    try:
+        return socket.gethostbyaddr(address)[0].partition(".")[0]
+    except OSError:
+        return _fallback_host_name(address)
+
+
+def _fallback_host_name(address: str) -> str:
+    """Return this host's short name for a loopback address, otherwise the address itself."""
+    return socket.gethostname().partition(".")[0] if is_loopback(address) else address
+
+
+def _is_cached(key: tuple[Any, ...]) -> bool:
+    cached = _cache.get(key)
+    return cached is not None and cached.expires_s > time.monotonic()
+
+
+def _start_lookup(key: Hashable, purpose: str, look_up: Callable[[], T]) -> tuple[Future[T], float]:
+    """Start a background lookup unless one is running for `key`. Return its (future, start time)."""
+
+    def run_lookup() -> T:
+        try:
+            return look_up()
+        finally:
+            with _lock:
+                del _in_flight[key]
+
+    with _lock:
+        if key not in _in_flight:
+            _in_flight[key] = run_in_thread(purpose, run_lookup), time.monotonic()
+        return _in_flight[key]
+
+
+def _look_up_or_none(look_up: Callable[[Any], T], key: Any) -> T | None:
+    try:
+        return look_up(key)
+    except KeyError:
+        return None
+
+
+def _get_cached(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
+    """Return the cached value for `key`. Call `look_up` on a miss, and in the background if it is ageing."""
+    now_s = time.monotonic()
+    cached = _cache.get(key)
+    if cached is not None and cached.expires_s > now_s:
+        if cached.refresh_s <= now_s and _refresh_slots.acquire(blocking=False):
+            cached.refresh_s = math.inf
+            background_thread(
+                "refreshes cached user and group information", lambda: _refresh(key, cached, look_up), owner=APPLICATION
+            ).start()
+        return cached.value
+    with blocking_section():
+        value = look_up()
+    elapsed_s = time.monotonic() - now_s
+    max_ttl_s = _ttl_overrides_s.get(key[0], CACHE_TTL_S)
+    ttl_s = max_ttl_s if value else min(max(NEGATIVE_TTL_S, SLOW_FACTOR * elapsed_s), max_ttl_s)
+    with _lock:
+        if len(_cache) >= _eviction_size:
+            _evict(now_s)
+        _cache[key] = _new_cache_entry(value, ttl_s)
+    return value
+
+
+def _evict(now_s: float) -> None:
+    """Evict expired entries, and the newest ones if too many remain.
+
+    Evicting the newest prevents a flood of lookups from displacing established entries.
+    """
+    global _eviction_size
+    valid = [key for key, cached in _cache.items() if cached.expires_s > now_s]
+    for key in _cache.keys() - valid[: _MAX_CACHE_SIZE // 2]:
+        del _cache[key]
+    _eviction_size = max(_MIN_EVICTION_SIZE, 2 * len(_cache))
+
+
+def _refresh(key: tuple[Any, ...], cached: _CacheEntry, look_up: Callable[[], object]) -> None:
+    """Refresh a cache entry. If nothing is found, keep it until it expires: the directory may be down."""
+    try:
+        value = look_up()
+    finally:
+        _refresh_slots.release()
+    with _lock:
+        if value and _cache.get(key) is cached:  # Unless it was invalidated in the meantime.
+            _cache[key] = _new_cache_entry(value, _ttl_overrides_s.get(key[0], CACHE_TTL_S))
+
+
+def _new_cache_entry(value: object, ttl_s: float) -> _CacheEntry:
+    now_s = time.monotonic()
+    return _CacheEntry(value, now_s + ttl_s, now_s + ttl_s / 2 if value else math.inf)

@@ -1,0 +1,124 @@
+"""Information shared by the doctor checks: the configuration, this host's role and cached controller replies."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from functools import cached_property
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+
+from flurm.cli.common import control_request
+from flurm.client.connection import ControllerClient, client_from_config
+from flurm.client.errors import NotConfiguredError, RpcError
+from flurm.config import Config, slurm_key_path
+from flurm.config.addresses import is_loopback
+from flurm.config.discovery import discover_config, identifies_cluster, load_host_config, with_system_defaults
+from flurm.config.records import bracket_ipv6
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.messages import LicenseInfoRequest, LicenseInfoResponse, StatsRequest
+
+TIMEOUT_S = 5.0
+_STAT_COMMAND_GET = 1
+
+
+class PingResult(NamedTuple):
+    """The result of querying a controller: an error, or how far its clock is ahead of this host's."""
+
+    address: str
+    error: RpcError | None = None
+    ahead_s: float = 0.0
+
+
+class DoctorContext:
+    """The configuration and cached controller replies that the doctor checks share.
+
+    `config` is used by this host's daemons, and `client_config` by commands such as `flurm squeue`. Raises ConfigError.
+    """
+
+    def __init__(self, config_path: Path | None) -> None:
+        self.config: Config = load_host_config(config_path)
+        self.client_config: Config = (
+            with_system_defaults(self.config) if identifies_cluster(self.config) else discover_config()
+        )
+
+    @property
+    def is_node_only(self) -> bool:
+        """Whether this host is a compute node whose controllers run elsewhere."""
+        config = self.config
+        if not config.controllers:
+            return bool(config.slurmd.controllers)
+        is_a_node = config.node(config.slurmd.node_name) is not None and not config.embedded_node
+        return is_a_node and config.local_controller is None
+
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """The (host, port) of each controller."""
+        listed = (self.is_node_only and self.config.slurmd.controllers) or self.client_config.all_controllers
+        return [(entry.host, entry.port) for entry in listed]
+
+    @property
+    def other_hosts(self) -> list[str]:
+        """The non-loopback hosts of the controllers and nodes, except a single controller that runs here."""
+        controllers = [host for host, _ in self.addresses] if self.is_node_only or len(self.addresses) > 1 else []
+        hosts = [*controllers, *(node.address or node.name for node in self.client_config.nodes)]
+        return [name for name in dict.fromkeys(hosts) if name != "localhost" and not is_loopback(name)]
+
+    @cached_property
+    def status(self) -> dict[str, Any] | None:
+        """The local controller's status, or None if it is not running or this user may not query it."""
+        with contextlib.suppress(click.ClickException):
+            return control_request(self.config, "/api/status", timeout_s=TIMEOUT_S)
+        return None
+
+    @cached_property
+    def controller(self) -> ControllerClient | None:
+        """A client for the controllers, or None if this user has no credential, as before the first start."""
+        try:
+            client = (
+                client_from_config(self.client_config)
+                if self.client_config.auth_type != "slurm" or self._has_slurm_key()
+                else None
+            )
+        except NotConfiguredError:
+            return None
+        return client and ControllerClient(self.addresses, client.signer, TIMEOUT_S, config=self.client_config)
+
+    def _has_slurm_key(self) -> bool:
+        """Return whether slurm.key is readable. Creating a signer without it would generate a key."""
+        return os.access(slurm_key_path(self.client_config), os.R_OK)
+
+    @cached_property
+    def pings(self) -> list[PingResult]:
+        """The result of querying each controller. Empty if this user has no credential."""
+        return [_ping_controller(self.controller, address) for address in self.addresses] if self.controller else []
+
+    @property
+    def is_served(self) -> bool:
+        """Whether any controller responds to this user's requests."""
+        return any(ping.error is None for ping in self.pings)
+
+
+def _ping_controller(controller: ControllerClient, address: tuple[str, int]) -> PingResult:
+    """Test that a controller serves requests, and measure its clock offset.
+
+    Statistics are served only by a leader. License information carries each controller's own time.
+    """
+    label = f"{bracket_ipv6(address[0])}:{address[1]}"
+    try:
+        controller.request(MessageType.REQUEST_STATS_INFO, StatsRequest(command_id=_STAT_COMMAND_GET), address=address)
+        before_s = time.time()
+        response = controller.request(MessageType.REQUEST_LICENSE_INFO, LicenseInfoRequest(), address=address)
+    except RpcError as error:
+        return PingResult(label, error)
+    except NotConfiguredError:  # Nothing listens on the credential socket any more.
+        return PingResult(label, RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
+    if not isinstance(response, LicenseInfoResponse) or not response.last_update:
+        return PingResult(label)
+    # The controller read its clock at some time during the request.
+    nearest_s = min(max(response.last_update, before_s), time.time())
+    return PingResult(label, None, response.last_update - nearest_s)

@@ -1,0 +1,205 @@
+"""Shared code of the job commands: `run`, `submit`, `logs`, `wait`, `queue`, `show` and `cancel`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import click
+
+from flurm.cli import job_hints
+from flurm.cli.value_formats import add_format_hint, slurm_duration
+from flurm.client import batch_submit
+from flurm.client.connection import ControllerClient, client_from_config
+from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.main import run
+from flurm.client.options import ParsedOptions, UsageError, flag, parse, with_arg
+from flurm.client.sbatch.directives import split_hetjob_script
+from flurm.client.sbatch.request import Script
+from flurm.client.version_negotiation import NegotiatingClient
+from protocol.messages import JobDescription
+
+__all__ = [
+    "JOB_OPTIONS",
+    "PASSTHROUGH_SETTINGS",
+    "JobCommand",
+    "build_job_description",
+    "connect",
+    "print_notice",
+    "resolve_config_option",
+    "run_slurm_command",
+    "submit_job",
+    "wants_parsable",
+]
+
+PASSTHROUGH_SETTINGS = {
+    "ignore_unknown_options": True,
+    "allow_interspersed_args": False,
+    "help_option_names": ["--help"],
+}
+"""Click context settings for commands that pass their options on to a Slurm command."""
+JOB_OPTIONS = (
+    ("-c, --cpus N", "Number of CPUs per task."),
+    ("--mem SIZE", "Memory per node, e.g. 500M or 4G."),
+    ("-G, --gpus N", "Number of GPUs."),
+    (
+        "-t, --time TIME",
+        "Time limit after which the job is killed, e.g. 30m, 2h, 1d or 2:00:00. The default is set by the partition, "
+        "and is 60 minutes in FLURM's default configuration.",
+    ),
+    ("-p, --partition NAME", "Partition to run the job in."),
+    ("-J, --job-name NAME", "Name of the job."),
+    ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
+)
+"""Help for the most common job options. They are parsed with sbatch's other options, not by click."""
+
+
+class JobCommand(click.Command):
+    """A command that submits a job."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the common job options before the command's own."""
+        with formatter.section("Job options"):
+            formatter.write_dl(JOB_OPTIONS)
+        super().format_options(ctx, formatter)
+
+
+def run_slurm_command(config_path: Path | None, name: str, *args: str) -> int:
+    """Run FLURM's implementation of the Slurm command `name` and return its exit status."""
+    _export_config_path(config_path)
+    return run(name, list(args))
+
+
+@contextlib.contextmanager
+def connect(config_path: Path | None) -> Iterator[ControllerClient]:
+    """Yield a client for the controller, converting client errors in the block to click errors."""
+    _export_config_path(config_path)
+    with _as_click_errors():
+        yield NegotiatingClient(client_from_config())
+
+
+@contextlib.contextmanager
+def _as_click_errors() -> Iterator[None]:
+    """Convert Slurm client errors in the block to click errors, without the command name prefix."""
+    try:
+        yield
+    except UsageError as error:
+        raise click.UsageError(str(error).splitlines()[0].partition(": ")[2]) from error
+    except RpcError as error:
+        raise click.ClickException(error.message or str(error)) from error
+    except (CommandError, NotConfiguredError) as error:
+        raise click.ClickException(add_format_hint(re.sub("(sbatch|stats): error: ", "", str(error)))) from error
+
+
+def resolve_config_option(args: Sequence[str], config_path: Path | None) -> Path | None:
+    """Return the --config value among the job options, or else `config_path`.
+
+    If the options include --help, print the help and exit.
+    """
+    with _as_click_errors():
+        options = dict(_parse_job_args(args)[0])
+    if "help" in options:
+        click.echo((context := click.get_current_context()).get_help())
+        context.exit()
+    return Path(path) if (path := options.get("config")) else config_path
+
+
+def print_notice(text: str) -> None:
+    """Print a message to stderr, prefixed to distinguish it from job output."""
+    click.echo(f"flurm: {text}", err=True)
+
+
+def build_job_description(args: Sequence[str], controller: ControllerClient, *, allow_array: bool) -> JobDescription:
+    """Build a batch job description from job options followed by a command.
+
+    A command that consists of a single argument is run as a shell command line.
+    """
+    options, command = _parse_job_args(args)
+    # --wait is parsed only to be rejected. Otherwise it would abbreviate --wait-all-nodes and take the command as its
+    # value.
+    if "wait" in dict(options):
+        raise click.UsageError(
+            "--wait is only supported by `flurm sbatch`; use `flurm run` or `flurm wait` to wait for a job"
+        )
+    options = [
+        (name, slurm_duration(value) if value and name in ("time", "time_min") else value)
+        for name, value in options
+        if name != "config"
+    ]
+    if not command or not command[0].strip():
+        raise click.UsageError("Missing argument 'COMMAND'.")
+    submit_line = f"{click.get_current_context().command_path} {shlex.join(args)}"
+    # With --chdir, a relative path such as ./job.sh is a command in that directory, not the file here.
+    is_elsewhere = "chdir" in dict(options) and "/" in command[0] and not command[0].startswith("/")
+    is_script = not is_elsewhere and batch_submit.is_batch_script(command[0])
+    script = (
+        _read_batch_script(command)
+        if is_script
+        else batch_submit.wrap_command(command, is_shell_line=len(command) == 1)
+    )
+    job = batch_submit.build_submission(script, options, submit_line, controller)
+    if job.array_inx and not allow_array:
+        raise click.UsageError(
+            "`flurm run` cannot stream the output of a job array: use `flurm submit`, then `flurm wait` and `flurm "
+            "logs`"
+        )
+    if not is_script and (path := batch_submit.script_with_ignored_directives(command)):
+        name = path.removeprefix("./")
+        args = (
+            [str(click.get_current_context().command.name), name]
+            if batch_submit.is_batch_script(name)
+            else ["sbatch", path]
+        )
+        print_notice(
+            f"the #SBATCH lines of {path} are ignored when it runs as a command; use `flurm {shlex.join(args)}`"
+        )
+    # The name may be too long for a path.
+    if command[1:] and " " in command[0] and not os.path.exists(command[0]):  # noqa: PTH110
+        print_notice(
+            f"{command[0]!r} is treated as a single program name because arguments follow it; job options go before it"
+        )
+    return job
+
+
+def _read_batch_script(command: list[str]) -> Script:
+    """Read the script that `command` names. Raises CommandError for a heterogeneous job."""
+    from flurm.client.sbatch.command import read_script
+
+    script = read_script(command)
+    if len(split_hetjob_script(script.text)) > 1:
+        raise CommandError(f"{script.name} is a heterogeneous job; submit it with `flurm sbatch {shlex.join(command)}`")
+    return script
+
+
+def submit_job(job: JobDescription, controller: ControllerClient) -> int:
+    """Submit the job, print the controller's messages and return the job ID."""
+    try:
+        job_id, messages = batch_submit.submit(job, controller, print_notice)
+    except RpcError as error:
+        job_hints.explain_rejection(error, controller)
+        raise
+    for message in messages:
+        print_notice(message)
+    return job_id
+
+
+def wants_parsable(args: Sequence[str]) -> bool:
+    """Return whether the job options include --parsable."""
+    return "parsable" in dict(_parse_job_args(args)[0])
+
+
+def _parse_job_args(args: Sequence[str]) -> tuple[ParsedOptions, list[str]]:
+    """Split `args` into the parsed options and the job's command."""
+    # Click stops parsing at the first unknown value, so the command's own options are accepted here too.
+    extra_options = (flag("parsable"), flag("help"), with_arg("config"), flag("wait", "W"))
+    return parse("flurm", (*batch_submit.OPTIONS, *extra_options), args, stop_at_operand=True)
+
+
+def _export_config_path(config_path: Path | None) -> None:
+    """Set $FLURM_CONF to `config_path`, if one is given."""
+    if config_path is not None:
+        os.environ["FLURM_CONF"] = str(config_path.absolute())

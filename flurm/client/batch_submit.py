@@ -1,0 +1,143 @@
+"""Submission of a command as a batch job, for `flurm run`, `flurm submit` and the Python API."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import textwrap
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from flurm.client import cluster_selection, submit_retry
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError
+from flurm.client.hostfiles import expand_hostfiles
+from flurm.client.job_fields import JOB_FIELDS
+from flurm.client.options import ParsedOptions, optional_arg, with_arg
+from flurm.client.sbatch.directives import parse_directives
+from flurm.client.sbatch.environment import without_job_task_env
+from flurm.client.sbatch.options import collect_options, merge_env_options, options_from_env, resolve_options
+from flurm.client.sbatch.request import Script, build_job_description
+from protocol.constants import MessageType
+from protocol.messages import JobDescription, SubmitResponse
+
+__all__ = [
+    "OPTIONS",
+    "PATH_OPTIONS",
+    "build_submission",
+    "dedent_script",
+    "is_batch_script",
+    "script_with_ignored_directives",
+    "submit",
+    "wrap_command",
+]
+
+OPTIONS = (
+    *(field.option for field in JOB_FIELDS if field.option),
+    with_arg("cpus_per_task", "", "cpus"),
+    with_arg("export"),
+    optional_arg("propagate"),
+)
+"""The sbatch options that describe the job."""
+PATH_OPTIONS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container")
+"""Options in which a shell would have expanded `~`."""
+_STD_STREAM_REDIRECTS = (("output", "/dev/stdout"), ("error", "/dev/stderr"))
+"""These paths discard output on a node. The user wants to see the output, so the default file is used instead."""
+_SBATCH_ONLY_OPTIONS = ("test_only", "wait", "uid", "gid", "wrap")
+"""Options that a script's directives may contain but only sbatch implements."""
+_SIMPLE_COMMAND = re.compile(r"""(?:[\w \t./=:,@%+~-]|'[^']*'|"[^"`$\\]*")+""")
+"""A shell line that consists of a single simple command."""
+_BUILTIN_OR_ASSIGNMENT = re.compile(
+    r"[.:[]|alias|builtin|cd|command|declare|echo|eval|exec|exit|export|false|hash|kill|printf|pwd|read|set|source"
+    r"|test|time|times|trap|true|type|ulimit|umask|unset|wait|\w+=.*",
+    re.DOTALL,
+)
+
+
+def wrap_command(command: Sequence[str], *, is_shell_line: bool) -> Script:
+    """Build a batch script that runs an argument list, or the shell line in `command[0]`."""
+    line = command[0] if is_shell_line else shlex.join(command)
+    first = line.split()[0] if is_shell_line else command[0]
+    if _is_external_program(first) and (not is_shell_line or _SIMPLE_COMMAND.fullmatch(line)):
+        line = f"exec {line}"  # Otherwise a signal that the program handles would kill the shell and the job.
+    return Script(f"#!/bin/sh\n{line}\n", Path(first).name, [])
+
+
+def is_batch_script(word: str) -> bool:
+    """Return whether a word names a script file that the shell could not run as a command."""
+    if not _is_external_program(word) or shutil.which(word):
+        return False
+    with contextlib.suppress(OSError, ValueError):
+        if Path(word).is_file():
+            with Path(word).open("rb") as file:
+                head = file.read(4096)
+            return head.startswith(b"#!") or b"#SBATCH" in head
+    return False
+
+
+def script_with_ignored_directives(command: Sequence[str]) -> str | None:
+    """Return the path of a script with #SBATCH lines that the command runs, or None.
+
+    The script may be run directly or through sh or bash.
+    """
+    first, *rest = command[0].split() if len(command) == 1 else command
+    path = rest[0] if rest and Path(first).name in ("sh", "bash") else first
+    with contextlib.suppress(OSError, ValueError):
+        if Path(path).is_file():
+            with Path(path).open("rb") as file:
+                head = file.read(4096)
+            return path if head.startswith(b"#!") and b"\n#SBATCH" in head else None
+    return None
+
+
+def dedent_script(text: str) -> str:
+    """Dedent a triple-quoted or pasted script, because an indented #SBATCH line is only a comment."""
+    if text[: len(text) - len(text.lstrip())].endswith((" ", "\t")):
+        text = textwrap.dedent(text)
+        head = re.match(r"(?:[ \t]*(?:#.*)?\n)*", text)  # An unindented here-document defeats dedent().
+        assert head is not None
+        text = re.sub(r"(?m)^[ \t]+", "", head[0]) + text[head.end() :]
+    return text.lstrip()
+
+
+def build_submission(
+    script: Script, given: ParsedOptions, submit_line: str, controller: ControllerClient
+) -> JobDescription:
+    """Build the job description to submit. Raises CommandError or UsageError.
+
+    Explicit options override SBATCH_* variables, which override the script's directives.
+    """
+    directives = parse_directives(script.text, script.name, dict(options_from_env(os.environ)))
+    defaults = merge_env_options(directives, dict(options_from_env(os.environ, OPTIONS)))
+    if unsupported := next((name for name in _SBATCH_ONLY_OPTIONS if name in defaults), None):
+        raise CommandError(f"{script.name}: --{unsupported.replace('_', '-')} is supported only by sbatch")
+    options = expand_hostfiles(resolve_options(defaults, collect_options(given)), "sbatch")
+    options = {name: value for name, value in options.items() if (name, value) not in _STD_STREAM_REDIRECTS}
+    if remote := cluster_selection.first_remote_name(options.get("clusters"), controller):
+        raise CommandError(f"{script.name}: '{remote}' is another cluster; use sbatch to submit to it")
+    return build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
+
+
+def submit(
+    job: JobDescription,
+    controller: ControllerClient,
+    log: Callable[[str], object],
+    timeout_s: float = submit_retry.TIMEOUT_S,
+) -> tuple[int, list[str]]:
+    """Submit a batch job and return its ID and the job_submit messages for the user.
+
+    `log` is called if a busy controller forces a retry. Raises RpcError or CommandError.
+    """
+    response = submit_retry.retry_while_busy(
+        lambda: controller.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job), log, timeout_s
+    )
+    return response.job_id, (response.job_submit_user_msg or "").splitlines()
+
+
+def _is_external_program(word: str) -> bool:
+    """Return whether a word is not a shell builtin, an assignment or a function such as `module`."""
+    return not _BUILTIN_OR_ASSIGNMENT.fullmatch(word) and f"BASH_FUNC_{word}%%" not in os.environ

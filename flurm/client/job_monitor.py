@@ -1,0 +1,295 @@
+"""Monitoring of a batch job's state, output and exit status.
+
+Used by `flurm run`, `flurm logs`, `flurm wait` and the Python API. A federated job is followed to the sibling that runs
+it.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import BinaryIO
+
+from flurm.bridge import state_names
+from flurm.client import federation, jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_output import STREAMS, OutputReader, is_configuring, stream_path
+from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
+from flurm.client.steps.wait_statuses import exit_status
+from flurm.client.struck_out import Roll
+from flurm.core.records.enums import Reason
+from protocol import messages as wire
+from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
+from protocol.errno import Errno
+
+__all__ = [
+    "fetch_all_jobs",
+    "fetch_job_records",
+    "fetch_with_history",
+    "format_job_summary",
+    "job_exit_status",
+    "kill_job",
+    "poll_delays",
+    "show_output",
+    "show_outputs",
+    "single_batch_record",
+    "wait_for_jobs",
+]
+
+INITIAL_POLL_DELAY_S, MAX_POLL_DELAY_S = 0.02, 1.0
+PENDING_NOTICE_DELAY_S = 1.0
+"""How long to wait before printing why a job is pending."""
+
+
+def fetch_job_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch the records that match a job ID such as `12`, `12_3`, `12_[3-5]` or `12+1`. Raises RpcError."""
+    return _lookup_records(name, lambda job_id: _fetch_from_controller(job_id, controller))
+
+
+def fetch_with_history(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch the records that match a job ID, using accounting for those that the controller has purged."""
+    return _lookup_records(
+        name,
+        lambda job_id: _fetch_from_controller(job_id, controller),
+        lambda job_id: _fetch_from_accounting(job_id, controller),
+    )
+
+
+def fetch_all_jobs(controller: ControllerClient, uid: int | None = None) -> list[wire.JobInfo]:
+    """Fetch the controller's jobs for one user, or for all users if `uid` is None. Raises RpcError."""
+    if uid is None:
+        request = wire.JobInfoRequest(show_flags=int(ShowFlag.ALL))
+        return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
+    user_request = wire.UserJobsRequest(uid, int(ShowFlag.ALL))
+    return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, user_request).jobs
+
+
+def poll_delays(max_delay_s: float = MAX_POLL_DELAY_S) -> Iterator[float]:
+    """Yield growing delays, in seconds, to sleep between polls of a job."""
+    delay_s = INITIAL_POLL_DELAY_S
+    while True:
+        yield (delay_s := min(delay_s * 1.2, max_delay_s))
+
+
+def wait_for_jobs(names: list[str], controller: ControllerClient, log: Callable[[str], None]) -> Iterator[wire.JobInfo]:
+    """Wait for jobs and yield their records as they finish.
+
+    All jobs are polled together, because one that ends early may be purged before the others end.
+    """
+    reported: set[tuple[str, str]] = set()
+    for records_by_name in _poll_jobs(names, controller, log):
+        for name, records in list(records_by_name.items()):
+            for job in filter(jobs.is_pending, records):
+                if (reason := jobs.reason_name(job.state_reason)) in _STUCK_REASONS and (name, reason) not in reported:
+                    reported.add((name, reason))
+                    log(f"job {jobs.format_job_id(job)} will not start without intervention: {jobs.format_reason(job)}")
+            if all(map(jobs.is_finished, records)):
+                del records_by_name[name]
+                for job in sorted(records, key=lambda job: job.array_task_id):
+                    if job.job_state & JobStateFlag.STAGE_OUT:
+                        label = jobs.format_job_id(job)
+                        log(
+                            f"job {label} has ended, but its burst buffer data has not been staged "
+                            f"out: {jobs.format_reason(job)}"
+                        )
+                    yield job
+
+
+def kill_job(name: str, controller: ControllerClient, signum: int = signal.SIGKILL, flags: int = 0) -> None:
+    """Cancel a job, or send it another signal. Raises RpcError."""
+    request = wire.KillStep(wire.StepId(0, NO_VAL, NO_VAL, NO_VAL), name, signal=int(signum), flags=int(flags))
+    controller.request(MessageType.REQUEST_KILL_JOB, request)
+
+
+def job_exit_status(job: wire.JobInfo) -> int:
+    """Return the script's shell-style exit status, or 1 if the job failed without one."""
+    return exit_status(job.exit_code) or int(jobs.base_state(job) != JobState.COMPLETE)
+
+
+def format_job_summary(job: wire.JobInfo) -> str:
+    """Format a job's ID, state and exit status on one line."""
+    return f"{jobs.format_job_id(job)} {state_names.format_job_state(job.job_state)} {job_exit_status(job)}"
+
+
+def show_output(
+    name: str,
+    controller: ControllerClient,
+    log: Callable[[str], None],
+    *,
+    follow: bool,
+    output: OutputReader | None = None,
+) -> wire.JobInfo:
+    """Print a job's output so far, or until it ends if `follow` is set, and return its latest record.
+
+    Raises RpcError or CommandError.
+    """
+    output, last_reason, start_s = output or OutputReader(controller), "", time.monotonic()
+    for records_by_name in (
+        _poll_jobs([name], controller, log) if follow else [{name: fetch_with_history(name, controller)}]
+    ):
+        job = single_batch_record(name, records_by_name[name])
+        is_last = jobs.is_finished(job) or not follow
+        is_preparing = _is_preparing_nodes(job)
+        if (is_preparing or jobs.is_pending(job)) and (is_last or time.monotonic() > start_s + PENDING_NOTICE_DELAY_S):
+            reason = "its nodes are being prepared" if is_preparing else jobs.format_reason(job)
+            has_reason = reason != "None"  # The scheduler may not have evaluated the job yet.
+            if reason != last_reason and (has_reason or not follow):
+                is_stuck = follow and jobs.reason_name(job.state_reason) in _STUCK_REASONS
+                status_text = "will not start without intervention" if is_stuck else "is pending"
+                log(f"job {name} {status_text}" + f": {(last_reason := reason)}" * has_reason)
+        if not follow and jobs.is_pending(job):
+            _log_previous_output_path(job, log)
+        for stream in STREAMS:
+            sink: BinaryIO = getattr(sys, stream).buffer
+            for chunk in output.read_new(job, stream, must_exist=is_last and not is_preparing):
+                sink.write(chunk)
+                sink.flush()
+        if is_last:
+            break
+    return job
+
+
+def show_outputs(name: str, controller: ControllerClient, log: Callable[[str], None], *, follow: bool) -> None:
+    """Print the output of a job, or of each task in an array range in turn."""
+    if not is_task_range(parse_job_target(name)):
+        _show_or_explain(name, controller, log, follow)
+        return
+    records = next(_poll_jobs([name], controller, log))[name] if follow else fetch_with_history(name, controller)
+    pending = [] if follow else [job for job in records if jobs.is_pending(job)]
+    missing = []
+    for task in sorted(task for job in records if follow or not jobs.is_pending(job) for task in array_task_ids(job)):
+        label = f"{records[0].array_job_id}_{task}"
+        log(f"job {label}:")
+        try:
+            _show_or_explain(label, controller, log, follow)
+        except CommandError as error:
+            log(str(error))
+            missing.append(task)
+    for job in pending:
+        log(
+            f"job {jobs.format_job_id(job)} is pending"
+            + f": {jobs.format_reason(job)}" * (jobs.format_reason(job) != "None")
+        )
+    if missing:
+        raise CommandError(
+            f"cannot read the output of array tasks {records[0].array_job_id}_[{jobs.format_id_ranges(missing)}]"
+        )
+
+
+def single_batch_record(name: str, records: list[wire.JobInfo]) -> wire.JobInfo:
+    """Return the record whose batch script writes the named job's output.
+
+    Raises CommandError for a whole array, a non-leading hetjob component or a non-batch job.
+    """
+    if (leader_id := records[0].het_job_id) and not (records := [job for job in records if job.job_id == leader_id]):
+        raise CommandError(
+            f"job {name} is a component of heterogeneous job {leader_id}; specify {leader_id} to see the output"
+        )
+    if parse_job_target(name).tasks is None and (len(records) > 1 or records[0].array_task_str):
+        first = min((task for job in records for task in array_task_ids(job)), default=1)
+        raise CommandError(
+            f"job {name} is an array: specify one of its tasks, such as {records[0].array_job_id}_{first}"
+        )
+    if not records[0].batch_flag:
+        raise CommandError(f"job {name} is not a batch job, so its output goes to srun; try `flurm sattach {name}.0`")
+    return records[0]
+
+
+def _show_or_explain(name: str, controller: ControllerClient, log: Callable[[str], None], follow: bool) -> None:
+    """Print a job's output, or explain that it ended while pending."""
+    job = show_output(name, controller, log, follow=follow)
+    if jobs.base_state(job) in _ENDED_WHILE_PENDING and not job.batch_host:
+        log(f"job {name} {_ENDED_WHILE_PENDING[jobs.base_state(job)]} while pending")
+        _log_previous_output_path(job, log)
+
+
+def _log_previous_output_path(job: wire.JobInfo, log: Callable[[str], None]) -> None:
+    if job.restart_cnt and os.access(path := stream_path(job, "stdout"), os.F_OK):
+        log(f"the job was requeued; the output of its previous run is in {path}")
+
+
+def _is_preparing_nodes(job: wire.JobInfo) -> bool:
+    """Return whether the job is configuring or running its Prolog.
+
+    The script may already have started on the first node while the Prolog runs on others.
+    """
+    return is_configuring(job) or (jobs.base_state(job) == JobState.RUNNING and job.state_reason == JobReason.PROLOG)
+
+
+def _lookup_records(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:
+    """Collect the records that match a job ID, trying later sources only if some may be missing.
+
+    A finished array always needs the later sources, since its tasks end and are purged one by one.
+    """
+    target = parse_job_target(name)
+    records: dict[int, wire.JobInfo] = {}
+    for source in sources:
+        for job in filter_by_target(source(target.job_id), target):
+            records.setdefault(job.job_id, job)
+        may_match_many = target.tasks is None or is_task_range(target)
+        is_array = may_match_many and any(job.array_job_id == target.job_id for job in records.values())
+        if records and not (is_array and all(map(jobs.is_finished, records.values()))):
+            break
+    if not records:
+        raise RpcError(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name}: the job does not exist or has been purged")
+    return list(records.values())
+
+
+def _fetch_from_controller(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    request = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL | ShowFlag.STRUCK_OUT))
+    try:
+        records = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, request).jobs
+    except RpcError as error:
+        if error.number == Errno.ESLURM_INVALID_JOB_ID:
+            return []
+        raise
+    return [federation.resolve_revoked_job(job, controller) for job in records]
+
+
+def _fetch_from_accounting(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    from flurm.client.purged_jobs import fetch_finished_history
+
+    return fetch_finished_history(job_id, controller)
+
+
+def _poll_jobs(
+    names: list[str], controller: ControllerClient, log: Callable[[str], None]
+) -> Iterator[dict[str, list[wire.JobInfo]]]:
+    """Yield job records by name at growing intervals until the caller has deleted every entry.
+
+    Polling continues through controller outages. A failure of the first poll is logged, since the cluster may not be
+    running at all.
+    """
+    trackers = {name: Roll() for name in names}
+    records_by_name: dict[str, list[wire.JobInfo]] = {name: [] for name in names}
+    is_first = True
+    for delay_s in poll_delays():
+        try:
+            records_by_name = {
+                name: trackers[name].poll(name, controller, fetch_with_history) for name in records_by_name
+            }
+        except RpcError as error:
+            if not error.is_transient:
+                raise
+            if is_first:
+                log(f"{error}; retrying until a controller responds")
+        else:
+            yield records_by_name
+        if not records_by_name:
+            return
+        is_first = False
+        time.sleep(delay_s)
+
+
+_STUCK_REASONS = (
+    Reason.DEPENDENCY_NEVER_SATISFIED, Reason.HELD_USER, Reason.HELD_ADMIN, Reason.BAD_CONSTRAINTS,
+    Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG, Reason.TOO_MUCH_MEMORY,
+    Reason.RESERVATION_DELETED, Reason.BURST_BUFFER_OPERATION, Reason.ACCOUNT_NOT_ALLOWED, Reason.QOS_NOT_ALLOWED,
+    Reason.INVALID_ACCOUNT, Reason.INVALID_QOS, "AssocMaxWallDurationPerJobLimit", "QOSMaxWallDurationPerJobLimit",
+)  # fmt: skip
+"""Pending reasons that persist until a user or administrator intervenes."""
+_ENDED_WHILE_PENDING: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "missed its deadline"}

@@ -1,0 +1,218 @@
+"""Incremental reading of a batch job's output.
+
+Output is fetched from the node that runs the script. Slurm's slurmd cannot serve it, so the file is then read locally,
+which requires a shared file system. Root reads it with the permissions of the job's owner.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import pwd
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from flurm.client import federation, jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.output_paths import expand_job_path
+from flurm.client.steps.node_client import NodeClient
+from flurm.node import output_file
+from flurm.node.output_records import CHUNK_BYTES
+from protocol import messages as wire
+from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, OpenMode
+from protocol.errno import Errno
+from protocol.job_output import JobOutputRequest
+
+__all__ = ["STREAMS", "OutputMissingError", "OutputReader", "is_configuring", "open_failure_message", "stream_path"]
+
+OVERLAP_BYTES = 256
+"""The number of bytes reread with each chunk to detect that the file was truncated."""
+STREAMS = ("stdout", "stderr")
+_NOT_STARTED_ERRORS = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)
+"""Errors that flurmd returns before a job has started writing."""
+_NO_OUTPUT_ERRORS = (*_NOT_STARTED_ERRORS, errno.ENOTDIR)
+"""Errors that may mean there is no output. slurmd always returns ENOTDIR."""
+_PERMANENT_ERRORS: dict[int, str] = {
+    errno.ELOOP: output_file.FOREIGN_LINK,
+    errno.ENOTDIR: "Slurm's slurmd cannot serve job output",
+    Errno.ESLURM_USER_ID_MISSING: "the job belongs to another user",
+}
+"""Messages for errors after which the node will never serve the output."""
+
+
+class OutputMissingError(CommandError):
+    """The job's output file does not exist, for example because the job deleted it or never started."""
+
+    def __init__(self, text: str, job: wire.JobInfo) -> None:
+        super().__init__(text)
+        self.job = job
+
+
+class OutputReader:
+    """An incremental reader of a job's stdout and stderr files.
+
+    Reading starts over when the job is requeued or a file is truncated, as by `echo > /dev/stderr`. If `submission`, a
+    job about to be submitted, appends to its files, their current local contents are skipped, as is output already read
+    in earlier runs.
+    """
+
+    def __init__(self, controller: ControllerClient, submission: wire.JobDescription | None = None) -> None:
+        self._controller = controller
+        self._restart_count: int | None = None
+        self._positions = dict.fromkeys(STREAMS, (0, b""))
+        """By stream, the offset and content of the last bytes read."""
+        self._node_serves_output = False
+        self._nodes = NodeClient(controller, [])
+        default_mode = OpenMode.APPEND if submission and controller.config.job_file_append else OpenMode.TRUNCATE
+        self._appends = submission is not None and (submission.open_mode or default_mode) == OpenMode.APPEND
+        self._initial_positions = _existing_file_tails(submission) if submission and self._appends else {}
+        """Like `_positions`, for the content that preceded this run."""
+
+    def read_new(self, job: wire.JobInfo, stream: str, *, must_exist: bool) -> Iterator[bytes]:
+        """Yield new output from a stream that has its own file.
+
+        A missing file raises CommandError if `must_exist` is set.
+        """
+        if jobs.is_pending(job) or is_configuring(job) or (stream == "stderr" and job.std_err in (None, job.std_out)):
+            return
+        if not job.batch_host:
+            if must_exist and self._sibling_client(job) is not None:
+                raise CommandError(
+                    f"cluster {job.cluster} did not report which node ran job {job.job_id}; its output file is "
+                    f"{stream_path(job, stream)}"
+                )
+            return
+        if reason := open_failure_message(job):
+            raise CommandError(f"job {jobs.format_job_id(job)}: {reason}")
+        if self._restart_count != job.restart_cnt:
+            self._initial_positions = self._positions | self._initial_positions if self._appends else {}
+            self._restart_count, self._positions = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
+            self._nodes = NodeClient(self._sibling_client(job) or self._controller, [job.batch_host])
+        if stream in self._initial_positions:
+            # flurmd does not serve an old file while the job starts.
+            if not self._read_chunk(job, stream, 0, must_exist)[0]:
+                return
+            self._positions[stream] = self._initial_positions.pop(stream)
+        while True:
+            offset, tail = self._positions[stream]
+            chunk, is_current = self._read_chunk(job, stream, offset, must_exist)
+            if is_current and not chunk.startswith(tail):
+                self._positions[stream] = 0, b""
+            elif len(chunk) > len(tail):
+                self._positions[stream] = offset + max(0, len(chunk) - OVERLAP_BYTES), chunk[-OVERLAP_BYTES:]
+                yield chunk[len(tail) :]
+            else:
+                return
+
+    def _sibling_client(self, job: wire.JobInfo) -> ControllerClient | None:
+        return federation.find_sibling(job.cluster, self._controller) if federation.is_federated(job.job_id) else None
+
+    def _read_chunk(self, job: wire.JobInfo, stream: str, offset: int, must_exist: bool) -> tuple[bytes, bool]:
+        """Read from the node, or else locally, and return (data, whether the data is up to date).
+
+        The local view of the file may lag behind what the node has already served.
+        """
+        (node,) = self._nodes.names
+        request = wire.ForwardData(JobOutputRequest(job.job_id, stream, offset).address)
+        response = self._nodes.request(node, MessageType.REQUEST_FORWARD_DATA, request)
+        if isinstance(response, wire.ForwardData):
+            self._node_serves_output = True
+            return response.data, True
+        path = stream_path(job, stream, self._nodes)
+        if isinstance(response, RpcError) and response.number in (
+            errno.ESPIPE,
+            *(() if must_exist else _NOT_STARTED_ERRORS),
+        ):
+            return b"", False
+        try:
+            return _read_locally(job, path, offset)[1], not self._node_serves_output
+        except OSError as error:
+            if error.errno == errno.ESPIPE:  # The output goes to a pipe or to a device such as /dev/null.
+                return b"", False
+            code = response.number if isinstance(response, RpcError) else 0
+            is_forbidden = (
+                isinstance(error, PermissionError) and code in _PERMANENT_ERRORS and job.user_id != os.getuid()
+            )
+            if must_exist or is_forbidden:
+                node_error = response if code == error.errno else _PERMANENT_ERRORS.get(code, response)
+                text = f"cannot read {path} from node {node} ({node_error}) or locally ({error.strerror})"
+                if (
+                    jobs.base_state(job) == JobState.CANCELLED
+                    and error.errno == errno.ENOENT
+                    and code in _NO_OUTPUT_ERRORS
+                ):
+                    reason = f"job {jobs.format_job_id(job)} was cancelled, possibly before its script started"
+                    text = f"no output file found at {path}" if code in _NOT_STARTED_ERRORS else text
+                    raise OutputMissingError(f"{reason}: {text}", job) from error
+                raise (OutputMissingError(text, job) if code == errno.ENOENT else CommandError(text)) from error
+        return b"", False
+
+
+def open_failure_message(job: wire.JobInfo) -> str:
+    """Explain that the script never ran because its files could not be opened, or return "" otherwise."""
+    if job.exit_code != Errno.ESLURMD_IO_ERROR or not jobs.is_finished(job):
+        return ""
+    streams = STREAMS[: 1 if job.std_err in (None, job.std_out) else 2]
+    files = [f"write {path}" for path in dict.fromkeys(stream_path(job, stream) for stream in streams)]
+    files += [f"read {job.std_in}"] if job.std_in not in (None, os.devnull) else []
+    return f"the batch script did not run: node {job.batch_host} could not {' or '.join(files)}"
+
+
+def is_configuring(job: wire.JobInfo) -> bool:
+    """Return whether the job has an allocation and is waiting for its nodes to boot."""
+    return bool(job.job_state & JobStateFlag.CONFIGURING) and not jobs.is_finished(job)
+
+
+def stream_path(job: wire.JobInfo, stream: str, nodes: NodeClient | None = None) -> Path:
+    """Return the path of a job's stdout or stderr. With `nodes`, `%N` may expand to the first hostname."""
+    pattern = job.std_err if stream == "stderr" else job.std_out
+    by_node = expand_job_path(job, pattern, job.batch_host)
+    if not nodes or not re.search("%[0-9]*N", pattern or ""):
+        return by_node
+    by_host = expand_job_path(job, pattern, nodes.first_host)
+    # slurmd 26.05 expands %N to the node name, and 24.11 to the hostname.
+    return by_node if os.access(by_node, os.F_OK) else by_host
+
+
+def _existing_file_tails(submission: wire.JobDescription) -> dict[str, tuple[int, bytes]]:
+    """Return the offset and content of the last bytes of each stream's existing file.
+
+    A pattern that contains the job ID or node name matches no file.
+    """
+    uid = os.geteuid() if submission.user_id == NO_VAL else submission.user_id
+    gid = os.getegid() if submission.group_id == NO_VAL else submission.group_id
+    job = wire.JobInfo(
+        user_id=uid, group_id=gid, name=submission.name, work_dir=submission.work_dir, array_task_id=NO_VAL
+    )
+    tails = {}
+    for stream, pattern in zip(STREAMS, (submission.std_out, submission.std_err), strict=True):
+        with suppress(OSError):
+            if pattern:
+                tails[stream] = _read_locally(job, expand_job_path(job, pattern, None), -OVERLAP_BYTES)
+    return tails
+
+
+def _read_locally(job: wire.JobInfo, path: Path, offset: int) -> tuple[int, bytes]:
+    """Read a chunk of a local file and return (offset, data). Raises OSError.
+
+    Root reads it in a subprocess that runs as the job's owner.
+    """
+    name = str(path.absolute())
+    if os.geteuid() != 0 or job.user_id == 0:
+        return output_file.read(name, job.user_id, offset, CHUNK_BYTES)
+    try:
+        groups = os.getgrouplist(pwd.getpwuid(job.user_id).pw_name, job.group_id)
+    except KeyError:
+        groups = []
+    numbers = offset, CHUNK_BYTES, job.user_id, job.group_id, *groups
+    command = [sys.executable, "-I", "-S", output_file.__file__, name, *map(str, numbers)]
+    result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    if result.returncode:
+        raise output_file.make_os_error(result.returncode if result.returncode > 0 else errno.EINTR)
+    position, _, data = result.stdout.partition(b"\n")
+    return int(position), data

@@ -1,0 +1,39 @@
+"""Client-side expansion of the filename patterns of a job's standard streams."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flurm.client.formatting import user_name
+from flurm.node.launch import filenames
+from flurm.node.launch.spec import LaunchSpec
+from protocol.hostlist import expand
+from protocol.messages import DbJob, JobInfo
+
+__all__ = ["expand_db_job_path", "expand_job_path"]
+
+
+def expand_job_path(job: JobInfo, pattern: str | None, host: str | None) -> Path:
+    """Expand a job's filename pattern, or the default output pattern if `pattern` is None.
+
+    Placeholders that are not yet known, such as the host or array task, are left unexpanded.
+    """
+    spec = LaunchSpec(
+        job_id=job.job_id, uid=job.user_id, gid=job.group_id, script=b"", array_job_id=job.array_job_id,
+        array_task_id=job.array_task_id, user_name=user_name(job.user_id), job_name=job.name or "",
+        restart_count=job.restart_cnt, std_out=pattern or "",
+    )  # fmt: skip
+    if job.array_task_str:
+        template, unexpanded = pattern or filenames.default_output_pattern(is_array_task=True), "abjJN"
+    else:
+        template, unexpanded = filenames.stdout_pattern(spec), "" if host else "N"
+    return Path(job.work_dir or "", filenames.expand_filename(template, spec, host or "", skip_letters=unexpanded))
+
+
+def expand_db_job_path(job: DbJob, pattern: str) -> Path:
+    """Expand a filename pattern for an accounting record, assuming the script ran on its first node."""
+    info = JobInfo(
+        job_id=job.jobid, user_id=job.uid, name=job.jobname, work_dir=job.work_dir, restart_cnt=job.restart_cnt,
+        array_job_id=job.array_job_id, array_task_id=job.array_task_id, array_task_str=job.array_task_str,
+    )  # fmt: skip
+    return expand_job_path(info, pattern, expand(job.nodes)[0] if job.nodes and " " not in job.nodes else None)

@@ -1,0 +1,198 @@
+"""squeue's job and step filters."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flurm.bridge.name_service import get_passwd_entry
+from flurm.bridge.state_names import JOB_STATE_NAMES, parse_job_state
+from flurm.client import jobs
+from flurm.client.errors import CommandError
+from flurm.client.squeue.arrays import narrow_to_tasks
+from flurm.client.squeue.fields import format_step_info_id
+from flurm.core.records.name_case import ascii_lower
+from protocol.constants import NO_VAL, JobState, JobStateFlag
+from protocol.messages import JobInfo, StepInfo
+
+__all__ = [
+    "ALL_STATES",
+    "JobFilter",
+    "JobSelector",
+    "parse_job_selectors",
+    "parse_states",
+    "parse_users",
+    "select_jobs",
+]
+
+_DEFAULT_STATES = {JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED}
+_ENDING_FLAGS = JobStateFlag.COMPLETING | JobStateFlag.STAGE_OUT
+ALL_STATES = -1
+
+
+class JobSelector(NamedTuple):
+    """A job ID from the command line: `17`, `17_3` (array task) or `17+1` (hetjob), with an optional step."""
+
+    job_id: int
+    task_id: int | None = None
+    step: str | None = None
+    offset: int | None = None
+
+
+def select_jobs(records: Iterable[JobInfo], selectors: Sequence[JobSelector]) -> Iterator[JobInfo]:
+    """Yield the jobs that the selectors name, narrowing pending array records to the named tasks."""
+    # Index the selectors, because workflow engines pass thousands of them.
+    job_ids = {selector.job_id for selector in selectors if selector.offset is None and selector.task_id is None}
+    components = {(selector.job_id, selector.offset) for selector in selectors if selector.offset is not None}
+    tasks: dict[int, set[int]] = {}
+    for selector in selectors:
+        if selector.task_id is not None:
+            tasks.setdefault(selector.job_id, set()).add(selector.task_id)
+    for job in records:
+        ids, selected_tasks = (job.job_id, job.array_job_id, job.het_job_id), tasks.get(job.array_job_id or job.job_id)
+        if not job_ids.isdisjoint(ids) or (job.het_job_id, job.het_job_offset) in components:
+            yield job
+        elif selected_tasks and not selected_tasks.isdisjoint(
+            jobs.parse_task_ids(job.array_task_str or "") or [job.array_task_id]
+        ):
+            yield narrow_to_tasks(job, selected_tasks) if job.array_task_str else job
+
+
+class JobFilter(msgspec.Struct):
+    """The criteria for showing a job. None means no restriction. Names, accounts and QOS are lowercase."""
+
+    selectors: list[JobSelector] | None = None
+    states: list[int] | None = None
+    users: set[int] | None = None
+    excluded_uid: int | None = None
+    partitions: set[str] | None = None
+    names: set[str] | None = None
+    accounts: set[str] | None = None
+    qos: set[str] | None = None
+    reservations: set[str] | None = None
+    licenses: set[str] | None = None
+    nodes: set[str] | None = None
+    running_over_s: int | None = None
+    running_under_s: int | None = None
+
+    def select(self, records: Iterable[JobInfo]) -> list[JobInfo]:
+        """Return the matching jobs, narrowing pending array records to the named tasks."""
+        return list(
+            filter(self._matches_job, records if self.selectors is None else select_jobs(records, self.selectors))
+        )
+
+    def _matches_job(self, job: JobInfo) -> bool:
+        return (
+            self._matches_state(job.job_state)
+            and self._matches_user(job.user_id)
+            and (self.partitions is None or not self.partitions.isdisjoint((job.partition or "").split(",")))
+            and _is_allowed(self.names, _lower_or_none(job.name))
+            and _is_allowed(self.accounts, _lower_or_none(job.account))
+            and _is_allowed(self.qos, _lower_or_none(job.qos))
+            and _is_allowed(self.reservations, job.resv_name)
+            and (self.licenses is None or not self.licenses.isdisjoint(_license_names(job.licenses)))
+            and (self.nodes is None or jobs.includes_any_node(job.nodes, self.nodes))
+            and self._matches_run_time(job)
+        )
+
+    def matches_step(self, step: StepInfo) -> bool:
+        """Return whether the step passes the filter."""
+        return (
+            (self.selectors is None or any(_selects_step(selector, step) for selector in self.selectors))
+            and self._matches_user(step.user_id)
+            and _is_allowed(self.partitions, step.partition)
+            and (self.nodes is None or jobs.includes_any_node(step.nodes, self.nodes))
+            and self._is_run_time_in_range(step.run_time)
+        )
+
+    def _matches_user(self, user_id: int) -> bool:
+        return _is_allowed(self.users, user_id) and user_id != self.excluded_uid
+
+    def _matches_run_time(self, job: JobInfo) -> bool:
+        if self.running_over_s is None and self.running_under_s is None:
+            return True
+        return not jobs.is_pending(job) and self._is_run_time_in_range(jobs.seconds_used(job, time.time()))
+
+    def _is_run_time_in_range(self, used_s: int) -> bool:
+        over_s, under_s = self.running_over_s, self.running_under_s
+        return (over_s is None or used_s > over_s) and (under_s is None or used_s < under_s)
+
+    def _matches_state(self, state: int) -> bool:
+        """Return whether a job state passes the filter.
+
+        A requested base state matches only without flags, so a REQUEUE_HOLD job does not match PENDING.
+        """
+        if self.states is None:
+            return state & 0xFF in _DEFAULT_STATES or bool(state & _ENDING_FLAGS)
+        if ALL_STATES in self.states:
+            return True
+        return any(
+            state & requested if requested > 0xFF else state & ~JobStateFlag.UPDATE_DB == requested
+            for requested in self.states
+        )
+
+
+def _is_allowed(allowed: Collection[Any] | None, value: object) -> bool:
+    return allowed is None or value in allowed
+
+
+def _lower_or_none(name: str | None) -> str | None:
+    return name and ascii_lower(name)
+
+
+def _license_names(text: str | None) -> list[str]:
+    return [item.partition(":")[0] for item in (text or "").replace("|", ",").split(",") if item]
+
+
+def _selects_step(selector: JobSelector, step: StepInfo) -> bool:
+    if selector.task_id is None:
+        job_matches = selector.job_id in (step.step_id.job_id, step.array_job_id)
+    else:
+        job_matches = (selector.job_id, selector.task_id) == (step.array_job_id, step.array_task_id)
+    return job_matches and selector.step in (None, format_step_info_id(step).rpartition(".")[2].partition("+")[0])
+
+
+_JOB = re.compile(r"\+?(\d+)(?:_(\d+)|\+(\d+))?(?:\.(\w+))?", re.ASCII)
+
+
+def parse_job_selectors(text: str) -> list[JobSelector]:
+    """Parse a list such as `17,18_3,19.0`. Raises ValueError with the invalid item."""
+    selectors = []
+    for token in filter(None, text.split(",")):
+        match = _JOB.fullmatch(token.strip())
+        if not match or not 0 < int(match[1]) < NO_VAL:
+            raise ValueError(token)
+        task, offset = (int(digits) if digits else None for digits in match.group(2, 3))
+        selectors.append(JobSelector(int(match[1]), task, match[4], offset))
+    return selectors
+
+
+def parse_states(text: str, program: str) -> list[int]:
+    """Parse state names into numbers, with `all` for every state. Raises CommandError."""
+    if text.lower() == "all":
+        return [ALL_STATES]
+    states = []
+    for token in filter(None, text.split(",")):
+        state = parse_job_state(token.strip())
+        if state is None:
+            raise CommandError(
+                f"{program}: error: Invalid job state specified: {token}\n"
+                f"{program}: error: Valid job states include: {JOB_STATE_NAMES}\n"
+            )
+        states.append(state)
+    return states
+
+
+def parse_users(text: str, on_unknown: Callable[[str], None]) -> set[int]:
+    """Parse user names and uids. Unknown users are passed to `on_unknown` and match nothing."""
+    uids = {NO_VAL}
+    for token in filter(None, text.split(",")):
+        try:
+            uids.add(get_passwd_entry(token).pw_uid)
+        except KeyError:
+            on_unknown(token)
+    return uids

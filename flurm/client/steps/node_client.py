@@ -1,0 +1,98 @@
+"""RPCs to node daemons, with address lookup, version selection and concurrent fan-out."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import time
+from collections.abc import Sequence
+from functools import cached_property
+
+from flurm.client.connection import VERSION, ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.nodes import fetch_node, load_nodes, resolve_node_address
+from flurm.net import rpc
+from flurm.util.threads import create_thread_pool
+from protocol import versions
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.errors import ProtocolError
+from protocol.schema import Record
+from protocol.versions import Version
+
+__all__ = ["NodeClient"]
+
+MAX_CONCURRENT_RPCS = 32
+MAX_SINGLE_LOOKUPS = 16
+"""Up to this many nodes are looked up individually. For more, all nodes are fetched in one request."""
+MAX_VERSION = Version.V24_11
+"""The newest release whose node daemons these commands were tested with. The next three releases also accept it."""
+_CRITICAL_RPCS = (MessageType.REQUEST_LAUNCH_TASKS, MessageType.REQUEST_FILE_BCAST)
+"""A job fails if these are not delivered, so they wait up to MessageTimeout for a restarting daemon."""
+
+
+class NodeClient:
+    """An RPC client for a set of node daemons."""
+
+    def __init__(self, controller: ControllerClient, names: Sequence[str]) -> None:
+        self.names = list(names)
+        self._controller = controller
+
+    @cached_property
+    def version(self) -> int:
+        """The oldest protocol version among the nodes, since slurmd accepts no newer and few older ones."""
+        with contextlib.suppress(RpcError):
+            names = set(self.names)
+            nodes = (
+                (fetch_node(self._controller, name) for name in names)
+                if len(names) <= MAX_SINGLE_LOOKUPS
+                else load_nodes(self._controller)
+            )
+            reported = {node.version or "" for node in nodes if node.name in names}
+            releases = (
+                release for release in Version if any(text.startswith(versions.name(release)) for text in reported)
+            )
+            return min(min(releases, default=VERSION), MAX_VERSION)
+        return VERSION
+
+    @cached_property
+    def first_host(self) -> str:
+        """The first node's short hostname, to which `%N` expands in file names."""
+        with contextlib.suppress(RpcError):
+            return (fetch_node(self._controller, self.names[0]).node_hostname or self.names[0]).partition(".")[0]
+        return self.names[0]
+
+    def subset(self, names: Sequence[str]) -> NodeClient:
+        """Return a client for some of the nodes that uses the same protocol version."""
+        client = copy.copy(self)
+        client.names, client.version = list(names), self.version
+        return client
+
+    def request(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | RpcError:
+        """Send a request to one node, retrying while it is busy. Errors are returned, not raised."""
+        controller = self._controller
+        connect_deadline_s = time.monotonic() + controller.timeout_s
+        deadline_s = time.monotonic() + (timeout_s := timeout_s or controller.timeout_s)
+        while True:
+            try:
+                address = resolve_node_address(controller, name, for_bcast=msg_type == MessageType.REQUEST_FILE_BCAST)
+                body = rpc.call(
+                    address, msg_type, record, version=self.version, signer=controller.signer,
+                    timeout_s=timeout_s, connect_s=controller.timeout_s, check=controller.check_server,
+                ).body  # fmt: skip
+            except (rpc.UnreachableError, ProtocolError, RpcError) as error:
+                may_be_restarting = isinstance(error, rpc.PortClosedError) and time.monotonic() < connect_deadline_s
+                if not (may_be_restarting and msg_type in _CRITICAL_RPCS):
+                    return RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
+                time.sleep(0.1)
+                continue
+            code = Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0)
+            if code != Errno.ESLURMD_TOO_MANY_RPCS or time.monotonic() > deadline_s:
+                return RpcError(code, getattr(body, "err_msg", None)) if code or body is None else body
+            time.sleep(0.05)
+
+    def request_all(self, msg_type: int, record: Record, timeout_s: float = 0) -> dict[str, Record | RpcError]:
+        """Send a request to all nodes concurrently and return each node's response or error."""
+        with create_thread_pool("sends RPCs to nodes", MAX_CONCURRENT_RPCS) as executor:
+            responses = executor.map(lambda name: self.request(name, msg_type, record, timeout_s), self.names)
+            return dict(zip(self.names, responses, strict=True))

@@ -1,0 +1,115 @@
+"""Output for `--json[=VERSION]` and `--yaml[=VERSION]`, in the format of the REST API (`flurm.rest`).
+
+Commands import this module only when one of these options is given.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.net.persistent import PersistentRpcError
+from flurm.rest import operations, responses, versions
+from flurm.rest.calls import ApiCall, Operation, Result
+from flurm.rest.operations.accounting_queries import ENTITY_TYPES
+from flurm.rest.record_codec import Row
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.schema import Record
+
+__all__ = ["VERSIONS", "StructuredPrinter"]
+
+VERSIONS = tuple(versions.BY_NAME)
+_NOT_FOUND_ERRORS = (
+    Errno.ESLURM_INVALID_JOB_ID,
+    Errno.ESLURM_INVALID_NODE_NAME,
+    Errno.ESLURM_INVALID_PARTITION_NAME,
+    Errno.ESLURM_RESERVATION_INVALID,
+)
+
+
+class StructuredPrinter:
+    """A printer of JSON or YAML in the data_parser version that a command's options select.
+
+    The constructor raises CommandError for an unknown version, or with status 0 after listing the versions.
+    """
+
+    def __init__(self, program: str, options: Mapping[str, str | None], controller: ControllerClient) -> None:
+        self._program, self._is_yaml, self._controller = program, "yaml" in options, controller
+        version_name = (options.get("yaml") or options.get("json") or "latest").removeprefix("data_parser/")
+        if version_name == "list":
+            print("\n".join(VERSIONS))
+            raise CommandError("", 0)
+        if (version := versions.NEWEST if version_name == "latest" else versions.BY_NAME.get(version_name)) is None:
+            raise CommandError(
+                f"{program}: error: unknown data_parser version {version_name}; valid versions are "
+                f"{', '.join(VERSIONS)}, latest"
+            )
+        self._call = ApiCall(version, controller.config, self._request, controller.signer)
+        self._call.check_server = controller.check_server
+
+    def print_resource(self, path: str, query: Mapping[str, Any] | None = None, name: str | None = None) -> int:
+        """Print the result of GET /slurm/VERSION/`path` and return the exit status.
+
+        An unknown name produces an empty list, not an error.
+        """
+        operation = self._find_operation(path)
+        self._call.name = name or ""
+        result = operations.execute(operation, self._call, dict(query or {}))
+        errors = self._call.context.errors
+        errors[:] = [error for error in errors if error.number not in _NOT_FOUND_ERRORS]
+        return self.print_document(operation.response, result)
+
+    def print_jobs(self, query: Mapping[str, Any], select: Callable[[list[Any]], list[Any]]) -> int:
+        """Print the controller's jobs, filtered by `select`, and return the exit status."""
+        operation = self._find_operation("jobs/")
+        if (result := operations.execute(operation, self._call, dict(query))) is not None:
+            for job in result["jobs"]:
+                job.job_id = job.job_id or job.step_id.job_id
+            result["jobs"] = select(result["jobs"])
+        return self.print_document(operation.response, result)
+
+    def print_accounting_records(self, query_type: int, records: list[Any]) -> int:
+        """Print the records returned by an accounting query and return the exit status."""
+        resource = next(candidate for candidate in ENTITY_TYPES if candidate.msg_type == query_type)
+        return self.print_document(resource.rows, {resource.key: records})
+
+    def print_accounting_stats(self, stats: Record) -> int:
+        """Print the accounting daemon's statistics and return the exit status."""
+        return self.print_document(self._find_operation("diag/", "slurmdb").response, {"statistics": stats})
+
+    def print_document(self, rows: Iterable[Row], result: Result | None) -> int:
+        """Print `result` with the schema in `rows` and return the exit status."""
+        meta = responses.ResponseMeta(self._call, "", "", os.getuid(), os.getgid(), sys.argv)
+        document = responses.response_entries(rows, result, meta)
+        try:
+            if self._is_yaml:
+                sys.stdout.write(b"".join(responses.stream_yaml(document)).decode())
+            else:
+                line = b"".join(responses.stream_json(document))
+                is_compact = os.environ.get("SLURM_JSON") == "compact"
+                print((line.rstrip() if is_compact else msgspec.json.format(line)).decode())
+        finally:
+            self._call.close()
+        return int(bool(self._call.context.errors))
+
+    def _find_operation(self, path: str, area: str = "slurm") -> Operation:
+        operation = next(candidate for candidate in operations.AREAS[area] if candidate.route == f"GET {path}")
+        if operation.since > self._call.context.version:
+            raise CommandError(
+                f"{self._program}: error: this output requires data_parser version "
+                f"{versions.format_version(operation.since)} or newer"
+            )
+        return operation
+
+    def _request(self, msg_type: int, record: Record | None, release: int) -> Record:
+        try:
+            return self._controller.request(MessageType(msg_type), record, version=release)
+        except RpcError as error:
+            raise PersistentRpcError(error.number, error.message) from error

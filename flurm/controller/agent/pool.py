@@ -1,0 +1,209 @@
+"""Runs any number of the node manager's agent tasks on a few threads.
+
+Waiting for a response occupies no thread, so unresponsive nodes do not delay other nodes. A user lookup runs on a
+separate thread, shared by all tasks that need that user.
+
+Launch and termination requests are limited per node. If hundreds were queued on a node, they and every srun behind them
+would time out and be resent.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable
+from typing import Literal
+
+from flurm.bridge import name_service
+from flurm.controller.agent.node_rpcs import AgentRpc, AgentTask, TaskKind, TaskResult, TaskRun, is_task_needed
+from flurm.controller.base_environment import BaseEnvironment
+from flurm.controller.ha.staleness import STALL_THRESHOLD_S
+from flurm.core.records.cluster import Cluster
+from flurm.net import rpc
+from flurm.net.fanout import InFlightRequest, RpcFanout, RpcOutcome, try_inline_rpc
+from flurm.util.threads import background_thread, create_thread_pool
+from protocol.exchange import make_request
+
+AGENT_THREADS, ROUTINE_THREADS = 16, 2
+"""Thread pool sizes. The main pool also checks users' files and reads scripts from disk, which can be slow."""
+ROUTINE_KINDS = frozenset({
+    TaskKind.PING, TaskKind.REGISTER, TaskKind.RECONFIGURE, TaskKind.HEALTH, TaskKind.CHECK_INACTIVE,
+    TaskKind.PING_CLIENT,
+    TaskKind.PING_CLIENT_AFTER_OUTAGE, TaskKind.PROBE,
+})  # fmt: skip
+"""Tasks sent to all nodes at once. They have their own pool so that they do not delay launches and terminations."""
+CREDENTIAL_KINDS = frozenset({TaskKind.PROLOG, TaskKind.LAUNCH, TaskKind.LAUNCH_STEP, TaskKind.TERMINATE})
+"""Tasks whose requests carry the identity of the job's user."""
+MAX_IN_FLIGHT_PER_NODE = 16
+"""The limit on concurrent `CREDENTIAL_KINDS` tasks for one node."""
+
+ResultCallback = Callable[[TaskResult], None]
+
+
+class AgentPool:
+    """A concurrent runner of agent tasks. The simulator's replacement has the same two public methods."""
+
+    def __init__(self, env: BaseEnvironment) -> None:
+        self._env = env
+        self._pool = create_thread_pool("sends requests to nodes", AGENT_THREADS)
+        self._routine_pool = create_thread_pool("sends periodic pings to nodes", ROUTINE_THREADS)
+        self._multiplexer = RpcFanout("waits for replies from nodes")
+        self._queued_by_uid: dict[int, list[tuple[AgentTask, int, ResultCallback]]] = {}
+        """Tasks that wait for a user lookup."""
+        self._in_flight: Counter[str] = Counter()
+        self._queued_by_node: dict[str, deque[tuple[AgentTask, int, ResultCallback]]] = {}
+        """Tasks that wait for a free slot on their node."""
+        self._lock = threading.Lock()
+
+    def start(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
+        """Start a task in the background, and call `on_done` with its result."""
+        job = cluster.jobs.get(task.job_id) if task.kind in CREDENTIAL_KINDS else None
+        if job is None or name_service.is_identity_cached(uid := job.spec.user_id):
+            self._start_or_queue(task, attempt, cluster, on_done)
+            return
+        with self._lock:
+            if uid not in self._queued_by_uid:
+                background_thread("looks up a job's user", lambda: self._resolve_user(uid)).start()
+            self._queued_by_uid.setdefault(uid, []).append((task, attempt, on_done))
+
+    def _resolve_user(self, uid: int) -> None:
+        """Look up a user, then start the tasks that waited for the lookup and are still needed."""
+        with contextlib.suppress(Exception):  # Each task hits the same error and reports it.
+            name_service.identity_of(uid, uid)
+        with self._lock:
+            queued = self._queued_by_uid.pop(uid)
+        for task, attempt, on_done in queued:
+            if (cluster := self._revalidate(task, attempt, on_done)) is not None:
+                self._start_or_queue(task, attempt, cluster, on_done)
+
+    def _revalidate(self, task: AgentTask, attempt: int, on_done: ResultCallback) -> Cluster | None:
+        """Return the current cluster state if a queued task should still run.
+
+        Otherwise pass a result to `on_done` and return None.
+        """
+        published = self._env.published
+        if not (
+            published.is_active_leader and is_task_needed(task, cluster := published.cluster, is_retry=attempt > 0)
+        ):
+            on_done(TaskResult(task, attempt, reached=False, done=True))
+        elif self._may_be_deposed():
+            on_done(
+                TaskResult(
+                    task,
+                    attempt,
+                    reached=True,
+                    done=False,
+                    error="this controller may no longer be the leader",
+                    retry_after_s=STALL_THRESHOLD_S,
+                )
+            )
+        else:
+            return cluster
+        return None
+
+    def _may_be_deposed(self) -> bool:
+        """Return whether another controller may have become the leader.
+
+        After a stall, a leader sees its nodes' responses before it learns that a new leader has ended their jobs.
+        """
+        published = self._env.published
+        return self._env.clock.monotonic() >= published.recent_until_s and len(published.members.voters) > 1
+
+    def _start_or_queue(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
+        """Start a task, or queue it if its node has reached the in-flight limit."""
+        if task.kind not in CREDENTIAL_KINDS:
+            self._submit(self._advance, TaskRun(task, attempt, cluster, self._env, on_done), None)
+            return
+        with self._lock:
+            if self._in_flight[task.node] >= MAX_IN_FLIGHT_PER_NODE:
+                self._queued_by_node.setdefault(task.node, deque()).append((task, attempt, on_done))
+                return
+            self._in_flight[task.node] += 1
+        self._start_in_slot(task, attempt, cluster, on_done)
+
+    def _start_in_slot(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
+        """Start a task that holds one of its node's slots, and pass the slot on when it finishes."""
+
+        def on_task_done(result: TaskResult) -> None:
+            """Report the result and start the node's next queued task that is still needed."""
+            on_done(result)
+            while (queued := self._pop_or_release_slot(task.node)) is not None:
+                if (current := self._revalidate(*queued)) is not None:
+                    self._start_in_slot(queued[0], queued[1], current, queued[2])
+                    return
+
+        self._submit(self._advance, TaskRun(task, attempt, cluster, self._env, on_task_done), None)
+
+    def _pop_or_release_slot(self, node: str) -> tuple[AgentTask, int, ResultCallback] | None:
+        """Pop the oldest task queued for a node, or release a slot and return None if there is none."""
+        with self._lock:
+            if queue := self._queued_by_node.get(node):
+                return queue.popleft()
+            self._queued_by_node.pop(node, None)
+            self._in_flight[node] -= 1
+            if not self._in_flight[node]:
+                del self._in_flight[node]
+            return None
+
+    def close(self) -> None:
+        """Stop sending requests and cancel work that has not started."""
+        self._multiplexer.close()
+        for executor in (self._pool, self._routine_pool):
+            executor.shutdown(wait=False, cancel_futures=True)
+
+    def _submit(self, function: Callable[..., None], task_run: TaskRun, *args: object) -> None:
+        """Schedule `function(task_run, *args)` on the thread pool for the task's kind."""
+        with contextlib.suppress(RuntimeError):  # The pool has been shut down.
+            (self._routine_pool if task_run.task.kind in ROUTINE_KINDS else self._pool).submit(
+                function, task_run, *args
+            )
+
+    def _advance(self, task_run: TaskRun, response: rpc.RpcResponse | Exception | None) -> None:
+        """Advance a task until it finishes or must wait for a node."""
+        agent_rpc = task_run.advance(response)
+        while agent_rpc is not None:
+            try:
+                outcome = self._send(agent_rpc, task_run)
+                if outcome == "awaited":
+                    return
+                response = _decode_or_raise(outcome, agent_rpc.address)
+            except Exception as error:
+                response = error
+            agent_rpc = task_run.advance(response)
+
+    def _send(self, agent_rpc: AgentRpc, task_run: TaskRun) -> RpcOutcome | Literal["awaited"]:
+        """Send an RPC and return its outcome if that arrives immediately.
+
+        Otherwise return "awaited". The task resumes when the outcome arrives.
+        """
+        config, address, is_routine = self._env.config, agent_rpc.address, task_run.task.kind in ROUTINE_KINDS
+        request = make_request(
+            agent_rpc.msg_type, agent_rpc.record, agent_rpc.version, self._env.authority.signer, time.time(),
+            restrict_uid=agent_rpc.uid,
+        )  # fmt: skip
+        outcome = "unsent" if is_routine else try_inline_rpc(address, request)
+        if outcome != "unsent" and not isinstance(outcome, InFlightRequest):
+            return outcome
+        self._multiplexer.send(
+            address, request, lambda outcome: self._submit(self._on_response, task_run, outcome, address),
+            timeout_s=config.message_timeout, connect_s=config.tcp_timeout or None, throttled=is_routine,
+            in_flight=outcome if isinstance(outcome, InFlightRequest) else None,
+        )  # fmt: skip
+        return "awaited"
+
+    def _on_response(self, task_run: TaskRun, outcome: RpcOutcome, address: tuple[str, int]) -> None:
+        """Resume a task with the response or error of its pending RPC."""
+        try:
+            response: rpc.RpcResponse | Exception = _decode_or_raise(outcome, address)
+        except Exception as error:
+            response = error
+        self._advance(task_run, response)
+
+
+def _decode_or_raise(outcome: RpcOutcome, address: tuple[str, int]) -> rpc.RpcResponse:
+    """Decode a raw response, or raise `outcome` if it is an exception."""
+    if isinstance(outcome, Exception):
+        raise outcome
+    return rpc.decode_response(outcome, address)

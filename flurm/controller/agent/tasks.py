@@ -1,0 +1,221 @@
+"""Agent tasks: units of outgoing work for one node or one srun.
+
+`tasks_for_effect` splits an effect into tasks, and `is_task_needed` checks a task against the current state. A running
+task yields `AgentRpc` requests and returns a `TaskResult`.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Generator
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flurm.bridge.info.nodes import NodeLoad
+from flurm.core import commands as c
+from flurm.core.effects import (
+    Effect,
+    ExpireStep,
+    ForwardStepCompletion,
+    LaunchBatch,
+    LaunchStep,
+    NotifyJob,
+    NotifySruns,
+    PingNodes,
+    RebootNode,
+    SignalJob,
+    SrunEvent,
+    SyncSuspendState,
+    TerminateJob,
+)
+from flurm.core.jobs import interactive
+from flurm.core.nodes.reboots import has_unsent_reboot
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState, NodeState
+from flurm.core.records.steps import NO_STEPS, Srun
+from flurm.core.steps import completion_tree
+from flurm.net import rpc
+
+
+class TaskKind(enum.Enum):
+    """The operation that an agent task performs."""
+
+    PROLOG = "prolog"
+    LAUNCH = "launch"
+    TERMINATE = "terminate"
+    SIGNAL = "signal"
+    PAUSE = "pause"
+    LAUNCH_STEP = "launch step"
+    EXPIRE_STEP = "expire step"
+    FORWARD_STEP_COMPLETION = "tell parent"
+    NOTIFY = "notify"
+    PING = "ping"
+    PROBE = "probe"
+    REGISTER = "register"
+    RECONFIGURE = "reconfigure"
+    REBOOT = "reboot"
+    HEALTH = "health"
+    NOTIFY_SRUN = "call srun"
+    CHECK_INACTIVE = "look for submitter"
+    PING_CLIENT = "roll call"
+    PING_CLIENT_AFTER_OUTAGE = "roll call after a gap"
+
+
+class AgentTask(msgspec.Struct, frozen=True):
+    """A request to deliver to one node or one srun. Tasks that compare equal are duplicates."""
+
+    kind: TaskKind
+    node: str
+    """The target node, or an empty string if the target is an srun."""
+    job_id: int = 0
+    restarts: int = 0
+    signal: SignalJob | None = None
+    text: str = ""
+    srun: Srun | None = None
+    step_id: int | None = None
+    notification: SrunEvent = SrunEvent.OVER
+    branch: ForwardStepCompletion | None = None
+
+
+class TaskResult(msgspec.Struct, frozen=True):
+    """The outcome of one attempt at an agent task."""
+
+    task: AgentTask
+    attempt: int
+    reached: bool
+    done: bool
+    commands: tuple[c.AnyCommand, ...] = ()
+    error: str = ""
+    retry_after_s: float | None = None
+    duration_us: int = 0
+    load: NodeLoad | None = None
+    """The load that the node reported."""
+    lacks_blobs: bool = False
+    """Whether the task failed because a script or environment is missing or corrupt on this controller."""
+    is_stuck: bool = False
+    """Whether the node daemon responds but does not get around to the task."""
+    is_too_large: bool = False
+    """Whether the daemon stopped waiting before it had received the whole request."""
+    is_host_up: bool = False
+    """For an unanswered heartbeat, whether the host accepted or actively refused the connection."""
+
+
+def tasks_for_effect(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[AgentTask]:
+    """Split an effect into one agent task per target node or srun.
+
+    With `prologs`, a launch is preceded by a prolog task on each node of the job.
+    """
+    match effect:
+        case LaunchBatch(job_id):
+            job = cluster.jobs.get(job_id)
+            if job is None or not job.batch_host:
+                return []
+            names = cluster.names_in(job.prolog_nodes) or (job.node_names if prologs else ())
+            prolog_tasks = [AgentTask(TaskKind.PROLOG, name, job_id, job.restarts) for name in names]
+            return [*prolog_tasks, AgentTask(TaskKind.LAUNCH, job.batch_host, job_id, job.restarts)]
+        case TerminateJob(job_id, nodes):
+            job = cluster.jobs.get(job_id)
+            restarts = job.restarts if job else 0
+            return [AgentTask(TaskKind.TERMINATE, name, job_id, restarts) for name in nodes]
+        case SignalJob(job_id, nodes):
+            signal = msgspec.structs.replace(effect, nodes=())  # Avoid hashing all node names per task.
+            job = cluster.jobs.get(job_id)
+            return [AgentTask(TaskKind.SIGNAL, name, job_id, job.restarts if job else 0, signal) for name in nodes]
+        case SyncSuspendState(job_id, nodes):
+            return [AgentTask(TaskKind.PAUSE, name, job_id) for name in nodes]
+        case LaunchStep(job_id, step_id, nodes):
+            return [AgentTask(TaskKind.LAUNCH_STEP, name, job_id, step_id=step_id) for name in nodes]
+        case ExpireStep(job_id, step_id, nodes):
+            return [AgentTask(TaskKind.EXPIRE_STEP, name, job_id, step_id=step_id) for name in nodes]
+        case ForwardStepCompletion(job_id, _, name):
+            return [AgentTask(TaskKind.FORWARD_STEP_COMPLETION, name, job_id, branch=effect)]
+        case NotifySruns(job_id, sruns, notification, text):
+            return [
+                AgentTask(
+                    TaskKind.NOTIFY_SRUN, "", job_id, srun=srun, step_id=step, notification=notification, text=text
+                )
+                for srun, step in sruns
+            ]
+        case NotifyJob(job_id, text):
+            job = cluster.jobs.get(job_id)
+            if job is not None and job.is_interactive:
+                return [
+                    task
+                    for call in interactive.notify_client(job, SrunEvent.MESSAGE, text)
+                    for task in tasks_for_effect(call, cluster)
+                ]
+            return [AgentTask(TaskKind.NOTIFY, job.batch_host, job_id, text=text)] if job and job.batch_host else []
+        case PingNodes(nodes):
+            return [AgentTask(TaskKind.PING, name) for name in nodes]
+        case RebootNode(name):
+            return [AgentTask(TaskKind.REBOOT, name)]
+    return []
+
+
+def is_task_needed(task: AgentTask, cluster: Cluster, *, is_retry: bool = False) -> bool:
+    """Return whether the cluster state still requires a task, or a retry of it if `is_retry` is set."""
+    if task.kind is TaskKind.NOTIFY_SRUN:
+        return True
+    node, job = cluster.nodes.get(task.node), cluster.jobs.get(task.job_id)
+    if task.kind is TaskKind.CHECK_INACTIVE:
+        return job is not None and interactive.is_inactive(cluster, job)
+    if task.kind in (TaskKind.PING_CLIENT, TaskKind.PING_CLIENT_AFTER_OUTAGE):
+        return job is not None and interactive.can_ping_client(cluster, job)
+    if node is None or node.is_powered_off or (node.sleep and task.kind not in (TaskKind.PING, TaskKind.REGISTER)):
+        return False
+    match task.kind:
+        case TaskKind.PING:
+            return node.state is not NodeState.FUTURE
+        case TaskKind.PROLOG | TaskKind.SIGNAL:
+            if job is None or job.restarts != task.restarts:
+                return False
+            if task.kind is TaskKind.PROLOG and job.prolog_accepted >> node.index & 1:
+                return False
+            return job.state in (JobState.RUNNING, JobState.SUSPENDED)
+        case TaskKind.LAUNCH:
+            if job is None or (job.restarts, job.batch_host) != (task.restarts, task.node):
+                return False  # This is a retry left over from an earlier run of the job.
+            return job.state is JobState.RUNNING and job.launch == "wanted"
+        case TaskKind.TERMINATE:
+            if job is None or job.completing >> node.index & 1:
+                return True
+            return job.id not in node.jobs and (not is_retry or node.state is NodeState.DOWN or job.id in node.lost)
+        case TaskKind.NOTIFY:
+            return job is not None and job.state is JobState.RUNNING
+        case TaskKind.PAUSE:
+            return (
+                job is not None
+                and not job.is_completing
+                and job.id in node.jobs
+                and task.node in job.suspension.unacked_nodes
+            )
+        case TaskKind.LAUNCH_STEP:
+            step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
+            return step is not None and task.node in step.unlaunched_nodes
+        case TaskKind.EXPIRE_STEP:
+            step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
+            return step is not None and step.expired  # The job's next run may reuse the step ID.
+        case TaskKind.FORWARD_STEP_COMPLETION:
+            branch = task.branch
+            return branch is not None and branch in completion_tree.forward_effects(
+                cluster, branch.job_id, branch.step_id, branch.first
+            )
+        case TaskKind.REBOOT:
+            return has_unsent_reboot(node)
+    return True
+
+
+class AgentRpc(NamedTuple):
+    """An RPC that an agent task sends to a node daemon or an srun."""
+
+    address: tuple[str, int]
+    msg_type: int
+    record: Any
+    version: int
+    uid: int
+    """The user who may decode the credential."""
+
+
+RpcCoroutine = Generator[AgentRpc, rpc.RpcResponse, rpc.RpcResponse]
+TaskCoroutine = Generator[AgentRpc, rpc.RpcResponse, TaskResult]

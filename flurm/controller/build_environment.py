@@ -1,0 +1,80 @@
+"""Construction of the controller's environment, for both the real and the simulated controller.
+
+The parts that differ (clock, peer and node transports, authentication) are arguments. The caller sets the fields that
+only one of the two has on the result.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+
+from flurm.bridge.info.stats import Counters
+from flurm.bridge.sackds import SackdTable
+from flurm.config import Config
+from flurm.controller.base_environment import ApplicationControl, Clock, RequestIdSource
+from flurm.controller.environment import ControllerEnvironment, ControllerSystem
+from flurm.controller.ha.blob_sync import BlobSync
+from flurm.controller.mailbox_depth import OverloadCounter
+from flurm.controller.peers import Peers
+from flurm.controller.published import Published
+from flurm.controller.rpc.acceptor import Acceptor
+from flurm.controller.rpc.forwarding import Forwarder
+from flurm.core.logins import is_login_revoked
+from flurm.net import rpc
+from flurm.storage.layout import Store
+from protocol.auth import Authenticator
+from protocol.auth.jwt import TokenId
+
+__all__ = ["attach_environment"]
+
+
+def attach_environment(
+    system: ControllerSystem,
+    config: Config,
+    store: Store,
+    authority: Authenticator,
+    listener: Acceptor,
+    control: ApplicationControl,
+    *,
+    published: Published | None = None,
+    peers: Peers | None = None,
+    request_ids: RequestIdSource | None = None,
+    clock: Clock = time,
+    call_node: Callable[..., rpc.RpcResponse] = rpc.call,
+) -> ControllerEnvironment:
+    """Create a controller environment, attach it to `system` and return it."""
+    published = published or Published()
+    authority.is_revoked = partial(_is_revoked, published)
+    member, now_s = config.member_name, int(clock.time())
+    system.env = env = ControllerEnvironment(
+        config=config,
+        store=store,
+        authority=authority,
+        listener=listener,
+        control=control,
+        published=published,
+        counters=Counters(since_s=now_s),
+        sackds=SackdTable(),
+        started_s=now_s,
+        started_monotonic_s=clock.monotonic(),
+        clock=clock,
+        peers=peers,
+        request_ids=request_ids,
+        call_node=call_node,
+        node_uids={},
+        overloads=OverloadCounter(),
+        scheduler_plugins={},
+    )
+    if peers is not None:
+        env.forwarder = Forwarder(member, peers, published, lambda: env.config.message_timeout, clock)
+        env.blob_exchange = BlobSync(member, peers, store.blobs, published, clock)
+    system.observers.append(env.overloads)
+    return env
+
+
+def _is_revoked(published: Published, token: TokenId) -> bool:
+    """Return whether the cluster state records that a token's login has ended."""
+    cluster = published.known_cluster
+    return cluster is not None and is_login_revoked(cluster, *token)

@@ -1,0 +1,95 @@
+"""The controller's environment: `self.system.env` in every actor, and `system.env` in the console.
+
+Actors derive from `GenServer[ControllerEnvironment]`, so that mypy checks their use of it. `flurm.controller.build_environment` builds
+it for both the real controller and the simulator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any, TypeAlias
+
+from flurm import __version__
+from flurm.controller.accounting.jobcomp import JobCompWriter
+from flurm.controller.agent.pool import AgentPool
+from flurm.controller.base_environment import BaseEnvironment
+from flurm.controller.checkpoints import CheckpointWriter
+from flurm.controller.ha.blob_sync import BlobSync
+from flurm.controller.ha.replica_verifier import ReplicaVerifier
+from flurm.controller.join.server import JoinServer
+from flurm.controller.mailbox_depth import OverloadCounter
+from flurm.controller.rpc.acceptor import Acceptor
+from flurm.controller.rpc.dispatch import RpcService
+from flurm.controller.scripts.primary import PrimaryPrograms
+from flurm.controller.scripts.runner import ProgramRunner, ScriptdClient
+from flurm.controller.tracing.export import SpanExporter
+from flurm.core import versions
+from flurm.net.server.munge_service import MungeService
+from flurm.otp.runtime.system import SystemCore
+from flurm.otp.upgrade import Upgrader
+
+__all__ = ["ControllerEnvironment", "ControllerSystem"]
+
+
+class ControllerEnvironment(BaseEnvironment):
+    """The dependencies of the controller's actors: the base environment plus the services built on it."""
+
+    overloads: OverloadCounter
+    """Counts of mailbox overloads and process restarts."""
+    listener: Acceptor
+    """The listener for client connections."""
+    munge: MungeService | None = None
+    """The MUNGE socket, if FLURM serves it."""
+    join_server: JoinServer | None = None
+    """The server at which nodes exchange a join token for the cluster key, if enabled."""
+    blob_exchange: BlobSync | None = None
+    """Fetches job scripts from the other controllers."""
+    verifier: ReplicaVerifier | None = None
+    """Compares the state with that of the other controllers; None without peers and in a simulation."""
+    checkpoints: CheckpointWriter | None = None
+    """Writes automatic backups of the state. None if they are not used."""
+    export: SpanExporter | None = None
+    """Sends trace spans to a collector. None if no collector is configured."""
+    scheduler_plugins: dict[str, str]
+    """The site's scheduler plugins, as name -> "module:Class"."""
+    upgrader: Upgrader | None = None
+    """Performs hot code upgrades."""
+    machine_versions: Callable[[], tuple[int, int]] = staticmethod(versions.supported_range)
+    """Returns the oldest and newest state machine versions that this controller supports."""
+    agents: Callable[[BaseEnvironment], AgentPool] = AgentPool
+    """Creates the agent pool that executes the node manager's tasks."""
+    script_runner_factory: Callable[..., ScriptdClient] = ScriptdClient
+    """Starts the process that runs the controller's hook programs."""
+    programs: ProgramRunner | None = None
+    """The running hook programs.
+
+    They survive a hot upgrade of the job manager, and a restarted job manager stops them.
+    """
+    primary_programs: PrimaryPrograms | None = None
+    """Runs SlurmctldPrimaryOnProg and SlurmctldPrimaryOffProg. None in a simulation."""
+    seed: int | None = None
+    """The seed for Raft election delays, or None for a nondeterministic one."""
+    log_level_set: bool = False
+    """Whether the configured log level has been overridden at run time."""
+    console: Any = None
+    """The console sessions (`flurm.web.console`), which outlive the HTTP servers."""
+
+    @property
+    def release(self) -> str:
+        """The running FLURM version. After a hot upgrade, this is the version in the release manifest."""
+        return self.upgrader.current.version if self.upgrader else __version__
+
+    @cached_property
+    def completions(self) -> JobCompWriter:
+        """The service that reports finished jobs to the destination selected by JobCompType."""
+        return JobCompWriter(lambda: self.config, self.failures)
+
+    @cached_property
+    def service(self) -> RpcService:
+        """The request service that all connection handlers share."""
+        return RpcService(self)
+
+
+ControllerSystem: TypeAlias = SystemCore[ControllerEnvironment]
+"""The actor system of a controller."""

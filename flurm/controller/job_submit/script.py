@@ -1,0 +1,64 @@
+"""Script-based job submit plugins, reloaded on change. A version that fails to load is ignored."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Protocol
+
+import structlog
+
+from flurm.controller.job_submit.plugins import SubmitRequest
+from flurm.controller.scripts.permissions import check_script_permissions
+
+__all__ = ["LoadedScript", "ScriptPlugin"]
+
+log = structlog.get_logger(__name__)
+
+
+class LoadedScript(Protocol):
+    """The interface of a loaded Lua or Python job submit script."""
+
+    def run(self, request: SubmitRequest, expired: Callable[[], bool]) -> int:
+        """Return 0 to accept the request, or an error code. `expired` reports whether the time limit has passed."""
+        ...
+
+
+class ScriptPlugin:
+    """A job submit plugin that reloads the script at `path` on change. Errors of the first load propagate."""
+
+    def __init__(self, path: Path, load: Callable[[Path], LoadedScript]) -> None:
+        self._path, self._load = path, load
+        self._stamp = self._file_stamp()
+        check_script_permissions(path)
+        self._loaded = load(path)
+        self.expired: Callable[[], bool] = lambda: False
+
+    def run(self, request: SubmitRequest) -> int:
+        """Run the latest version of the script that loaded successfully."""
+        self._reload_if_changed()
+        return self._loaded.run(request, self.expired)
+
+    def _reload_if_changed(self) -> None:
+        stamp = self._file_stamp()
+        if stamp == self._stamp:
+            return
+        self._stamp = stamp
+        try:
+            check_script_permissions(self._path)
+            self._loaded = self._load(self._path)
+            log.info("job_submit: reloaded the changed script", file=str(self._path))
+        except Exception as error:
+            log.error(
+                "job_submit: cannot load the changed script; using the previous script",
+                file=str(self._path),
+                reason=str(error),
+            )
+
+    def _file_stamp(self) -> tuple[int, ...] | None:
+        """Return the script's mtime, ctime and inode, or None if stat fails."""
+        try:
+            info = self._path.stat()
+        except OSError:
+            return None
+        return info.st_mtime_ns, info.st_ctime_ns, info.st_ino

@@ -1,0 +1,184 @@
+"""The join server, which gives the MUNGE key to nodes with a valid token, over TLS 1.3 on `join_port`.
+
+The controller authenticates first, with a certificate from the cluster's CA, and the node then presents its token. Each
+use is a command in the Raft log, so the cluster enforces revocation and use limits. A follower sends the node on to the
+next controller.
+
+Anyone can connect, so one deadline covers everything up to the token, and slots.py evicts unauthenticated connections
+when there are too many.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import ssl
+import time
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import structlog
+
+from flurm import tls
+from flurm.config import Config, TlsFiles
+from flurm.config.addresses import uses_ipv6
+from flurm.controller import messages as m
+from flurm.controller.join import messages, tokens
+from flurm.controller.join.messages import JoinRequest, JoinResponse, MessageTooLongError
+from flurm.controller.join.slots import ConnectionSlots
+from flurm.controller.join.tokens import InvalidJoinTokenError
+from flurm.controller.names import JOB_MANAGER
+from flurm.controller.peers.identity import TlsIdentity
+from flurm.core.commands import UseJoinToken
+from flurm.core.effects import Rejected
+from flurm.net.ports import listen_on_families
+from flurm.otp import OtpError
+from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError
+from flurm.tls.issuing import DAY_S
+from flurm.util.threads import background_thread
+
+MAX_CONNECTIONS = 64
+"""Connections served concurrently. Further ones wait in the backlog."""
+TIMEOUT_S = 10.0
+"""The time limit for receiving the token, and again for committing its use."""
+CERTIFICATE_DAYS = 3650
+RENEWAL_MARGIN_S = 30 * DAY_S
+NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+ATTEMPT_ID = re.compile(r"[A-Za-z0-9_-]{16,64}")
+
+log = structlog.get_logger(__name__)
+
+
+def ensure_join_certificate(config: Config) -> TlsFiles:
+    """Return the TLS files of a standalone controller's join server, creating or renewing them if needed.
+
+    The CA key is discarded, because it signs nothing else. Raises CertificateError.
+    """
+    directory = Path(config.state_dir) / "join"
+    files = TlsFiles(*(str(directory / name) for name in (CA, CERTIFICATE, KEY)))
+    if not _has_valid_certificate(directory, config.cluster_name):
+        ca_pair = tls.new_authority(config.cluster_name, now_s=time.time(), days=CERTIFICATE_DAYS)
+        authority = tls.CertificateAuthority.from_issued(ca_pair)
+        issued = tls.issue(authority, config.member_name, now_s=time.time(), days=CERTIFICATE_DAYS)
+        tls.write_bundle(directory, tls.CertificateBundle.for_controller(authority, issued), force=True)
+    return files
+
+
+def _has_valid_certificate(directory: Path, cluster: str) -> bool:
+    if not all((directory / name).exists() for name in (CA, CERTIFICATE, KEY)):
+        return False
+    info = tls.describe(directory / CERTIFICATE)
+    return tls.is_same_cluster(info.cluster, cluster) and info.until_s > time.time() + RENEWAL_MARGIN_S
+
+
+class JoinServer:
+    """The TLS server on `join_port`, which outlives all supervised processes.
+
+    The constructor raises OSError or CertificateError.
+    """
+
+    def __init__(self, config: Config, system: Any, files: TlsFiles, munge_key: bytes) -> None:
+        self.files = files
+        self.key = tokens.derive_signing_key(munge_key)
+        self._munge_key = munge_key
+        self._cluster = config.cluster_name
+        self._tls_context = self._load_context()
+        self._system = system
+        self._slots = ConnectionSlots(MAX_CONNECTIONS)
+        self._closed = False
+        self._sockets = listen_on_families(config.slurmctld_host, config.join_port, in_each_family=uses_ipv6(config))
+        self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
+        for sock in self._sockets:
+            background_thread("accepts connections from joining nodes", partial(self._accept, sock)).start()
+
+    def close(self) -> None:
+        """Stop accepting connections."""
+        self._closed = True
+        for sock in self._sockets:
+            sock.shutdown(socket.SHUT_RDWR)
+            sock.close()
+
+    def _accept(self, listening: socket.socket) -> None:
+        while not self._closed:
+            try:
+                sock, peer = listening.accept()
+            except OSError as error:
+                if not self._closed:
+                    log.warning("cannot accept a connection on join_port", reason=str(error))
+                    time.sleep(0.1)
+                continue
+            self._slots.acquire(sock, peer[0])
+            background_thread("handles a node's join request", partial(self._serve, sock, peer[0])).start()
+
+    def _serve(self, sock: socket.socket, peer: str) -> None:
+        deadline_s = time.monotonic() + TIMEOUT_S
+        try:
+            sock.settimeout(TIMEOUT_S)
+            # Wrap a duplicate, so that another thread can shut down `sock` without touching the TLS state.
+            with self._refresh_context().wrap_socket(sock.dup(), server_side=True) as connection:
+                line = messages.receive(connection, deadline_s)
+                if line:
+                    messages.send(connection, self._handle_request(line, sock, peer))
+        except (OSError, MessageTooLongError) as error:
+            log.warning("node join request failed", peer=peer, reason=str(error))
+        finally:
+            self._slots.release(sock)
+            sock.close()
+
+    def _refresh_context(self) -> ssl.SSLContext:
+        """Reload the TLS context so that a renewed certificate applies at once, keeping the old one on error."""
+        try:
+            self._tls_context = self._load_context()
+        except CertificateError as error:
+            log.error("cannot load the new TLS certificate; keeping the previous one", reason=str(error))
+        return self._tls_context
+
+    def _load_context(self) -> ssl.SSLContext:
+        """Build the peer server's TLS context, but for any controller name and without client certificates."""
+        name = tls.describe(Path(self.files.certificate)).name
+        context = TlsIdentity(self.files, self._cluster, name).contexts().server
+        context.verify_mode = ssl.CERT_NONE
+        return context
+
+    def _handle_request(self, line: bytes, sock: socket.socket, peer: str) -> JoinResponse:
+        """Verify a join request, and return a response with the key or an error."""
+        try:
+            request = msgspec.json.decode(line, type=JoinRequest)
+            if not NODE_NAME.fullmatch(request.node) or not ATTEMPT_ID.fullmatch(request.attempt):
+                raise InvalidJoinTokenError(
+                    "invalid join request: expected a node name and an attempt ID of 16 to 64 letters and digits"
+                )
+            claims = tokens.verify_token(self.key, request.token, self._cluster, time.time())
+        except (InvalidJoinTokenError, msgspec.DecodeError) as error:
+            log.warning("node join request failed", peer=peer, reason=str(error))
+            return JoinResponse(error=str(error))
+        self._slots.mark_authenticated(sock)
+        response = self._redeem_token(claims.id, request)
+        if response.munge_key:
+            log.info("sent the MUNGE key to a joining node", node=request.node, peer=peer, token=claims.id)
+        else:
+            log.warning(
+                "node join request failed", node=request.node, peer=peer, token=claims.id, reason=response.error
+            )
+        return response
+
+    def _redeem_token(self, token: str, request: JoinRequest) -> JoinResponse:
+        """Commit one use of a token and return the response. Retries of the same attempt count once."""
+        command = UseJoinToken(
+            now_s=int(time.time()), request_id=f"join/{token}/{request.attempt}", id=token, node=request.node
+        )
+        try:
+            reply = self._system.call(JOB_MANAGER, m.Request(command), TIMEOUT_S)
+        except OtpError as error:
+            return JoinResponse(error=str(error), retry=True)
+        match reply:
+            case m.Unavailable(reason, detail):
+                return JoinResponse(error=detail or reason.value, retry=True)
+            case Rejected(code, text):
+                return JoinResponse(error=text or code.value)
+        return JoinResponse(munge_key=self._munge_key)
+
+
+__all__ = ["CertificateError", "JoinServer", "ensure_join_certificate"]

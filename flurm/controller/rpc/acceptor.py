@@ -1,0 +1,132 @@
+"""The controller's listener, which accepts and reads connections on the dispatcher thread.
+
+Handlers do not block on sockets. An idle handler registers here and receives `SERVE` when a frame is complete. It then
+takes the frame itself, so that no request is lost in the mailbox of a handler that dies. While too many requests wait
+for a handler, new clients stay in the kernel's backlog.
+"""
+
+from __future__ import annotations
+
+import threading
+from functools import partial as bound
+from typing import Any
+
+from flurm.net.server.listener import IncomingRequest, Listener
+from flurm.net.server.partial_requests import PartialRequest, PartialRequestWatcher
+from flurm.otp.ports import ProcessPort
+from flurm.otp.runtime.run_queue import RunQueue
+
+__all__ = ["SERVE", "Acceptor", "IdleHandlers"]
+
+SERVE = "serve"
+MAX_READY_REQUESTS = 64
+"""The limit on complete frames that no handler has taken yet."""
+
+
+class IdleHandlers:
+    """A stack of connection handlers that wait for a request."""
+
+    def __init__(self) -> None:
+        self._handlers: dict[ProcessPort, bool] = {}
+
+    def add(self, handler: ProcessPort) -> None:
+        """Mark a handler as idle."""
+        self._handlers[handler] = True
+
+    def discard(self, handler: ProcessPort) -> bool:
+        """Remove a handler. Return False if it was not idle or has already been woken."""
+        return self._handlers.pop(handler, False)
+
+    def wake_one(self) -> None:
+        """Wake the most recently active handler, and further ones while the chosen one is suspended or dead.
+
+        This order lets surplus handlers stay idle and exit.
+        """
+        while True:
+            try:
+                handler, _ = self._handlers.popitem()
+            except KeyError:
+                return
+            handler.put_info(SERVE)
+            if handler.status == "running":
+                return
+
+
+class Acceptor(Listener):
+    """A listener for handlers that run on the dispatcher. They call `take` instead of `next`."""
+
+    def __init__(self, dispatcher: RunQueue, host: str, port: int, **kwargs: Any) -> None:
+        self._dispatcher = dispatcher
+        self._handlers = IdleHandlers()
+        self._is_accepting = False
+        self._lock = threading.Lock()
+        super().__init__(host, port, **kwargs)
+
+    def take(self, handler: ProcessPort) -> IncomingRequest | None:
+        """Return the next complete request, or None after registering the handler to be woken for one."""
+        self._handlers.add(handler)  # Register before checking, so that no wakeup is lost.
+        if not self._ready:
+            return None
+        try:
+            incoming = self._ready.popleft()
+        except IndexError:
+            return None
+        if not self._handlers.discard(handler):  # It was woken for another frame in the meantime.
+            self.remove_handler(handler)
+        if not self._is_accepting:
+            self._update_accepting()
+        return incoming
+
+    def remove_handler(self, handler: ProcessPort) -> None:
+        """Unregister a handler, and wake another one for any request that it leaves behind."""
+        self._handlers.discard(handler)
+        if self._ready:
+            self._handlers.wake_one()
+
+    def enqueue(self, incoming: IncomingRequest) -> None:
+        """Queue a request and wake a handler. Pause accepting if the queue is full."""
+        self._ready.append(incoming)
+        self._handlers.wake_one()
+        if len(self._ready) >= MAX_READY_REQUESTS:
+            self._update_accepting()
+
+    def _update_accepting(self) -> None:
+        with self._lock:
+            self._watch_sockets(self._may_accept())
+            # A handler freed a slot in the meantime without noticing the pause.
+            if not self._is_accepting and self._may_accept():
+                self._watch_sockets(True)
+
+    def _may_accept(self) -> bool:
+        return self.is_open and not (self._draining or self._closed) and len(self._ready) < MAX_READY_REQUESTS
+
+    def _watch_sockets(self, accepting: bool) -> None:
+        if accepting == self._is_accepting:
+            return
+        self._is_accepting = accepting
+        for fd, listening in self._sockets.items():
+            if accepting:
+                self._dispatcher.watch(fd, bound(self._on_connection, listening))
+            else:
+                self._dispatcher.unwatch(fd)
+
+    def _on_connection(self, listening: Any) -> None:
+        if (incoming := self._accept(listening)) is not None:
+            self.enqueue(incoming)
+
+    def _make_watcher(self, max_connections: int, idle_s: float) -> PartialRequestWatcher:
+        return _DispatcherWatcher(self._dispatcher, self, max_connections, idle_s)
+
+
+class _DispatcherWatcher(PartialRequestWatcher):
+    """A partial request watcher that reads on the dispatcher. Its own thread only enforces timeouts."""
+
+    def __init__(self, dispatcher: RunQueue, *args: Any) -> None:
+        self._dispatcher = dispatcher
+        super().__init__(*args)
+
+    def _watch(self, fd: int, partial: PartialRequest, rearm: bool) -> None:
+        self._dispatcher.watch_once(fd, bound(self._read, partial), rearm=rearm)
+
+    def _unwatch(self, fd: int) -> None:
+        self._dispatcher.unwatch(fd)

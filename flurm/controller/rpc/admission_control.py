@@ -1,0 +1,90 @@
+"""Admission control: limits how many requests wait for a manager at the same time.
+
+The handler pool is bounded. If every handler waited for a commit, none could serve reads or report that the controller
+is busy. A request over the limit waits briefly for a slot, which is enough under ordinary load. If the admitted
+requests are stalled, it is rejected immediately with `Overloaded`. A rejected request has not been executed, and the
+client gets a Slurm error that makes it retry.
+
+A reserve beyond the limit stays available to other users when one user holds all slots.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+
+from flurm.controller.rpc.user_pool import UserPool
+from flurm.otp import Overloaded
+from flurm.util.threads import hand_off_dispatcher
+
+ADMISSION_TIMEOUT_S = 0.5
+"""How long a request waits for a slot."""
+STALL_THRESHOLD_S = 1.0
+"""If all slots are taken and the oldest request is older than this, no slot is expected soon."""
+
+
+class AdmissionControl:
+    """A thread-safe limit on the number of requests that wait for a manager concurrently."""
+
+    def __init__(self, limit: int, clock: Callable[[], float] = time.monotonic) -> None:
+        self.limit = limit
+        self._clock = clock
+        self._admitted_s: dict[object, float] = {}  # Admission time by ticket, oldest first.
+        self._lock = threading.Lock()
+        self._slots = UserPool(limit)
+
+    def __len__(self) -> int:
+        return len(self._admitted_s)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether all slots are taken and none is expected to free up soon."""
+        if len(self) < self.limit:
+            return False
+        with self._lock:
+            return len(self) >= self.limit and self._clock() - next(iter(self._admitted_s.values())) > STALL_THRESHOLD_S
+
+    def check(self, manager: str, uid: int = 0) -> None:
+        """Raise `Overloaded` early, before any work is done, if the request would not be admitted."""
+        if self.is_stalled and not self._slots.admits(uid):
+            raise self._overloaded_error(manager)
+
+    def admit(self, manager: str, uid: int = 0) -> _Ticket:
+        """Acquire a slot for a call to `manager`, and return a context manager that releases it.
+
+        Raises `Overloaded` if no slot is available in time.
+        """
+        if not self._slots.acquire(uid):
+            self.check(manager, uid)
+            hand_off_dispatcher()
+            if not self._slots.acquire(uid, timeout_s=ADMISSION_TIMEOUT_S):
+                raise self._overloaded_error(manager)
+        ticket = _Ticket(self, uid)
+        with self._lock:
+            self._admitted_s[ticket] = self._clock()
+        return ticket
+
+    def release(self, ticket: _Ticket) -> None:
+        """Release a ticket's slot."""
+        with self._lock:
+            del self._admitted_s[ticket]
+        self._slots.release(ticket.uid)
+
+    def _overloaded_error(self, manager: str) -> Overloaded:
+        return Overloaded(f"the request queue of {manager}", len(self))
+
+
+class _Ticket:
+    """A context manager that releases an admission slot on exit."""
+
+    __slots__ = ("admission", "uid")
+
+    def __init__(self, admission: AdmissionControl, uid: int) -> None:
+        self.admission, self.uid = admission, uid
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_error: object) -> None:
+        self.admission.release(self)

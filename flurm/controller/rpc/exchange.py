@@ -1,0 +1,107 @@
+"""The state of one request to the controller, and the framing of its reply.
+
+A client error raises `RequestRefusedError`. As with Slurm's daemons, an invalid credential gets an authentication
+error, and other errors close the connection.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from flurm.bridge.jobs.job_submit_fields import PluginResult
+from flurm.controller.base_environment import Clock
+from protocol.auth import Authenticator, Identity
+from protocol.codec import encode_body, message_name
+from protocol.constants import HeaderFlag, MessageType
+from protocol.errno import Errno
+from protocol.exchange import is_signed_reply
+from protocol.frame import Frame, encode_frame_parts
+from protocol.messages import ReturnCode
+from protocol.schema import Record
+from protocol.versions import NEWEST
+
+__all__ = ["ReplyFrame", "ReplyFramer", "RequestRefusedError", "RpcRequest"]
+
+_NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
+
+ReplyFrame = tuple[bytes, bytes]
+"""An encoded reply as (header and credential, body)."""
+
+
+class RequestRefusedError(Exception):
+    """A request that is not served. `reply` is sent to the client, or is None to just close the connection."""
+
+    def __init__(self, kind: str, detail: str, reply: ReplyFrame | None = None) -> None:
+        super().__init__(f"{kind}: {detail}")
+        self.kind = kind
+        self.detail = detail
+        self.reply = reply
+
+
+class RpcRequest(msgspec.Struct):
+    """An authenticated request that the controller is processing."""
+
+    frame: Frame
+    identity: Identity
+    record: Record | None
+    peer: tuple[str, int]
+    data: bytes = b""
+    """The raw frame, kept for forwarding."""
+    request_id: str = ""
+    """The deduplication ID.
+
+    Another controller may resend the request or an eavesdropper may replay it, but it takes effect only once
+    (`flurm.core.request_dedup`).
+    """
+    is_forwarded: bool = False
+    may_forward: bool = True
+    """Whether the request may be forwarded to another controller."""
+    is_retry: bool = False
+    """Whether an earlier forwarding attempt may still be executed."""
+    submit_result: PluginResult | None = None
+    """The result of the job submit plugins, which run only once per request."""
+    job_id: int = 0
+    """The job that the request created or targeted, for its tracing span."""
+    holds_share: bool = False
+    """Whether the request counts against its user's share of the handlers (`flurm.controller.rpc.request_shares`)."""
+
+    @property
+    def name(self) -> str:
+        """The name of the request's Slurm message type."""
+        return message_name(self.frame.msg_type)
+
+    @property
+    def message(self) -> str | None:
+        """The job submit plugins' message for the user, if any."""
+        return self.submit_result.message if self.submit_result is not None else None
+
+
+class ReplyFramer:
+    """An encoder of reply frames, each in the protocol version of its request."""
+
+    def __init__(self, authority: Authenticator, clock: Clock) -> None:
+        self._authority = authority
+        self._clock = clock
+
+    def reply(self, request: Frame, msg_type: int, body: Record | bytes | None) -> ReplyFrame:
+        """Encode a reply frame. Replies are signed up to Slurm 22.05 and carry no credential from 23.02 on."""
+        data = body if isinstance(body, bytes) else encode_body(msg_type, body, request.version)
+        reply = Frame(msg_type, request.version, request.flags & ~_NO_CREDENTIAL, data)
+        if not is_signed_reply(msg_type, request.version):
+            reply.flags |= _NO_CREDENTIAL
+        else:
+            signer = self._authority.reply_signer(request)
+            reply.auth = signer.auth_section(
+                msg_type, data, self._clock.time(), request.sender_uid, version=request.version
+            )
+        return encode_frame_parts(reply)
+
+    def return_code(self, request: Frame, code: int) -> ReplyFrame:
+        """Encode a RESPONSE_SLURM_RC reply."""
+        return self.reply(request, MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
+
+    def bad_version(self, request: Frame) -> ReplyFrame | None:
+        """Encode a protocol version error for a newer client, or return None for one too old to read it."""
+        if request.version < NEWEST:
+            return None
+        return self.return_code(Frame(request.msg_type, NEWEST, 0), Errno.SLURM_PROTOCOL_VERSION_ERROR)

@@ -1,0 +1,63 @@
+"""Calls from connection handlers to manager actors.
+
+Handlers share one thread (`flurm.otp.Dispatcher`), so code that calls a manager is a generator. It yields a
+`ManagerCall`, and the handler resumes it with the reply or throws the error into it. Any other blocking or slow code
+must first hand the dispatcher off to another thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from flurm.controller import messages as m
+from flurm.controller.base_environment import Clock
+from flurm.otp import NoProcess, SystemPort
+from flurm.util.threads import hand_off_dispatcher
+
+__all__ = ["RESTART_POLL_S", "ManagerCall", "ManagerCoroutine", "await_process", "call_manager", "cooperative_sleep"]
+
+RESTART_TIMEOUT_S = 5.0
+RESTART_POLL_S = 0.01
+
+
+class ManagerCall(NamedTuple):
+    """A call to a manager actor that a generator asks its connection handler to make."""
+
+    manager: str
+    request: m.Request | m.ConfirmLeadership
+
+
+T = TypeVar("T")
+ManagerCoroutine: TypeAlias = Generator[ManagerCall, Any, T]
+"""A generator that yields manager calls and returns a result."""
+
+
+def call_manager(
+    manager: str, request: m.Request | m.ConfirmLeadership, system: SystemPort, clock: Clock
+) -> ManagerCoroutine[Any]:
+    """Call a manager, retrying while it restarts. An undelivered request is safe to retry.
+
+    Raises OtpError. If the manager dies while it has the request, the outcome is unknown.
+    """
+    deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
+    while True:
+        await_process(manager, system, clock)
+        try:
+            return (yield ManagerCall(manager, request))
+        except NoProcess:
+            if clock.monotonic() > deadline_s:
+                raise
+
+
+def await_process(name: str, system: SystemPort, clock: Clock) -> None:
+    """Wait up to `RESTART_TIMEOUT_S` for the supervisors to restart a missing process."""
+    deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
+    while system.whereis(name) is None and clock.monotonic() < deadline_s:
+        cooperative_sleep(clock, RESTART_POLL_S)
+
+
+def cooperative_sleep(clock: Clock, seconds: float) -> None:
+    """Sleep without blocking the other connection handlers."""
+    hand_off_dispatcher()
+    clock.sleep(seconds)

@@ -1,0 +1,105 @@
+"""Adjust nodes in use when their definition changes or memory becomes a consumable resource."""
+
+from flurm.core.effects import Effect
+from flurm.core.nodes import reboots, registration
+from flurm.core.records.bits import bit_indexes
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.jobs import JobSpec, NodeShare
+from flurm.core.records.nodes import OUT_OF_SERVICE, Node
+from flurm.core.records.resources import Resources
+from flurm.core.records.tables import put_job, put_node
+from flurm.core.select.gres_request import valid_gres_requests_of
+
+_REASON = "Set in the configuration"
+
+
+def apply_configured_state(cluster: Cluster, configured: Node, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Apply a node's configured State= if it changed in the configuration. Return the cluster and effects.
+
+    Otherwise, administrators' changes are kept. Only FUTURE is undone by removing it from the definition. A node with
+    jobs is drained instead of becoming FUTURE.
+    """
+    node, flags = cluster.nodes[configured.name], configured.flags & OUT_OF_SERVICE
+    before, state_name = node.configured_state, flags.name if flags else configured.state.name
+    if before == state_name:
+        return cluster, ()
+    node, reason, user_id = (
+        node.with_(configured_state=state_name),
+        configured.reason or _REASON,
+        cluster.settings.slurm_user_id,
+    )
+    if before is None or cluster.machine_version < 2:
+        return put_node(cluster, node), ()
+    if configured.state is NodeState.DOWN:
+        return registration.set_down(cluster, reboots.without_reboot(node), reason, user_id, now_s)
+    if configured.state is NodeState.FUTURE:
+        if not node.jobs:
+            return put_node(cluster, reboots.without_reboot(node).with_(state=NodeState.FUTURE)), ()
+        flags = NodeFlag.DRAIN
+    elif before == node.state.name == "FUTURE":
+        node = node.with_(state=NodeState.UNKNOWN)
+    if flags:
+        new_flags = node.flags & ~NodeFlag.POWER_DRAIN | flags
+        node = node.with_(flags=new_flags, reason=reason, reason_s=now_s, reason_uid=user_id, resume_s=0)
+    return put_node(cluster, node), ()
+
+
+def with_cores_renumbered(cluster: Cluster, name: str, threads_before: int) -> Cluster:
+    """Remap the core masks of a node's jobs and steps after its threads per core change, keeping their CPUs."""
+    node = cluster.nodes[name]
+    threads = node.cpus_per_core
+    if threads == threads_before or not node.jobs:
+        return cluster
+
+    def remap_cores(cores: int) -> int:
+        """Convert an old core mask to the mask of the new cores that contain the same CPUs."""
+        cpus = (core * threads_before + thread for core in bit_indexes(cores) for thread in range(threads_before))
+        return sum({1 << cpu // threads for cpu in cpus})
+
+    for job in map(cluster.jobs.__getitem__, node.jobs):
+        if job.allocation is not None:
+            shares = (e.with_(cores=remap_cores(e.cores)) if e.node == node.index else e for e in job.allocation.shares)
+            cluster = put_job(cluster, job.with_(allocation=job.allocation.with_(shares=tuple(shares))))
+        if (steps := cluster.steps.get(job.id)) is not None:
+            running = tuple(
+                step.with_(
+                    shares=tuple(e.with_(cores=remap_cores(e.cores)) if e.node == name else e for e in step.shares)
+                )
+                for step in steps.running
+            )
+            cluster = cluster.with_(steps=cluster.steps.set(job.id, steps.with_(running=running)))
+    shared = remap_cores(node.shared_cores)
+    cpus = node.used.cpus + shared.bit_count() * threads - node.shared_cores.bit_count() * threads_before
+    return put_node(
+        cluster,
+        node.with_(used_cores=remap_cores(node.used_cores), shared_cores=shared, used=node.used.with_(cpus=cpus)),
+    )
+
+
+def allocate_running_memory(cluster: Cluster) -> Cluster:
+    """Allocate the requested memory to jobs that started while memory was not a consumable resource.
+
+    This may overcommit a node. Their steps need the memory, and new jobs must not get it.
+    """
+    for job in cluster.active_jobs():
+        if job.allocation is None or job.is_completing or job.allocation.held.memory_mib:
+            continue
+        shares = []
+        for share in job.allocation.shares:
+            node, memory = cluster.node_at(share.node), Resources(memory_mib=_requested_memory_mib(job.spec, share))
+            cluster = put_node(cluster, node.with_(used=node.used + memory))
+            shares.append(share.with_(held=share.held + memory))
+        cluster = put_job(cluster, job.with_(allocation=job.allocation.with_(shares=tuple(shares))))
+    return cluster
+
+
+def _requested_memory_mib(spec: JobSpec, share: NodeShare) -> int:
+    """Return the memory that a job requested on one node, whether per GPU, per CPU or per node."""
+    gres_mib = sum(
+        e.count * request.memory_per_gres_mib
+        for request in valid_gres_requests_of(spec)
+        for e in share.gres
+        if request.matches(e)
+    )
+    return gres_mib or (spec.memory_per_cpu_mib or 0) * share.held.cpus or spec.memory_per_node_mib or 0

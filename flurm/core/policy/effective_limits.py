@@ -1,0 +1,170 @@
+"""A job's effective association, QOS and limits, resolved once for each limit key."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from flurm.core.policy import admin_overrides
+from flurm.core.policy.assoc_qos_limits import (
+    QOS_LIMITS,
+    AppliedLimit,
+    Measure,
+    UsageGroup,
+    applicable_limits,
+    usage_groups_of,
+)
+from flurm.core.policy.tres import WALL, partition_tres
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import JobSpec
+from flurm.core.records.name_case import ascii_lower
+from flurm.core.records.nodes import Partition
+from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import Association, Qos
+from flurm.core.records.scheduling import LimitKey
+from flurm.core.records.state_cache import StateCache
+
+PART_MIN_NODE, PART_MAX_NODE, PART_TIME_LIMIT, ENFORCE_USAGE_THRES, NO_RESERVE, REQ_RESV = 1, 2, 4, 8, 0x10, 0x20
+DENY_LIMIT, OVER_PART_QOS, NO_DECAY, USAGE_FACTOR_SAFE, RELATIVE = 0x40, 0x80, 0x100, 0x200, 0x400
+"""Bits of `Qos.flags`."""
+MAX_CACHED_LIMITS = 20_000
+_NO_QOS = Qos("", 0)
+_ACCRUE_LIMITS = frozenset(row.name for row in QOS_LIMITS if row.measure is Measure.ACCRUING)
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class EffectiveLimits:
+    """The association, QOS and limits that apply to the jobs with one limit key."""
+
+    lineage: tuple[Association, ...]
+    """The association and its ancestors."""
+    qos: Qos
+    """The job's QOS, or an unnamed empty one if it has none."""
+    all_qos: tuple[Qos, ...]
+    """The job's and the partition's QOS, in order of precedence."""
+    groups: tuple[UsageGroup, ...]
+    bounds: tuple[AppliedLimit, ...]
+    is_qos_forced: bool = False
+    """Whether an operator set the QOS, so that the association need not allow it."""
+
+    def qos_value(self, name: str, default: Any = 0) -> Any:
+        """Return a setting of the job's QOS by its wire name."""
+        return self.qos.limits.get(name, default)
+
+    def association_value(self, name: str) -> Any:
+        """Return a setting of the association or of its nearest ancestor that has it, or else 0."""
+        return next((row.limits[name] for row in self.lineage if name in row.limits), 0)
+
+    def first_qos_value(self, name: str, default: Any) -> Any:
+        """Return a setting from the job's or the partition's QOS, whichever has it and takes precedence."""
+        return next((row.limits[name] for row in self.all_qos if name in row.limits), default)
+
+    @property
+    def denies_on_limit(self) -> bool:
+        """Whether a request that violates a limit is rejected instead of left pending (DenyOnLimit)."""
+        return any(row.flags & DENY_LIMIT for row in self.all_qos)
+
+    def lowest_limit(self, tres: int, *measures: Measure) -> int:
+        """Return the lowest limit on a TRES among these measures, or UNLIMITED."""
+        amounts = [bound.amount for bound in self.bounds if bound.tres == tres and bound.limit.measure in measures]
+        return min(amounts, default=UNLIMITED)
+
+    def relax_partition(self, partition: Partition) -> Partition:
+        """Return the partition without the node and time limits that the QOS overrides."""
+        overrides = {name: value for flag, name, value in _PARTITION_OVERRIDES if self.qos.flags & flag}
+        return partition.with_(**overrides) if overrides else partition
+
+
+_PARTITION_OVERRIDES = (
+    (PART_MIN_NODE, "min_nodes", 0),
+    (PART_MAX_NODE, "max_nodes", UNLIMITED),
+    (PART_TIME_LIMIT, "max_time_min", UNLIMITED),
+)
+_CACHE = StateCache[tuple[Any, ...], EffectiveLimits]("registry partitions accounting settings", MAX_CACHED_LIMITS)
+
+
+def effective_limits_of(cluster: Cluster, job: JobSpec | LimitKey, partition: str) -> EffectiveLimits:
+    """Return the cached effective limits of a job in a partition, with operator overrides applied."""
+    cache = _CACHE.for_state(cluster)
+    key = job.user_id, job.user_name, job.account, job.qos, partition
+    limits = cache.get(key)
+    if limits is None:
+        limits = cache[key] = _resolve_limits(cluster, LimitKey(*key))
+    if isinstance(job, LimitKey) or not job.limit_overrides:
+        return limits
+    if (overridden := cache.get((key, job.limit_overrides))) is None:
+        overridden = cache[key, job.limit_overrides] = _apply_overrides(limits, job.limit_overrides)
+    return overridden
+
+
+def usage_groups_in(cluster: Cluster, job: JobSpec | LimitKey, partitions: Iterable[str]) -> set[UsageGroup]:
+    """Return all usage groups that a job counts towards in any of these partitions."""
+    return {group for name in partitions for group in effective_limits_of(cluster, job, name).groups}
+
+
+def find_qos(cluster: Cluster, name: str | None) -> Qos | None:
+    """Return the QOS with this name, or None if it is missing or deleted."""
+    qos = cluster.registry.qos.get(ascii_lower(name or ""))
+    return None if qos is None or qos.deleted else qos
+
+
+def total_tres(cluster: Cluster, partition: Partition | None) -> dict[int, int]:
+    """Return the total TRES of a partition, or of the cluster if `partition` is None."""
+    nodes = list(cluster.nodes.values()) if partition is None else cluster.nodes_in(partition.node_mask)
+    totals = partition_tres(cluster, nodes, partition.name if partition else "")
+    return {key: amount for key, amount in totals.items() if key != WALL}
+
+
+def _resolve_limits(cluster: Cluster, key: LimitKey) -> EffectiveLimits:
+    """Look up the association and QOS of a limit key and compute the limits that apply."""
+    partition = cluster.partitions.get(key.partition)
+    association, partition_qos = (
+        _find_association(cluster, key),
+        find_qos(cluster, partition.qos if partition else None),
+    )
+    if key.partition and partition_qos is None and not (association and association.partition):
+        return effective_limits_of(cluster, key, "")  # The partition has no effect, so share one result.
+    lineage, job_qos = tuple(cluster.registry.lineage(association)), find_qos(cluster, key.qos)
+    applied_qos = (
+        partition_qos if partition_qos is None or partition_qos is job_qos else _without_accrue_limits(partition_qos)
+    )
+    candidates = [(applied_qos, partition), (None if job_qos is partition_qos else job_qos, None)]
+    in_order = candidates[::-1] if job_qos and job_qos.flags & OVER_PART_QOS else candidates
+    qos = tuple(_resolve_relative(cluster, row, scope) for row, scope in in_order if row is not None)
+    bounds = tuple(applicable_limits(cluster.registry, key, qos, lineage)) if cluster.accounting.enforces_limits else ()
+    return EffectiveLimits(lineage, job_qos or _NO_QOS, qos, usage_groups_of(key, qos, lineage), bounds)
+
+
+def _without_accrue_limits(qos: Qos) -> Qos:
+    """Return a QOS without its accrual limits. As in Slurm, they do not apply to a partition QOS."""
+    return qos.with_(limits={name: value for name, value in qos.limits.items() if name not in _ACCRUE_LIMITS})
+
+
+def _apply_overrides(limits: EffectiveLimits, names: tuple[str, ...]) -> EffectiveLimits:
+    """Return the effective limits without those that an operator has overridden."""
+    qos = limits.qos.with_(flags=limits.qos.flags | PART_TIME_LIMIT) if admin_overrides.TIME in names else limits.qos
+    bounds = tuple(bound for bound in limits.bounds if not admin_overrides.is_overridden(bound, names))
+    return replace(limits, qos=qos, bounds=bounds, is_qos_forced=admin_overrides.QOS in names and qos.id != 0)
+
+
+def _find_association(cluster: Cluster, key: LimitKey) -> Association | None:
+    """Return the user's association in the job's or default account, preferring a partition-specific one."""
+    registry, cluster_name = cluster.registry, ascii_lower(cluster.settings.cluster_name)
+    by_name = registry.users.get(ascii_lower(key.user_name or ""))
+    user = registry.user_by_uid(key.user_id) if by_name is None or by_name.deleted else by_name
+    if user is None:
+        return None
+    path = cluster_name, ascii_lower(key.account or user.default_accounts.get(cluster_name, "")), user.name
+    return registry.association(*path, ascii_lower(key.partition)) or registry.association(*path)
+
+
+def _resolve_relative(cluster: Cluster, qos: Qos, partition: Partition | None) -> Qos:
+    """Convert the TRES percentages of a QOS with the Relative flag to absolute amounts."""
+    if not qos.flags & RELATIVE:
+        return qos
+    totals = total_tres(cluster, partition)
+    amounts = {
+        name: {tres: percent * totals.get(tres, 0) // 100 for tres, percent in value.items()}
+        for name, value in qos.limits.items()
+        if isinstance(value, dict) and "mins" not in name
+    }
+    return qos.with_(limits=qos.limits | amounts)

@@ -1,0 +1,130 @@
+"""Selection of GRES devices on a node, for jobs and for the steps within a job.
+
+Devices come from the socket with the most free cores and from as few sockets as possible. Devices linked to those
+already chosen are preferred. A job's shards or MPS share on a node come from one GPU, the fullest that has enough.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import lru_cache
+
+from flurm.core.records.gres import GPU, MPS, NO_INDEX, SHARED_GRES, Device, Devices, Grant, Grants, sum_grants
+from flurm.core.select.gres_request import GresRequest
+
+
+@lru_cache(4096)
+def available_devices(devices: Devices, taken: Grants, held: Grants | None = None) -> Devices:
+    """Return the devices and amounts that remain after deducting `taken`.
+
+    Grants in `taken` may conflict if some are only backfill reservations. In that case, `held` lists those that jobs
+    actually hold.
+    """
+    return _subtract_grants(devices, remap_grants(devices, taken, held))
+
+
+def remap_grants(devices: Devices, taken: Grants, held: Grants | None = None) -> Grants:
+    """Return the grants expressed in terms of the node's current devices.
+
+    An amount granted under a type that has since been removed or reduced is charged to other devices of the same name.
+    """
+    grants, strays = list(taken), Counter[str]()
+    for name, gres_type in dict.fromkeys((item.name, item.type) for item in taken if item.index == NO_INDEX):
+        configured, stray = _count_only_total(devices, name, gres_type), _count_only_total(taken, name, gres_type)
+        if configured:
+            stray = min(stray, stray if held is None else _count_only_total(held, name, gres_type)) - configured
+        if stray > 0:
+            grants.append(Grant(name, NO_INDEX, gres_type, -stray))
+            strays[name] += stray
+    if not strays:
+        return taken
+    for name, count in strays.items():
+        for device in (item for item in _subtract_grants(devices, sum_grants(grants)) if item.name == name):
+            grants.append(device.grant(min(count, device.count)))
+            count -= grants[-1].count
+    return sum_grants(grants)
+
+
+def _count_only_total(items: Devices | Grants, name: str, gres_type: str) -> int:
+    """Return the total amount of the count-only GRES with this name and type."""
+    return sum(item.count for item in items if (item.name, item.index, item.type) == (name, NO_INDEX, gres_type))
+
+
+def _subtract_grants(devices: Devices, taken: Grants) -> Devices:
+    """Return the devices minus the granted amounts, without GPUs that are in a conflicting use."""
+    uses = [item for item in taken if item.name in (GPU, *SHARED_GRES) and item.index != NO_INDEX]
+    remaining = []
+    for device in devices:
+        if device.name not in (GPU, *SHARED_GRES) or not any(_conflicts(item, device) for item in uses):
+            count = device.count - sum(
+                item.count for item in taken if _is_same_device(device, item.name, item.index, item.type)
+            )
+            remaining += [device.with_(count=count)] if count > 0 else []
+    return tuple(remaining)
+
+
+def _conflicts(use: Grant, device: Device) -> bool:
+    """Return whether a grant makes a device unusable.
+
+    A GPU is used in one way at a time (whole, shards or MPS), and a node's MPS server serves one GPU.
+    """
+    return use.name != device.name if use.index == device.index else use.name == device.name == MPS
+
+
+def _is_same_device(device: Device, name: str, index: int, gres_type: str) -> bool:
+    return (device.name, device.index) == (name, index) and (index != NO_INDEX or device.type == gres_type)
+
+
+def has_all(available: Devices, grants: Grants) -> bool:
+    """Return whether exactly these devices and amounts are available."""
+    return all(
+        any(_is_same_device(d, g.name, g.index, g.type) and g.count <= d.count for d in available) for g in grants
+    )
+
+
+def max_count(available: Devices, request: GresRequest) -> int:
+    """Return the largest amount that a request could get from the available devices."""
+    counts = [item.count for item in available if request.matches(item)]
+    return max(counts, default=0) if request.name in SHARED_GRES else sum(counts)
+
+
+def select_devices(
+    available: Devices, request: GresRequest, count: int, sockets: Sequence[int], *, spread: bool = False
+) -> Devices | None:
+    """Choose devices for `count` units and return them with the amounts taken, or None if too few.
+
+    `sockets` lists core masks in order of preference. With `spread`, use as many sockets as possible.
+    """
+    socket_of = {
+        item: next((n for n, cores in enumerate(sockets) if cores & (item.cores or -1)), len(sockets))
+        for item in available
+        if request.matches(item) and (request.name not in SHARED_GRES or item.count >= count)
+    }
+    if request.per_socket and any(item.cores for item in socket_of):
+        groups = (
+            [item for item in socket_of if socket_of[item] == n][: request.per_socket] for n in range(len(sockets))
+        )
+        socket_of = {item: socket_of[item] for group in groups if len(group) == request.per_socket for item in group}
+    chosen: list[Device] = []
+
+    def rank(device: Device) -> tuple[int, ...]:
+        """Return a sort key (lowest is best) by socket spread, links, remaining amount and socket order."""
+        same_socket = sum(bool(item.cores & device.cores) for item in chosen) if spread else 0
+        links = [device.links[item.index] for item in chosen or socket_of if 0 <= item.index < len(device.links)]
+        linked = sum(links) if chosen else sum(sorted(links, reverse=True)[: count - 1])
+        return same_socket, 0 if request.per_socket else -linked, device.count, socket_of[device]
+
+    while count > 0 and socket_of:
+        best = min(socket_of, key=rank)
+        del socket_of[best]
+        chosen.append(best.with_(count=min(count, best.count)))
+        count -= best.count
+    return None if count > 0 else tuple(chosen)
+
+
+def distribute_count(total: int, capacities: Sequence[int]) -> list[int]:
+    """Split a total over nodes: at least one for each, with earlier nodes filled to capacity."""
+    counts = []
+    for nodes_after, capacity in zip(range(len(capacities) - 1, -1, -1), capacities, strict=True):
+        counts.append(max(1, min(capacity, total - nodes_after)))
+        total -= counts[-1]
+    return counts

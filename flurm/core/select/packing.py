@@ -1,0 +1,424 @@
+"""The choice of nodes for a job from the resources that are free at one time.
+
+`select_nodes` follows select/cons_tres of Slurm 22.05 in the common cases:
+
+- Required nodes are filled first, then nodes of lower weight.
+- Within one weight, the smallest sufficient run of consecutive nodes is used, which keeps large runs intact.
+- Within the run, the fullest node that fits the whole job is preferred. Otherwise nodes are filled in order.
+- If the node count is limited and filling in order fails, nodes that are too small for a solution are skipped.
+
+`distribute` and `node_share` then decide what each node provides, leaving every later node its minimum.
+
+`-N 2` takes two nodes, `-N 1-3` three if available, and `-N 1,3` three or one. Without -N, a job takes as few as its
+CPUs need.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from functools import lru_cache
+from itertools import accumulate, chain
+
+from msgspec.structs import replace
+
+from flurm.core.records.bits import bit_indexes, lowest_bits
+from flurm.core.records.jobs import Allocation
+from flurm.core.records.record import UNLIMITED
+from flurm.core.select import features
+from flurm.core.select.demand import Demand
+from flurm.core.select.distribute import NodeCapacities
+from flurm.core.select.eligible import feature_masks
+from flurm.core.select.exponential_search import first_sufficient
+from flurm.core.select.free_resources import FreeResources, NodeLayout, mask_of
+from flurm.core.select.node_share import idle_capacity
+from flurm.core.select.topology_tree import candidate_masks
+
+
+def select_nodes(demand: Demand, free: FreeResources, candidates: int) -> Allocation | None:
+    """Return an allocation for a demand from the candidate nodes, or None if it does not fit.
+
+    `candidates` is a mask of eligible nodes (`eligible_for`). Nodes outside `free.usable` are ignored. `free` is not
+    modified, so the caller must call `free.take(allocation)`. A job that allows oversubscription uses shared cores only
+    if there are too few free ones. For switches, see `topology_tree`.
+    """
+    if demand.node_counts:
+        return next(
+            filter(None, (select_nodes(variant, free, candidates) for variant in _node_count_variants(demand))), None
+        )
+    quota = demand.quota
+    if demand.caps is not None:
+        free = demand.caps.apply(free, candidates, demand.gres)
+    allocation = _select_with_topology(
+        demand, free if quota is None else free.within_quota(quota, candidates), candidates
+    )
+    if allocation is None and demand.shared_in is not None:
+        with_shared = free.with_shared_cores(demand.shared_in, demand.jobs_per_core)
+        allocation = _select_with_topology(
+            demand, with_shared if quota is None else with_shared.within_quota(quota, candidates), candidates
+        )
+    if allocation is None or (quota is None and demand.shared_in is None):
+        return allocation
+    return allocation.with_(
+        whole_nodes=allocation.whole_nodes and demand.shared_in is None,
+        shared_in=demand.shared_in,
+        counted_in=None if quota is None else quota.partition,
+    )
+
+
+def _node_count_variants(demand: Demand) -> Iterator[Demand]:
+    """Yield the demand for each allowed node count: from its target downwards, then upwards."""
+    counts = [count for count in demand.node_counts if demand.min_nodes <= count <= demand.max_nodes]
+    split = bisect_left(counts, demand.target_nodes + 1)
+    for count in (*reversed(counts[:split]), *counts[split:]):
+        yield replace(demand, min_nodes=count, max_nodes=count, target_nodes=count, node_counts=())
+
+
+def fits(demand: Demand, free: FreeResources, candidates: int) -> bool:
+    """Return whether `select_nodes` would succeed. For a simple demand, this only counts CPUs."""
+    is_constrained = (
+        demand.gres or demand.quota or demand.shared_in or demand.max_nodes < UNLIMITED or not demand.is_simple
+    )
+    if is_constrained or demand.cpus <= demand.min_node_cpus or free.layout.switches or free.layout.max_threads > 1:
+        return select_nodes(demand, free, candidates) is not None
+    nodes, capacities = bit_indexes(_viable_nodes(demand, free, candidates)), NodeCapacities(demand, free)
+    return any(cpus >= demand.cpus for cpus in accumulate(map(capacities.__getitem__, nodes)))
+
+
+def _select_with_topology(demand: Demand, free: FreeResources, candidates: int) -> Allocation | None:
+    """Select nodes using only the cores in `free`, preferring low weight over network proximity."""
+    if not free.layout.switches:
+        return _select_with_affinity(demand, free, candidates)
+    usable = candidates & free.usable & free.nodes_with_cores(-(-demand.min_node_cpus // free.layout.max_threads))
+    nodes = demand.min_nodes
+    if free.layout.switches[0].block_size:
+        largest = max(
+            (idle_capacity(demand, node) for node, type_mask in free.layout.node_types if type_mask & candidates),
+            default=0,
+        )
+        nodes = max(nodes, -(-demand.cpus // max(1, largest)))
+    allocation, light = _select_under_switch(demand, free, usable, nodes), demand.required
+    for group in (mask & usable for mask in free.layout.by_weight if mask & usable):
+        light |= group
+        if allocation is None or not allocation.node_mask & ~light:
+            break
+        if (
+            _viable_nodes(demand, free, light)
+            and (lighter := _select_under_switch(demand, free, light, nodes)) is not None
+        ):
+            return lighter
+    return allocation
+
+
+def _select_under_switch(demand: Demand, free: FreeResources, usable: int, nodes: int) -> Allocation | None:
+    """Select at least `nodes` nodes under one switch, or return None."""
+    switches = free.layout.switches
+    series = candidate_masks(switches, usable, demand.required, nodes, demand.max_switches)
+    if demand.least_loaded and not demand.max_switches and not switches[0].block_size:
+        series = chain([(usable & max(switches).nodes,)], series)  # They may be under any leaf switch.
+    for masks in series:
+        allocation = first_sufficient(masks, lambda mask: _select_with_affinity(demand, free, mask))
+        if allocation is not None:
+            return allocation
+    return None
+
+
+def _select_with_affinity(demand: Demand, free: FreeResources, candidates: int) -> Allocation | None:
+    """Select nodes without regard to topology, preferring cores near the job's devices.
+
+    Affinity never justifies more nodes or nodes of a higher weight.
+    """
+    allocation = _select_flat(demand, free, candidates)
+    if allocation is None or not demand.prefers_affinity or demand.needs_affinity or demand.whole_nodes:
+        return allocation
+    near = replace(demand, needs_affinity=True, max_nodes=len(allocation.shares))
+    same_weight = sum(group for group in free.layout.by_weight if group & allocation.node_mask)
+    return _select_flat(near, free, candidates & same_weight) or allocation
+
+
+def _viable_nodes(demand: Demand, free: FreeResources, candidates: int) -> int:
+    """Return the mask of candidates that meet the per-node minimums, or 0 if they are clearly too few."""
+    max_threads = free.layout.max_threads
+    mask = candidates & free.usable & free.nodes_with_cores(-(-demand.min_node_cpus // max_threads))
+    if demand.memory_per_node_mib:
+        mask &= free.nodes_with_memory(demand.memory_per_node_mib)
+    elif demand.memory_per_cpu_mib:
+        mask &= free.nodes_with_memory(demand.memory_per_cpu_mib * demand.min_node_cpus)
+    else:  # A job that is charged no memory still uses some.
+        mask &= free.nodes_with_memory(1) | free.layout.without_memory
+    for request in demand.gres:
+        mask &= free.nodes_with_gres(request, request.min_per_node(1, demand.sockets))
+    if demand.required & ~mask or not demand.min_nodes <= min(mask.bit_count(), demand.max_nodes):
+        return 0
+    if mask.bit_count() < demand.cpus and free.cores_in(mask) * min(demand.threads, max_threads) < demand.cpus:
+        return 0
+    return mask
+
+
+def _select_flat(demand: Demand, free: FreeResources, candidates: int) -> Allocation | None:
+    """Select nodes for exactly this demand without regard to topology, or return None."""
+    if not (mask := _viable_nodes(demand, free, candidates)):
+        return None
+    capacities = NodeCapacities(demand, free)
+    if demand.gres:
+        is_single = demand.target_nodes == 1 and demand.is_simple
+        if is_single and (index := capacities.best_fit(_lowest_weight_nodes(free, mask), demand.cpus)) is not None:
+            return capacities.allocate({index: capacities[index]})
+    elif demand.is_simple and free.layout.max_threads == 1:
+        if demand.cpus <= demand.min_node_cpus and demand.target_nodes == 1:
+            return _select_single_node(demand, free, mask, capacities)
+        chosen = _choose_nodes(demand, free, {}, mask, capacities)
+        return None if chosen is None else capacities.allocate(chosen)
+    for variant in features.variants(demand.features):
+        chosen = _choose_variant(demand, free, mask, variant, capacities)
+        if chosen is not None:
+            return capacities.allocate(chosen)
+    return None
+
+
+def fits_when_idle(demand: Demand, layout: NodeLayout, candidates: int) -> bool:
+    """Return whether a demand would fit on these nodes if they were idle, checking by type if possible."""
+    if demand.node_counts:
+        return any(fits_when_idle(variant, layout, candidates) for variant in _node_count_variants(demand))
+    variants = features.variants(demand.features)
+    if demand.required or demand.contiguous or demand.gres or len(variants) > 1 or variants[0].counts:
+        return select_nodes(demand, _idle_resources(layout).copy(), candidates) is not None
+    return any(has_enough_capacity(demand, layout, candidates & island) for island in layout.islands)
+
+
+def has_enough_capacity(demand: Demand, layout: NodeLayout, candidates: int) -> bool:
+    """Return whether these nodes, if idle, meet a demand's CPU and node counts, ignoring topology."""
+    slots, cpus, nodes = demand.max_nodes, demand.cpus, demand.min_nodes
+    by_type = ((node, type_mask & candidates) for node, type_mask in layout.node_types)
+    sizes = [(idle_capacity(demand, node), mask.bit_count()) for node, mask in by_type if mask]
+    for size, count in sorted(sizes, reverse=True):
+        if size < demand.min_node_cpus or slots <= 0:
+            break
+        taken = min(count, slots)
+        cpus, nodes, slots = cpus - taken * size, nodes - taken, slots - taken
+    return cpus <= 0 and nodes <= 0
+
+
+@lru_cache(maxsize=2)
+def _idle_resources(layout: NodeLayout) -> FreeResources:
+    return FreeResources.all_idle(layout)
+
+
+def _select_single_node(
+    demand: Demand, free: FreeResources, mask: int, capacities: NodeCapacities
+) -> Allocation | None:
+    """Allocate the whole job on the fullest node in the shortest run of lowest-weight nodes."""
+    index = capacities.best_fit(_shortest_run(_lowest_weight_nodes(free, mask)), demand.min_node_cpus)
+    return None if index is None else capacities.allocate({index: demand.min_node_cpus})
+
+
+def _lowest_weight_nodes(free: FreeResources, mask: int) -> int:
+    return next(mask & group for group in free.layout.by_weight if mask & group)
+
+
+def _shortest_run(mask: int) -> int:
+    """Return the mask of the first shortest run of set bits."""
+    starts = mask & ~(mask << 1)
+    if not starts & (starts - 1):
+        return mask
+    length = 1
+    while not (ended := starts & ~(mask >> length)):
+        length += 1
+    return ((1 << length) - 1) * (ended & -ended)
+
+
+def _choose_variant(
+    demand: Demand, free: FreeResources, mask: int, variant: features.Variant, capacities: NodeCapacities
+) -> dict[int, int] | None:
+    """Return {node index: capacity} in fill order for one feature variant, or None if it does not fit."""
+    if demand.required and not variant.counts and _required_nodes_suffice(demand, capacities):
+        mask &= demand.required
+    if variant.common is not None:
+        mask &= features.matching(variant.common, feature_masks(free.layout))
+    if demand.required & ~mask or mask.bit_count() < demand.min_nodes:
+        return None
+    indexes = [index for index in bit_indexes(mask) if capacities[index]]
+    needed, usable = int(demand.required), mask_of(indexes) if variant.counts else 0
+    for expression, count in variant.counts:
+        matching = usable & features.matching(expression, feature_masks(free.layout))
+        if matching.bit_count() < count:
+            return None
+        needed |= lowest_bits(matching, count)
+    required = set(bit_indexes(needed))
+    if not required.issubset(indexes) or len(indexes) < demand.min_nodes or len(required) > demand.max_nodes:
+        return None
+    first = {index: capacities[index] for index in sorted(required)}
+    others = mask_of(index for index in indexes if index not in required)
+    chosen = _choose_nodes(demand, free, dict(first), others, capacities)
+    if chosen is None or capacities.has_enough_gres(chosen):
+        return chosen
+    for extended in capacities.extend_for_gres(first, others):
+        if chosen := _choose_nodes(demand, free, extended, others & ~mask_of(extended), capacities):
+            return chosen
+    return None
+
+
+def _required_nodes_suffice(demand: Demand, capacities: NodeCapacities) -> bool:
+    """Return whether the job's required nodes alone satisfy its demand."""
+    required = {index: capacities[index] for index in bit_indexes(demand.required)}
+    is_enough = len(required) >= demand.target_nodes and _suffices(demand, required)
+    return is_enough and not demand.contiguous and capacities.has_enough_gres(required)
+
+
+def _choose_nodes(
+    demand: Demand, free: FreeResources, first: dict[int, int], others: int, capacities: NodeCapacities
+) -> dict[int, int] | None:
+    """Extend `first` with other nodes until the demand is met. Return {index: capacity}, or None."""
+    if demand.least_loaded:
+        return _choose_least_loaded(demand, free, first, others, capacities)
+    if demand.contiguous:
+        return _choose_contiguous(demand, first, {index: capacities[index] for index in bit_indexes(others)})
+    chosen = _fill_best_fit(demand, free, dict(first), others, capacities)
+    if _suffices(demand, chosen):
+        return chosen
+    if demand.max_nodes >= UNLIMITED:
+        return None
+    in_order = [index for group in free.layout.by_weight for index in bit_indexes(others & group)]
+    chosen = _fill_looking_ahead(demand, dict(first), {index: capacities[index] for index in in_order})
+    return chosen if _suffices(demand, chosen) else None
+
+
+def _choose_least_loaded(
+    demand: Demand, free: FreeResources, chosen: dict[int, int], others: int, capacities: NodeCapacities
+) -> dict[int, int] | None:
+    """Add nodes by weight and then by most free CPUs until the demand is met, or return None."""
+    cpus, nodes = demand.cpus - sum(chosen.values()), demand.target_nodes - len(chosen)
+    for group in free.layout.by_weight:
+        for index in sorted(bit_indexes(others & group), key=lambda index: -free.core_counts[index]):
+            if (cpus <= 0 and nodes <= 0) or len(chosen) >= demand.max_nodes:
+                break
+            if capacities[index]:
+                chosen[index] = capacities[index]
+                cpus, nodes = cpus - capacities[index], nodes - 1
+    return chosen if _suffices(demand, chosen) else None
+
+
+def _suffices(demand: Demand, chosen: dict[int, int]) -> bool:
+    """Return whether the chosen nodes are an allowed number and have enough CPUs."""
+    return demand.min_nodes <= len(chosen) <= demand.max_nodes and sum(chosen.values()) >= demand.cpus
+
+
+def _fill_best_fit(
+    demand: Demand, free: FreeResources, chosen: dict[int, int], others: int, capacities: NodeCapacities
+) -> dict[int, int]:
+    """Add nodes by weight and then by best-fitting run, until the demand is met or no nodes remain."""
+    cpus = demand.cpus - sum(chosen.values())
+    nodes = demand.target_nodes - len(chosen)
+    for group in free.layout.by_weight:
+        for index in _adjacent_to_required(demand.required & group, others & group) if demand.required & group else ():
+            if cpus > 0 or nodes > 0:
+                chosen[index] = capacities[index]
+                cpus, nodes, others = cpus - capacities[index], nodes - 1, others ^ 1 << index
+        runs = _consecutive_runs(others & group) if cpus > 0 or nodes > 0 else []
+        ranked: list[tuple[int, int, range]] = []
+        while runs and (cpus > 0 or nodes > 0):
+            best = None
+            if not ranked or ranked[-1][0] >= cpus:
+                best = _smallest_sufficient(runs, capacities, cpus, nodes)
+            if best is None:
+                if not ranked:
+                    ranked = sorted([(sum(map(capacities.__getitem__, run)), -run.start, run) for run in runs])
+                    runs = [entry[2] for entry in ranked]
+                best = ranked.pop()[2]
+                runs.pop()
+            for index in _take_from_run(best, capacities, cpus, nodes):
+                chosen[index] = capacities[index]
+                cpus -= capacities[index]
+                nodes -= 1
+    return chosen
+
+
+def _adjacent_to_required(required: int, others: int) -> list[int]:
+    """Return the other nodes in the run of the first required node: those above it, then those below."""
+    first = (required & -required).bit_length() - 1
+    run = next(span for span in _consecutive_runs(required | others) if first in span)
+    return [index for index in (*range(first, run.stop), *range(first, run.start - 1, -1)) if others >> index & 1]
+
+
+def _consecutive_runs(mask: int) -> list[range]:
+    """Return the index ranges of consecutive nodes in a mask."""
+    runs = []
+    start = 0
+    while mask:
+        gap = (mask & -mask).bit_length() - 1
+        mask >>= gap
+        length = (~mask & (mask + 1)).bit_length() - 1
+        start += gap
+        runs.append(range(start, start + length))
+        mask >>= length
+        start += length
+    return runs
+
+
+def _smallest_sufficient(runs: list[range], capacities: NodeCapacities, cpus: int, nodes: int) -> range | None:
+    """Return the shortest run with enough nodes and CPUs, or None."""
+    for run in sorted(runs, key=len):
+        if len(run) < nodes or len(run) * capacities.largest < cpus:
+            continue
+        remaining = cpus
+        for index in run:
+            remaining -= capacities[index]
+            if remaining <= 0:
+                return run
+    return None
+
+
+def _take_from_run(run: range, capacities: NodeCapacities, cpus: int, nodes: int) -> list[int]:
+    """Return the nodes to take from a run in order, skipping ahead to one that can hold all the rest."""
+    may_fit_one = nodes <= 1 and 0 < cpus <= capacities.largest
+    if may_fit_one and (single := capacities.best_fit((1 << run.stop) - (1 << run.start), cpus)) is not None:
+        return [single]
+    taken: list[int] = []
+    for index in run:
+        if cpus <= 0 and nodes <= 0:
+            break
+        if nodes <= 1 and capacities[index] < cpus <= capacities.largest:
+            enough = (other for other in range(index + 1, run.stop) if capacities[other] >= cpus)
+            index = next(enough, index)
+        taken.append(index)
+        cpus -= capacities[index]
+        nodes -= 1
+    return taken
+
+
+def _fill_looking_ahead(demand: Demand, chosen: dict[int, int], others: dict[int, int]) -> dict[int, int]:
+    """Add nodes in order of preference, skipping any that would leave too few CPUs within the node count."""
+    later = sorted(others.values())
+    target = min(demand.target_nodes, demand.max_nodes, len(chosen) + len(others))
+    cpus = demand.cpus - sum(chosen.values())
+    for index, capacity in others.items():
+        slots = target - len(chosen)
+        if slots <= 0:
+            break
+        del later[bisect_left(later, capacity)]
+        if capacity + sum(later[len(later) - slots + 1 :]) * (slots > 1) >= cpus and len(later) >= slots - 1:
+            chosen[index] = capacity
+            cpus -= capacity
+    return chosen
+
+
+def _choose_contiguous(demand: Demand, first: dict[int, int], others: dict[int, int]) -> dict[int, int] | None:
+    """Return sufficient consecutive nodes that include all required ones, from the shortest run, or None."""
+    capacities = {**first, **others}
+    for run in sorted(_consecutive_runs(mask_of(capacities)), key=len):
+        if all(index in run for index in first):
+            window = _contiguous_window(demand, run, [capacities[index] for index in run], sorted(first))
+            if window is not None:
+                return {index: capacities[index] for index in window}
+    return None
+
+
+def _contiguous_window(demand: Demand, run: range, cpus: list[int], required: list[int]) -> range | None:
+    """Return the first subrange of a run that meets the demand and has the required nodes, or None."""
+    prefix_sums = [0, *accumulate(cpus)]
+    for offset, start in enumerate(range(run.start, required[0] + 1) if required else run):
+        enough = bisect_left(prefix_sums, prefix_sums[offset] + demand.cpus, offset + 1)
+        if enough == len(prefix_sums) or run.stop - start < demand.min_nodes:
+            break
+        stop = min(run.stop, max(run.start + enough, start + demand.target_nodes, demand.required.bit_length()))
+        if stop - start <= demand.max_nodes and (not required or required[-1] < stop):
+            return range(start, stop)
+    return None

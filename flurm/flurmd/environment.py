@@ -1,0 +1,53 @@
+"""The dependencies shared by flurmd's actors, available as `self.system.env`."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import TypeAlias
+
+from flurm.flurmd.controllers import ControllerClient
+from flurm.flurmd.health_and_reboot import NodeMaintenance
+from flurm.flurmd.settings import FlurmdSettings
+from flurm.flurmd.slow_requests import SlowRequestPool
+from flurm.flurmd.step_completion_tree import StepCompletionTree
+from flurm.flurmd.x11 import X11Displays
+from flurm.net.server.listener import Listener
+from flurm.otp import Environment, SystemPort
+from protocol.auth import Authenticator
+from protocol.messages import ConfigResponse
+
+__all__ = ["NodeEnvironment", "NodeSystem"]
+
+
+class NodeEnvironment(Environment):
+    """The settings and services shared by all actors of one flurmd."""
+
+    settings: FlurmdSettings
+    """The current configuration."""
+    authority: Authenticator
+    """Authenticates requests and holds the keys that sign job credentials."""
+    listener: Listener
+    """Accepts connections from controllers and users."""
+    slow_requests: SlowRequestPool
+    """The pool for slow requests, which must not occupy a handler."""
+    srun_launches: SlowRequestPool
+    """A separate pool for srun's task launches."""
+    job_requests: SlowRequestPool
+    """The pool for job launches and terminations that are waiting for a slow spool or user database."""
+    job_request_slots: threading.Semaphore
+    """Held by a handler that serves such a request itself, so that one stays free for pings."""
+    controllers: ControllerClient
+    completion_tree: StepCompletionTree
+    displays: X11Displays
+    maintenance: NodeMaintenance
+    """Runs HealthCheckProgram and RebootProgram."""
+    started_s: int
+    shutdown: Callable[[], None]
+    """Requests that the daemon stop."""
+    reconfigure: Callable[[ConfigResponse | None], None]
+    """Reloads the configuration, using any files that a controller has sent."""
+
+
+NodeSystem: TypeAlias = SystemPort[NodeEnvironment]
+"""flurmd's actor system as seen by its actors."""

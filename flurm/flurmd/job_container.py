@@ -1,0 +1,60 @@
+"""The configuration of private job directories: JobContainerType or NamespaceType, and job_container.conf."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from flurm.config.errors import ConfigError
+from flurm.config.records import Config
+from flurm.config.slurmconf import Setting, parse_file
+from flurm.config.slurmconf.companions import JOB_CONTAINER_CONF
+from flurm.node.gres.conf import expand_setting
+
+__all__ = ["private_dir_bases"]
+
+_SHARED_MEMORY = "/dev/shm"  # noqa: S108  # Private to the job.
+_DEFAULT_DIRS = f"/tmp,{_SHARED_MEMORY}"  # noqa: S108  # Private to the job.
+
+
+def private_dir_bases(config: Config, conf_dir: str, node: str, host: str) -> dict[str, str]:
+    """Return the base directory that stores each private mount point on this node. Raises ConfigError.
+
+    The base is BasePath, or the mount point itself if there is none.
+    """
+    if not (config.namespace_type or config.job_container_type or "").endswith("tmpfs"):
+        return {}
+    path, values = Path(conf_dir, JOB_CONTAINER_CONF.file), dict[str, str]()
+    if path.exists():
+        parsed = parse_file(str(path), JOB_CONTAINER_CONF).require_valid()
+        lines = parsed.records.get("NodeName", ())
+        node_settings = [entry.settings for entry in lines if node in expand_setting(entry.name)]
+        values = {
+            key: entry.value
+            for settings in (parsed.effective_settings(), *node_settings)
+            for key, entry in settings.items()
+        }
+        if not node_settings and "BasePath" not in values and any(_has_base_path(entry.settings) for entry in lines):
+            return {}  # The file applies only to other nodes.
+    base = values.get("BasePath", "").replace("%n", node).replace("%h", host)
+    dir_names = [] if base.lower() == "none" else values.get("Dirs", _DEFAULT_DIRS).split(",")
+    directories = [os.path.normpath(entry) for entry in dir_names if entry]
+    if directories and base and values.get("AutoBasePath", "").lower() in ("yes", "true", "1"):
+        try:
+            Path(base).mkdir(0o755, parents=True, exist_ok=True)
+        except OSError as error:
+            raise ConfigError(str(error.strerror), file=str(path), key="BasePath", value=base) from error
+    for entry in directories:
+        if Path(config.node_spool_dir(node, host)).is_relative_to(entry):
+            raise ConfigError(
+                "this directory contains the spool directory, which a private mount would hide from jobs",
+                file=str(path),
+                key="Dirs",
+                value=entry,
+            )
+    return {entry: base if base and entry != _SHARED_MEMORY else entry for entry in directories}
+
+
+def _has_base_path(settings: Mapping[str, Setting]) -> bool:
+    return "BasePath" in settings and settings["BasePath"].value.lower() != "none"

@@ -1,0 +1,53 @@
+"""The handler for `flurm logs` requests for a chunk of a job's output (`protocol.job_output`).
+
+The job's owner may make them. A request names no path, and the file is read with the owner's permissions.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flurm.flurmd.environment import NodeSystem
+from flurm.flurmd.rpc_exchange import DeferredResponse, Response, rc_response
+from flurm.flurmd.user_file_ops import request_file_op
+from flurm.node import usage_history
+from flurm.node.output_records import load_paths, opened_file, stale_before_ns
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.job_output import JobOutputRequest
+from protocol.messages.launch import ForwardData
+
+__all__ = ["output_owner", "read_output"]
+
+
+def output_owner(request: JobOutputRequest, system: NodeSystem) -> int | None:
+    """Return the UID that owns the requested output, or None if the job has not run here."""
+    paths = load_paths(Path(system.env.settings.spool_dir), request.job_id)
+    return None if paths is None else int(paths["uid"])
+
+
+def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | DeferredResponse:
+    """Respond with a chunk of a job's output, read in the background, or with its usage history."""
+    spool_dir = Path(system.env.settings.spool_dir)
+    if request.stream == "usage":
+        lines = usage_history.read_usage_history(spool_dir, request.job_id)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(lines), lines))
+    paths = load_paths(spool_dir, request.job_id)
+    if paths is None:
+        return rc_response(Errno.ESLURM_INVALID_JOB_ID)
+
+    def read_as_owner() -> Response:
+        """Read the requested chunk as the job's owner and return the response."""
+        operation = {"do": "read", "path": paths[request.stream], "offset": request.offset}
+        operation |= {
+            "opened": opened_file(spool_dir, paths, request.stream),
+            "for_third_party": request.for_third_party,
+        }
+        error_number, data = request_file_op(
+            paths | operation | {"stale_before_ns": stale_before_ns(spool_dir, paths)}, system
+        )
+        if error_number:
+            return rc_response(error_number)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(paths[request.stream], len(data), data))
+
+    return DeferredResponse(read_as_owner, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))

@@ -1,0 +1,81 @@
+"""REQUEST_REATTACH_TASKS: attaching sattach to a running step alongside its srun.
+
+The stepd connects to sattach for I/O. The address on which sattach listens for task exits is stored in the spool.
+"""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from flurm.flurmd import messages as m
+from flurm.flurmd.environment import NodeSystem
+from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange
+from flurm.flurmd.srun_launch import srun_host
+from flurm.node import spool
+from flurm.node.launch.spec import StepKey
+from flurm.node.launch.srun_plan import sattach_io_init
+from flurm.node.stepd.streams import MAX_ATTACHED
+from protocol.constants import MessageType
+from protocol.credential import get_io_key
+from protocol.errno import Errno
+from protocol.messages.launch import ReattachTasks, ReattachTasksResponse
+from protocol.stdio import MAX_INIT_BYTES
+
+__all__ = ["attach", "attached_clients", "sattach_error_response"]
+
+ATTACHED = "attached"
+
+log = structlog.get_logger(__name__)
+
+
+def attach(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Connect a step's I/O to sattach and reply with the tasks that are still running."""
+    record: ReattachTasks = exchange.record
+    settings, step, version = system.env.settings, record.step_id, exchange.frame.version
+    keys: tuple[StepKey, ...] = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
+    key = max((key for key in keys if (key.job_id, key.step_id) == (step.job_id, step.step_id)), default=StepKey(0))
+    directory = Path(settings.spool_dir) / key.name
+    secret = get_io_key(record.slurm_cred) if record.io_key is None else record.io_key  # 24.11 sends an empty key.
+    plan = spool.read_record(directory, spool.PLAN) or {}
+    pids: dict[int, int] = {}
+    if "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT_BYTES:
+        host = srun_host(exchange)
+        io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
+        client = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
+        try:
+            spool.write_record(directory, ATTACHED, {"who": [*attached_clients(directory), client][-MAX_ATTACHED:]})
+        except FileNotFoundError:  # The step has ended meanwhile.
+            return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
+        except OSError as error:  # sattach would never learn that the tasks have exited.
+            log.warning(
+                "cannot record the sattach connection in the spool directory; refusing it",
+                step=key.name,
+                reason=str(error),
+            )
+            can_report_errno = error.errno != errno.EPERM  # EPERM is reserved for unauthorized users.
+            return sattach_error_response((can_report_errno and error.errno) or errno.EIO, system)
+        pids = system.call(
+            m.STEPS, m.Attach(key, (host, io_port), sattach_io_init(plan, version, secret)), CALL_TIMEOUT_S
+        )
+    if not pids:
+        return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
+    response = ReattachTasksResponse(
+        settings.node_name, 0, len(pids), list(pids), list(pids.values()), plan["argv"][:1] * len(pids)
+    )
+    return Response(MessageType.RESPONSE_REATTACH_TASKS, response)
+
+
+def sattach_error_response(error_code: int, system: NodeSystem) -> Response:
+    """Return an error as RESPONSE_REATTACH_TASKS, because sattach does not accept a bare return code."""
+    return Response(
+        MessageType.RESPONSE_REATTACH_TASKS, ReattachTasksResponse(system.env.settings.node_name, int(error_code))
+    )
+
+
+def attached_clients(directory: Path) -> list[dict[str, Any]]:
+    """Return the addresses of the sattach clients that most recently attached to a spooled step."""
+    return list((spool.read_record(directory, ATTACHED) or {}).get("who", ()))

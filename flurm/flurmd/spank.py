@@ -1,0 +1,49 @@
+"""Loading of the site's SPANK plugins into flurmd's settings, at startup and on reconfigure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import structlog
+
+from flurm.config import Config
+from flurm.config.plugstack import read_plugstack
+from flurm.flurmd.settings import FlurmdSettings
+from flurm.node.prolog_epilog import SPANK_MARKER
+from flurm.node.spank.daemon_side import SlurmdPlugins, check_plugins_load
+from flurm.node.spank.library import DEBUG, INFO
+
+__all__ = ["check_plugins", "load_plugins"]
+
+log = structlog.get_logger(__name__)
+
+
+def load_plugins(settings: FlurmdSettings, config: Config, slurmd_plugins: SlurmdPlugins) -> FlurmdSettings:
+    """Load plugstack.conf into `slurmd_plugins` and return the updated settings. Raises ConfigError."""
+    plugins, errors = read_plugstack(config)
+    for text in errors:
+        log.error(text)
+    programs, stack = settings.programs, _stack_settings(plugins, settings, config)
+    slurmd_plugins.reload(stack)
+    programs = msgspec.structs.replace(
+        programs,
+        spank=stack,
+        prolog=(SPANK_MARKER,) * ("job_prolog" in slurmd_plugins.hooks) + programs.prolog,
+        epilog=(SPANK_MARKER,) * ("job_epilog" in slurmd_plugins.hooks) + programs.epilog,
+    )
+    return msgspec.structs.replace(settings, programs=programs)
+
+
+def check_plugins(settings: FlurmdSettings, config: Config) -> None:
+    """Raise ConfigError if a required plugin cannot be loaded.
+
+    No hook is called, because another flurmd's plugins may still be active.
+    """
+    if stack := _stack_settings(read_plugstack(config).plugins, settings, config):
+        check_plugins_load(stack)
+
+
+def _stack_settings(plugins: list[dict[str, Any]], settings: FlurmdSettings, config: Config) -> dict[str, Any]:
+    level = DEBUG if config.log_level == "debug" else INFO
+    return {"plugins": plugins, "slurm_conf": settings.programs.slurm_conf, "level": level} if plugins else {}

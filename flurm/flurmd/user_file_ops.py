@@ -1,0 +1,35 @@
+"""flurmd's side of `flurm.node.user_file_ops`, which reads and writes files in a child running as the user."""
+
+from __future__ import annotations
+
+import errno
+import json
+import socket
+
+from flurm.flurmd import messages as m
+from flurm.flurmd.environment import NodeSystem
+from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S
+from flurm.node.user_file_ops import TIMEOUT_S
+from flurm.portable.files import open_anonymous_file
+
+__all__ = ["request_file_op"]
+
+
+def request_file_op(request: dict[str, object], system: NodeSystem, block: bytes = b"") -> tuple[int, bytes]:
+    """Run a file operation as the user through the zygote, wait for it, and return (errno, data read)."""
+    reply_socket, child_end = socket.socketpair()
+    with open_anonymous_file() as file, reply_socket, child_end:
+        file.write(block)
+        was_sent = system.call(
+            m.STEPS, m.SendToZygote(json.dumps(request), (file.fileno(), child_end.fileno())), CALL_TIMEOUT_S
+        )
+        child_end.close()
+        if not was_sent:
+            return errno.EAGAIN, b""
+        reply_socket.settimeout(TIMEOUT_S)
+        try:
+            error_number = int(reply_socket.recv(16) or errno.EIO)
+        except TimeoutError:
+            return errno.ETIMEDOUT, b""
+        file.seek(len(block))
+        return error_number, file.read()

@@ -1,5 +1,0 @@
-"""Migration from a running slurmctld (`flurm import`).
-
-Start with `fetch`, which sends all the RPCs. `spool` reads job environments, which no RPC returns, from
-StateSaveLocation. `convert` turns this data into a cluster, and `flurm.storage.founding` writes the state.
-"""

@@ -1,0 +1,5 @@
+"""Migration from a running slurmctld (`flurm import`).
+
+Start with `fetch`, which sends all the RPCs. `spool` reads job environments, which no RPC returns, from
+StateSaveLocation. `convert` turns this data into a cluster, and `flurm.storage.bootstrap` writes the state.
+"""

@@ -1,0 +1,28 @@
+"""The mutable state of an import in progress."""
+
+from __future__ import annotations
+
+import hashlib
+
+from flurm.core.records.cluster import Cluster
+from flurm.migrate.convert.snapshot import ImportNote
+
+__all__ = ["ImportBuilder"]
+
+
+class ImportBuilder:
+    """The cluster under construction and its report. `ImportResult` documents the fields."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.blobs: dict[str, bytes] = {}
+        self.runtime_changes: list[str] = []
+        self.differences: list[ImportNote] = []
+        self.skipped: list[ImportNote] = []
+        self.partial_job_count = 0
+
+    def add_blob(self, content: bytes) -> str:
+        """Store a script or environment and return its digest."""
+        digest = hashlib.sha256(content).hexdigest()
+        self.blobs[digest] = content
+        return digest

@@ -1,0 +1,165 @@
+"""HTTP servers, each with one application, one socket, and its own thread, event loop and workers.
+
+Overloading one server does not affect the others. A request's claims about its origin are never trusted. On Unix
+sockets the kernel identifies the client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pwd
+import socket
+import threading
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+import uvicorn
+from starlette.responses import JSONResponse
+from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from flurm.net.server.peer_credentials import peer_credentials
+from flurm.util.threads import adopt_library_threads, background_thread
+
+__all__ = [
+    "PEER",
+    "ControlSocketConnection",
+    "HttpServer",
+    "HttpServerGroup",
+    "LimitedHttpConnection",
+    "UserSocketConnection",
+    "start_http_server",
+]
+
+MAX_CONNECTIONS = 256
+BACKLOG = 128
+GRACE_S = 1
+"""How long in-flight requests get when a server stops."""
+STOP_TIMEOUT_S = 3.0
+ROOT_UID = 0
+PEER = "peer"
+"""The request state key for the peer credentials of a request on the users' socket."""
+
+
+class LimitedHttpConnection(H11Protocol):
+    """An HTTP connection that evicts the oldest one beyond MAX_CONNECTIONS, so idle clients cannot block others."""
+
+    connected_s: float
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self.connected_s = self.loop.time()
+        super().connection_made(transport)
+        if len(self.connections) > MAX_CONNECTIONS:
+            oldest: Any = min(self.connections, key=lambda connection: connection.came_s)  # type: ignore[union-attr]
+            self.connections.discard(oldest)
+            oldest.transport.abort()
+
+
+class UserSocketConnection(LimitedHttpConnection):
+    """A connection to the users' socket, which attaches the peer's credentials to each request."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self.app_state = {PEER: peer_credentials(transport.get_extra_info("socket"))}
+        super().connection_made(transport)
+
+
+class ControlSocketConnection(LimitedHttpConnection):
+    """A control socket connection, restricted to root and the controller's user regardless of the file mode."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        owner, application = os.geteuid(), self.app
+        self.app = _forbidden_app(owner)
+        super().connection_made(transport)
+        if peer_credentials(transport.get_extra_info("socket")).uid in (ROOT_UID, owner):
+            self.app = application
+
+
+class HttpServer(NamedTuple):
+    """A running uvicorn server with its thread and listening sockets."""
+
+    server: uvicorn.Server
+    thread: threading.Thread
+    sockets: list[socket.socket]
+
+
+def start_http_server(
+    application: Any, listening: socket.socket, connection: type[LimitedHttpConnection]
+) -> HttpServer:
+    """Serve an application on an already bound socket, in a new thread."""
+    config = uvicorn.Config(
+        application,
+        http=connection,
+        loop="asyncio",
+        ws="none",
+        lifespan="off",
+        log_config=None,
+        access_log=False,
+        proxy_headers=False,
+        server_header=False,
+        backlog=BACKLOG,
+        limit_concurrency=MAX_CONNECTIONS + 1,  # Also limits requests, which can outlive their connections.
+    )
+    server = uvicorn.Server(config)
+    thread = background_thread("serves HTTP", lambda: server.run([listening]))
+    adopt_library_threads("AnyIO worker thread", "answers HTTP requests")
+    thread.start()
+    return HttpServer(server, thread, [listening])
+
+
+class HttpServerGroup:
+    """HTTP servers that are stopped together."""
+
+    def __init__(self, servers: Iterable[HttpServer]) -> None:
+        self._servers = tuple(servers)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether shutdown was requested, in which case streaming responses should end."""
+        return any(http_server.server.should_exit for http_server in self._servers)
+
+    @property
+    def sockets(self) -> list[socket.socket]:
+        """The listening sockets of all servers."""
+        return [sock for http_server in self._servers for sock in http_server.sockets]
+
+    def drain(self) -> None:
+        """Stop accepting connections, and exit once in-flight requests finish, with no time limit."""
+        for http_server in self._servers:
+            http_server.server.config.timeout_graceful_shutdown = None
+            if http_server.server.started:
+                loop = http_server.server.servers[0].get_loop()
+                asyncio.run_coroutine_threadsafe(_drain_server(http_server.server), loop)
+            else:
+                http_server.server.should_exit = True
+
+    def stop(self) -> None:
+        """Stop the servers and close their listening sockets."""
+        for http_server in self._servers:
+            http_server.server.config.timeout_graceful_shutdown = GRACE_S
+            http_server.server.should_exit = True
+        for http_server in self._servers:
+            http_server.thread.join(STOP_TIMEOUT_S)
+            for sock in http_server.sockets:
+                sock.close()
+
+
+async def _drain_server(server: uvicorn.Server) -> None:
+    """Stop a server while still serving clients that have just connected.
+
+    asyncio loses a connection that it accepts at the moment the listener closes, so closing comes last.
+    """
+    loop = asyncio.get_running_loop()
+    for listener in server.servers:
+        for sock in listener.sockets:
+            loop.remove_reader(sock)
+    await asyncio.sleep(GRACE_S)
+    server.should_exit = True
+
+
+def _forbidden_app(owner: int) -> Any:
+    """Return an ASGI application that responds with 403 and names the users allowed on the control socket."""
+    try:
+        name = pwd.getpwuid(owner).pw_name
+    except KeyError:
+        name = f"user {owner}"
+    return JSONResponse({"error": f"only root and {name} may use the control socket"}, status_code=403)

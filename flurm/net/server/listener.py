@@ -1,0 +1,353 @@
+"""Listening sockets shared by many connection handlers.
+
+Each handler polls the sockets itself. The kernel wakes one per new connection, which accepts, reads and serves the
+request without passing it between threads. A connection is handed to the `PartialRequestWatcher` if its frame is
+incomplete after `INLINE_READ_TIMEOUT_S`, or immediately if no other handler is idle. A handler is woken when the frame
+is complete. If all requests together exceed `max_request_memory` bytes, the largest one's connection is closed.
+
+flurmd and flurmdbd work this way. The controller's handlers have no threads of their own and use
+`flurm.controller.rpc.acceptor`.
+
+The listener belongs to the application. When handlers crash or the protocol supervision tree restarts, the sockets stay
+open and clients wait in the backlog.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import threading
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+import structlog
+
+from flurm.controller.rpc.forwarding import ForwardedConnection, ForwardedRequest
+from flurm.net.server.partial_requests import (
+    DROP_REASONS,
+    MEMORY,
+    OVERSIZED,
+    TRUNCATED,
+    PartialRequest,
+    PartialRequestWatcher,
+)
+from flurm.net.server.request_memory import MemoryAccount, RequestMemory, largest_account
+from flurm.net.server.sockets import accept_connection, bind_sockets, recv_available
+from flurm.portable.polling import POLL_EXCLUSIVE, Poller, WakeupFd, create_poller
+from flurm.portable.sockets import drop_new_connections
+from protocol.errors import DecodeError
+
+if TYPE_CHECKING:
+    from flurm.controller.rpc.exchange import RpcRequest
+
+BACKLOG = 4096
+MIN_READ_BYTES = 65_536
+MAX_READ_BYTES = 1 << 20
+IDLE_TIMEOUT_S = 60.0
+INLINE_READ_TIMEOUT_S = 0.02
+DRAIN_POLL_S = 0.005
+
+log = structlog.get_logger(__name__)
+
+
+class IncomingRequest(NamedTuple):
+    """A complete request frame and the connection to reply on."""
+
+    connection: Any
+    """The client's socket, or a `ForwardedConnection` back to the forwarding controller."""
+    peer: tuple[str, int]
+    data: bytes
+    account: MemoryAccount
+    forwarded: ForwardedRequest | None = None
+    """Set if another controller forwarded the request."""
+    rpc_request: RpcRequest | None = None
+    """The authenticated request, if it comes back from its user's queue (request_shares.py)."""
+
+
+class ListenerStats(msgspec.Struct):
+    """Counts of a listener's accepted connections, complete frames and dropped connections."""
+
+    accepted: int = 0
+    frames: int = 0
+    dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROP_REASONS, 0))
+    """Connections closed without a complete request, by reason."""
+
+
+class Listener:
+    """A TCP listener on `ports` consecutive ports that hands complete request frames to handlers.
+
+    Until `open` is called, clients wait in the backlog. If `waits` is false they are refused instead, and try another
+    controller.
+    """
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        *,
+        ports: int = 1,
+        in_each_family: bool = False,
+        max_message: int,
+        max_connections: int = 8192,
+        max_memory: int = 1 << 30,
+        idle_s: float = IDLE_TIMEOUT_S,
+        waits: bool = True,
+    ) -> None:
+        self.counters = ListenerStats()
+        self.memory = RequestMemory(max_memory)
+        self.max_message = max_message
+        self._idle_handlers = 0
+        self._closed = self._draining = False
+        self._open = threading.Event()
+        sockets = bind_sockets(host, range(port, port + ports), in_each_family=in_each_family)
+        self._sockets = {sock.fileno(): sock for sock in sockets}
+        self._is_listening = False
+        if waits:
+            self._listen()
+        self.address: tuple[str, int] = next(iter(self._sockets.values())).getsockname()[:2]
+        self._ready: deque[IncomingRequest] = deque()
+        self._ready_signal = WakeupFd()
+        self._local = threading.local()
+        self._watcher = self._make_watcher(max_connections, idle_s)
+
+    def _make_watcher(self, max_connections: int, idle_s: float) -> PartialRequestWatcher:
+        return PartialRequestWatcher(self, max_connections, idle_s)
+
+    def _update_accepting(self) -> None:
+        """Let a subclass react when the listener starts or stops accepting. The sockets are still listening."""
+
+    def open(self) -> None:
+        """Start handing out requests, or resume after `refuse`."""
+        if not (self._open.is_set() or self._draining):
+            self._listen()
+            self._open.set()
+            self._update_accepting()
+
+    def _listen(self) -> None:
+        self._is_listening = True
+        for sock in self._sockets.values():
+            sock.listen(BACKLOG)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the listener is serving clients."""
+        return self._open.is_set()
+
+    def refuse(self) -> bool:
+        """Make the kernel refuse new connections until `open`, so that clients fail over immediately.
+
+        The ports stay bound and existing connections are served. Return False if clients were already being refused.
+        """
+        if not self._is_listening or self._draining:
+            return False
+        self._is_listening = False
+        self._open.clear()
+        self._update_accepting()
+        for sock in self._sockets.values():
+            sock.shutdown(socket.SHUT_RDWR)
+        return True
+
+    def drain(self, timeout_s: float) -> bool:
+        """Stop accepting permanently, and wait until the connected clients have been answered.
+
+        New clients are refused and try another controller. Connections that send nothing are not waited for. Return
+        False if some are unanswered after `timeout_s`.
+        """
+        self._draining = True
+        self._update_accepting()
+        for sock in self._sockets.values():
+            self._accept_backlog(sock)  # Drain first, to shorten the time in which new clients are ignored.
+            drop_new_connections(sock)
+            self._accept_backlog(sock)
+            sock.close()  # This also removes it from every thread's epoll.
+        start_s = time.monotonic()
+        while (elapsed_s := time.monotonic() - start_s) < 2 * INLINE_READ_TIMEOUT_S or self._has_pending_clients():
+            if elapsed_s > timeout_s:
+                return False
+            time.sleep(DRAIN_POLL_S)
+        return True
+
+    def _has_pending_clients(self) -> bool:
+        """Return whether any request is buffered, or a client has just connected and not yet sent anything."""
+        return self.memory.used_bytes > 0 or self._watcher.has_new_connections()
+
+    def _accept_backlog(self, listening: socket.socket) -> None:
+        """Accept the connections in a socket's backlog and hand them to the watcher."""
+        for _ in range(BACKLOG):
+            try:
+                connection, peer = accept_connection(listening)
+            except OSError:
+                return
+            self.counters.accepted += 1
+            self._watcher.add(PartialRequest(connection, peer, self.max_message))
+
+    def partial_count(self) -> int:
+        """Return the number of connections whose request is incomplete."""
+        return len(self._watcher.partials)
+
+    def next(self, timeout_s: float) -> IncomingRequest | None:
+        """Return the next complete request, or None on timeout."""
+        if not self._open.wait(timeout_s):
+            return None
+        deadline_s = time.monotonic() + timeout_s
+        while not self._closed:
+            self._idle_handlers += 1
+            try:
+                events = self._thread_poller().poll(max(0.0, deadline_s - time.monotonic()))
+            finally:
+                self._idle_handlers -= 1
+            for fd in self._fair_order([fd for fd, _ in events]):
+                incoming = (
+                    self._take_completed() if fd == self._ready_signal.fileno() else self._accept(self._sockets[fd])
+                )
+                if incoming is not None:
+                    self._local.last = fd
+                    return incoming
+            if time.monotonic() >= deadline_s:
+                break
+        return None
+
+    def close(self) -> None:
+        """Stop listening and drop incomplete requests. A waiting handler notices within its timeout."""
+        self._closed = True
+        self._update_accepting()
+        self._watcher.close()
+        for sock in self._sockets.values():
+            sock.close()
+
+    def on_frame_complete(self, partial: PartialRequest, frame: bytes) -> None:
+        """Queue the completed frame of a watched connection and wake one handler."""
+        self.counters.frames += 1
+        self.enqueue(IncomingRequest(partial.socket, partial.peer, frame, partial))
+
+    def enqueue_forwarded(self, connection: ForwardedConnection) -> None:
+        """Queue a request that another controller forwarded and wake one handler."""
+        request, account = connection.request, MemoryAccount()
+        self.counters.frames += 1
+        self.memory.add(account, len(request.data))
+        self.enqueue(IncomingRequest(connection, request.peer, request.data, account, request))
+
+    def enqueue(self, incoming: IncomingRequest) -> None:
+        """Queue a complete request and wake one handler."""
+        self._ready.append(incoming)
+        self._ready_signal.notify()
+
+    def _thread_poller(self) -> Poller:
+        """Return this thread's poller, registered so that the kernel wakes one thread per event."""
+        thread_poller: Poller | None = getattr(self._local, "epoll", None)
+        if thread_poller is None:
+            thread_poller = self._local.epoll = create_poller()
+            for source in (*self._sockets.values(), self._ready_signal):
+                with contextlib.suppress(ValueError):  # The sockets are already closed during a drain.
+                    thread_poller.register(source, POLL_EXCLUSIVE)
+        return thread_poller
+
+    def _fair_order(self, ready: list[int]) -> list[int]:
+        """Order ready descriptors so that the one this thread served last comes last.
+
+        The kernel keeps listing the same descriptor first, which would starve the others under load.
+        """
+        last = getattr(self._local, "last", None)
+        return sorted(ready, key=lambda fd: fd == last)
+
+    def _take_completed(self) -> IncomingRequest | None:
+        return self._ready.popleft() if self._ready_signal.consume() else None
+
+    def _accept(self, listening: socket.socket) -> IncomingRequest | None:
+        """Accept one connection and return its request if it is complete, otherwise None.
+
+        Waits briefly for the request only if another handler is idle to take the next connection.
+        """
+        try:
+            connection, peer = accept_connection(listening)
+        except (BlockingIOError, InterruptedError):
+            return None
+        except OSError as error:
+            if not (self._closed or self._draining) and self._open.is_set():
+                log.warning("cannot accept a client connection", reason=str(error))
+                self._watcher.drop_oldest()
+            return None
+        self.counters.accepted += 1
+        partial = PartialRequest(connection, peer, self.max_message)
+        frame = self.read(partial, INLINE_READ_TIMEOUT_S if self._idle_handlers else 0.0)
+        if frame is None:
+            return None
+        self.counters.frames += 1
+        return IncomingRequest(connection, peer, frame, partial)
+
+    def set_queued(self, count: int) -> None:
+        """Record how many connections wait in users' queues. They count against `max_connections`."""
+        self._watcher.set_queued(count)
+
+    def release(self, incoming: IncomingRequest) -> None:
+        """Release the memory charged to a request that has been served."""
+        self.memory.release(incoming.account)
+
+    def read(self, partial: PartialRequest, timeout_s: float = 0.0) -> bytes | None:
+        """Read the available bytes and return the complete frame, or None after watching or dropping the connection."""
+        while True:
+            read_size = min(max(partial.reader.missing_bytes, MIN_READ_BYTES), MAX_READ_BYTES)
+            try:
+                data = recv_available(partial.socket, read_size, timeout_s)
+                if data and not self._charge_memory(partial, len(data)):
+                    return None
+                if data:
+                    partial.reader.feed(data)
+            except (BlockingIOError, InterruptedError, TimeoutError):
+                self._watcher.add(partial)
+                return None
+            except DecodeError as error:
+                self.drop_connection(partial, OVERSIZED, str(error))
+                return None
+            except OSError:
+                data = b""
+            if not data:
+                self._on_eof(partial)
+                return None
+            frame = partial.reader.next_frame()
+            if frame is not None:
+                self._watcher.remove(partial)
+                return frame
+            # A client that trickles bytes must not hold this thread.
+            if time.monotonic() - partial.accepted_s > INLINE_READ_TIMEOUT_S:
+                self._watcher.add(partial)
+                return None
+
+    def _charge_memory(self, partial: PartialRequest, size: int) -> bool:
+        """Charge received bytes, dropping the largest connections while over the memory limit.
+
+        Return False if `partial` itself was dropped.
+        """
+        while self.memory.add(partial, size):
+            size = 0
+            victim = largest_account([partial, *self._watcher.partials.copy().values()])
+            if not isinstance(victim, PartialRequest):
+                break
+            reason = (
+                f"request buffers are full: this connection holds {victim.used_bytes} of the "
+                f"{self.memory.used_bytes} bytes in "
+                f"use, and the limit is {self.memory.limit_bytes}"
+            )
+            self.drop_connection(victim, MEMORY, reason)
+        return not partial.closed
+
+    def drop_connection(self, partial: PartialRequest, kind: str, reason: str) -> None:
+        """Close a connection that has not sent a complete request, and count and log the reason."""
+        self._watcher.drop(partial)
+        self.counters.dropped[kind] += 1
+        log.warning(
+            "client connection dropped before its request was read", peer=partial.peer[0], kind=kind, reason=reason
+        )
+
+    def _on_eof(self, partial: PartialRequest) -> None:
+        """Close a connection that the client has closed, counting an error if it ended mid-request."""
+        if partial.reader.buffered_bytes:
+            reason = (
+                f"the client closed the connection after {partial.reader.buffered_bytes} bytes, with "
+                f"{partial.reader.missing_bytes} bytes of the request missing"
+            )
+            self.drop_connection(partial, TRUNCATED, reason)
+        else:
+            self._watcher.drop(partial)

@@ -1,0 +1,59 @@
+"""Commands for steps that are waiting for the job's prolog, deferred until they have a stepd.
+
+Only the latest suspend or resume and a termination are kept. Other signals are dropped, because they would kill a
+script before it could set its traps.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from flurm.node import spool
+from flurm.node.launch.spec import StepKey
+
+__all__ = ["DeferredCommands"]
+
+StepCommand = dict[str, Any]
+
+
+class DeferredCommands:
+    """Commands for steps that have not started, saved in the spool to survive a flurmd restart.
+
+    Guarded by the launcher's lock.
+    """
+
+    def __init__(self, spool_dir: Path) -> None:
+        self._spool_dir = spool_dir
+        self._deferred: dict[StepKey, dict[str, StepCommand]] = {}
+
+    def register(self, key: StepKey) -> None:
+        """Register a waiting step and load any commands that an earlier flurmd saved for it."""
+        self._deferred[key] = spool.read_record(self._spool_dir / key.name, spool.DEFERRED_COMMANDS) or {}
+
+    def defer(self, command: StepCommand, matches: Callable[[StepKey], bool]) -> bool:
+        """Save a command for all matching steps and return whether it was saved for any."""
+        category = _command_category(command)
+        if category is None:
+            return False
+        keys = [key for key in self._deferred if matches(key)]
+        for key in keys:
+            self._deferred[key][category] = command
+            with contextlib.suppress(OSError):
+                spool.write_record(self._spool_dir / key.name, spool.DEFERRED_COMMANDS, self._deferred[key])
+        return bool(keys)
+
+    def pop(self, key: StepKey) -> list[StepCommand]:
+        """Unregister a step and return its deferred commands. A termination supersedes the others."""
+        deferred = self._deferred.pop(key, {})
+        return [deferred["end"]] if "end" in deferred else list(deferred.values())
+
+
+def _command_category(command: StepCommand) -> str | None:
+    """Return "pause" for suspend and resume, "end" for termination, or None if the command is not deferred."""
+    if command["do"] in ("suspend", "resume"):
+        return "pause"
+    return "end" if command["do"] == "terminate" or command.get("signum") == signal.SIGKILL else None

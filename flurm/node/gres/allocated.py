@@ -1,0 +1,153 @@
+"""The GRES that a credential allocates on this node, as environment variables and denied device files.
+
+If the other devices are hidden, drivers number a step's devices from 0, and so do the variables. SLURM_JOB_GPUS and
+SLURM_STEP_GPUS always use the node's own numbering.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES
+from flurm.node.gres import binding
+from flurm.node.gres.device import ENV_VAR_BY_FLAG, GresDevice, present_devices
+from flurm.node.launch.spec import GresAccess
+from protocol.messages.gres import plugin_id
+
+__all__ = ["NO_NODE_GRES", "GresMismatchError", "NodeGres", "compute_gres_access", "prolog_gres_variables"]
+
+_COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE")
+"""Values inherited from a submitting job would be wrong on any node."""
+_STALE_VARIABLES = (*ENV_VAR_BY_FLAG.values(), *_COUNT_VARIABLES, "SLURM_STEP_GPUS")
+
+
+class GresMismatchError(Exception):
+    """The controller's allocation assumes a different number of devices than this node has."""
+
+
+class NodeGres(NamedTuple):
+    """A node's GRES devices, and whether it denies steps access to unallocated ones."""
+
+    devices: tuple[GresDevice, ...] = ()
+    constrains_devices: bool = False
+
+
+NO_NODE_GRES = NodeGres()
+
+
+class _GresAllocation(NamedTuple):
+    """The allocation of one GRES name: all its devices on the node, the allocated indexes and the count."""
+
+    name: str
+    devices: list[GresDevice]
+    indexes: list[int]
+    amount: int
+
+
+def compute_gres_access(
+    node_gres: NodeGres, states: Sequence[Any], node_index: int, tasks: Sequence[int] = (), tres_bind: str | None = None
+) -> GresAccess:
+    """Return each task's GRES variables and the device files that the step must not open.
+
+    `states` is the credential's GRES list for the job or step. `tasks` holds each task's core mask and is empty for a
+    batch script. Raises GresMismatchError.
+    """
+    devices, global_ids_var = node_gres.devices, "SLURM_STEP_GPUS" if tasks else "SLURM_JOB_GPUS"
+    no_devices = {
+        name: "" for device in devices if device.name == GPU and device.files for name in device.env_var_names
+    }
+    variables, notices = [dict(no_devices) for _ in tasks or [0]], [""] * len(tasks)
+    denied = {file for device in devices for file in device.files}
+    for allocation in _allocations(devices, states, node_index):
+        denied -= {file for index in allocation.indexes for file in allocation.devices[index].files}
+        bind_spec, near = (
+            binding.bind_spec_for(allocation.name, tres_bind),
+            [allocation.devices[index].cores for index in allocation.indexes],
+        )
+        numbers = list(range(len(allocation.indexes))) if node_gres.constrains_devices else allocation.indexes
+        for local_id, bound_indexes in enumerate(
+            binding.bind_devices(bind_spec if allocation.indexes else "", near, tasks or [0], numbers)
+        ):
+            is_unmatched = bool(allocation.indexes) and not bound_indexes
+            task_devices = {
+                allocation.indexes[index]: numbers[index] for index in ([0] if is_unmatched else bound_indexes)
+            }
+            variables[local_id] |= _task_variables(allocation, task_devices, global_ids_var)
+            if tasks and (is_unmatched or bind_spec.startswith("verbose")):
+                reason = ", because the binding matches none of the step's devices" if is_unmatched else ""
+                notices[local_id] = (
+                    f"{allocation.name}-bind: task {local_id} is bound to devices "
+                    f"{','.join(map(str, task_devices))}{reason}"
+                )
+    stale = (
+        (*_STALE_VARIABLES, global_ids_var)
+        if any(device.files for device in devices)
+        else (*_COUNT_VARIABLES, global_ids_var)
+    )
+    return GresAccess(
+        tuple(variables), stale, tuple(sorted(denied)) if node_gres.constrains_devices else (), tuple(notices)
+    )
+
+
+def prolog_gres_variables(devices: tuple[GresDevice, ...], states: Sequence[Any], node_index: int) -> dict[str, str]:
+    """Return a job's GRES variables for its Prolog or Epilog, which can see all devices."""
+    try:
+        return {
+            name: value
+            for name, value in compute_gres_access(NodeGres(devices), states, node_index).variables[0].items()
+            if value
+        }
+    except GresMismatchError:
+        return {}
+
+
+def _allocations(devices: Sequence[GresDevice], states: Sequence[Any], node_index: int) -> list[_GresAllocation]:
+    """Return the credential's allocation of each GRES name on this node. Raises GresMismatchError."""
+    allocations = []
+    for name in dict.fromkeys(entry.name for entry in devices):
+        matching = [entry for entry in states if entry.plugin_id == plugin_id(name)]
+        bits = [
+            bits for entry in matching for bits in entry.gres_bit_alloc[node_index : node_index + 1] if bits is not None
+        ]
+        named_devices = [entry for entry in devices if entry.name == name and entry.files]
+        if (
+            bits
+            and bits[0].size != len(named_devices)
+            and bits[0].size != len(named_devices := present_devices(named_devices))
+        ):
+            raise GresMismatchError(
+                f"this node has {len(named_devices)} gres/{name} devices, but the job's allocation assumes "
+                f"{bits[0].size}"
+            )
+        indexes = [index for index in range(len(named_devices)) if any(entry.mask >> index & 1 for entry in bits)]
+        if (
+            amount := sum(sum(entry.gres_cnt_node_alloc[node_index : node_index + 1]) for entry in matching)
+        ) or indexes:
+            allocations.append(_GresAllocation(name, named_devices, indexes, amount))
+    return allocations
+
+
+def _task_variables(allocation: _GresAllocation, numbers: dict[int, int], global_ids_var: str) -> dict[str, str]:
+    """Return one task's variables for a GRES. `numbers` maps node device indexes to the numbers it sees."""
+    devices = [allocation.devices[index] for index in numbers]
+    if allocation.name == "nic" and devices:
+        ports = (re.sub(r".*\D", "", device.files[0]) for device in devices)
+        return {"OMPI_MCA_btl_openib_if_include": ",".join(f"mlx4_{port}" for port in ports)}
+    if allocation.name not in (GPU, *SHARED_GRES):
+        return {}
+    variables = {"SLURM_GPUS_ON_NODE": str(len(allocation.indexes) or allocation.amount)}
+    if devices:
+        visible = ",".join(allocation.devices[index].uuid or str(number) for index, number in numbers.items())
+        variables |= dict.fromkeys(devices[0].env_var_names[: 1 if allocation.name == MPS else None], visible) | {
+            global_ids_var: ",".join(map(str, numbers))
+        }
+        variables |= {"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if "nvidia_gpu_env" in devices[0].flags else {}
+    if allocation.name == SHARD:
+        variables["SLURM_SHARDS_ON_NODE"] = str(allocation.amount)
+    if allocation.name == MPS and devices:
+        variables["CUDA_MPS_ACTIVE_THREAD_PERCENTAGE"] = str(
+            max(1, 100 * allocation.amount // max(1, devices[0].count))
+        )
+    return variables

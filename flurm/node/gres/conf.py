@@ -1,0 +1,200 @@
+"""Resolution of a node's GRES devices from gres.conf, autodetection and the node's Gres setting.
+
+gres.conf takes precedence. GPUs are detected if AutoDetect is set or if no line names a GPU's file. Shards and MPS
+without a file are spread over the GPUs. Any other declared GRES is assumed to exist; for GPUs that applies only with
+AutoDetect=off or if they are not declared in a slurm.conf.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from flurm.config.errors import ConfigError
+from flurm.config.slurmconf import parse_file
+from flurm.config.slurmconf.companions import GRES_CONF
+from flurm.config.slurmconf.parser import ParsedFile, Setting
+from flurm.core.jobs.targets import format_tasks, parse_tasks
+from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES, Devices, parse_gres_count, parse_node_gres
+from flurm.node.gres.detect import DETECTORS, GpuHost, detect_gpus
+from flurm.node.gres.device import ENV_VAR_BY_FLAG, GresDevice
+from protocol.hostlist import HostlistError, expand
+
+__all__ = ["expand_setting", "format_node_gres", "gres_conf_errors", "gres_conf_lines", "load_gres_devices"]
+
+ConfLine = dict[str, Setting]
+_FLAGS = {*ENV_VAR_BY_FLAG, "no_gpu_env", "countonly", "explicit"}
+_SHARING = {MPS: {"one_sharing"}, SHARD: {"all_sharing"}}
+"""The sharing flags that are accepted because they match the built-in behaviour."""
+
+
+def load_gres_devices(
+    node: str, gres: str | None, conf_dir: str, host: GpuHost, *, detects: bool = True, as_slurmd: bool = False
+) -> tuple[GresDevice, ...]:
+    """Return a node's GRES devices in index order. Raises ConfigError.
+
+    With `detects`, GPUs are detected even if the node declares no Gres. With `as_slurmd`, declared GPUs that are not
+    found count as missing even without AutoDetect.
+    """
+    lines, declared_gres = _read_node_lines(Path(conf_dir, GRES_CONF.file), node), parse_node_gres(gres)
+    configured = [device for line in lines if "Name" in line for device in _parse_devices(line)]
+    for (_, files), times in Counter((entry.name, entry.files) for entry in configured if entry.files).items():
+        if times > 1:
+            raise ConfigError(
+                "this device file is listed twice", file=f"{conf_dir}/{GRES_CONF.file}", key="File", value=files[0]
+            )
+    gpus = sorted((entry for entry in configured if entry.name == GPU and entry.files), key=_file_sort_key)
+    mode = _autodetect_mode(lines)
+    if mode or (not gpus and (any(entry.name == GPU for entry in declared_gres) if gres else detects)):
+        gpus = _merge_detected(
+            gpus, [_with_declared_type(entry, declared_gres) for entry in detect_gpus(host, mode or "full")]
+        )
+    devices = [
+        *gpus,
+        *(entry for entry in configured if entry.name not in SHARED_GRES and (entry.name != GPU or not gpus)),
+    ]
+    for name in SHARED_GRES:
+        amounts = [GresDevice(name, count=entry.count) for entry in declared_gres if entry.name == name]
+        devices += _spread_shares([entry for entry in configured if entry.name == name] or amounts, gpus)
+    must_be_found = as_slurmd if mode is None else mode != "off"
+    known = {*(entry.name for entry in devices), *([GPU] if must_be_found else [])}
+    return (
+        *devices,
+        *(GresDevice(entry.name, entry.type, count=entry.count) for entry in declared_gres if entry.name not in known),
+    )
+
+
+def gres_conf_errors(parsed: ParsedFile, nodes: Collection[str] | None = None) -> Iterator[ConfigError]:
+    """Yield the errors in gres.conf that would keep flurmd from starting on `nodes`, or on any node."""
+    for line in (parsed.effective_settings(), *_record_lines(parsed)):
+        try:
+            if (
+                "NodeName" in line
+                and nodes is not None
+                and not any(name in nodes for name in expand_setting(line["NodeName"]))
+            ):
+                continue
+            _autodetect_mode([line])
+            if "Name" in line:
+                _parse_devices(line)
+        except ConfigError as error:
+            yield error
+
+
+def format_node_gres(devices: Sequence[GresDevice]) -> str:
+    """Return the Gres setting for a node with these devices, such as `gpu:a100:2`."""
+    counts = Counter(f"{entry.name}:{entry.type}".rstrip(":") for entry in devices)
+    return ",".join(f"{label}:{count}" for label, count in counts.items())
+
+
+def gres_conf_lines(node: str, devices: Sequence[GresDevice]) -> Iterator[str]:
+    """Yield the gres.conf lines that describe a node's devices."""
+    if any(entry.uuid for entry in devices) or list(devices) != sorted(devices, key=_file_sort_key):
+        yield f"NodeName={node} AutoDetect=full"
+        return
+    for entry in devices:
+        values = {
+            "Type": entry.type, "File" if len(entry.files) == 1 else "MultipleFiles": ",".join(entry.files),
+            "Cores": format_tasks(entry.cores), "Links": entry.links, "Flags": ",".join(entry.flags),
+        }  # fmt: skip
+        yield " ".join([f"NodeName={node} Name={entry.name}", *(f"{key}={v}" for key, v in values.items() if v)])
+
+
+def _file_sort_key(device: GresDevice) -> str:
+    return re.sub(r"[0-9]+", lambda number: number[0].zfill(9), ",".join(device.files))
+
+
+def _read_node_lines(path: Path, node: str) -> list[ConfLine]:
+    """Return the global settings and the lines of gres.conf that apply to a node."""
+    if not path.exists():
+        return []
+    parsed = parse_file(str(path), GRES_CONF).require_valid()
+    lines = _record_lines(parsed)
+    return [
+        parsed.effective_settings(),
+        *(entry for entry in lines if "NodeName" not in entry or node in expand_setting(entry["NodeName"])),
+    ]
+
+
+def _record_lines(parsed: ParsedFile) -> list[ConfLine]:
+    return [{kind: entry.name, **entry.settings} for kind, records in parsed.records.items() for entry in records]
+
+
+def expand_setting(setting: Setting) -> list[str]:
+    """Expand the ranges in a setting's value, such as /dev/nvidia[0-3]. Raises ConfigError."""
+    try:
+        return expand(setting.value)
+    except HostlistError as error:
+        raise setting.error("expected names, with ranges as in [0-3]") from error
+
+
+def _autodetect_mode(lines: list[ConfLine]) -> str | None:
+    """Return the last AutoDetect value in lower case, or None. Raises ConfigError if it is invalid."""
+    setting = next((entry["AutoDetect"] for entry in reversed(lines) if "AutoDetect" in entry), None)
+    if setting is not None and setting.value.lower() not in DETECTORS:
+        raise setting.error(f"expected one of {', '.join(DETECTORS)}")
+    return None if setting is None else setting.value.lower()
+
+
+def _parse_devices(line: ConfLine) -> list[GresDevice]:
+    """Return the devices that one gres.conf line defines. Raises ConfigError."""
+    device = _parse_device_attributes(line)
+    files: list[tuple[str, ...]] = [(entry,) for entry in expand_setting(line["File"])] if "File" in line else []
+    files += [tuple(expand_setting(line["MultipleFiles"]))] if "MultipleFiles" in line else []
+    if files and "Count" in line and device.name not in SHARED_GRES and device.count != len(files):
+        raise line["Count"].error(f"expected {len(files)}, the number of device files")
+    return [replace(device, files=entry, count=max(1, device.count // len(files))) for entry in files] or [device]
+
+
+def _parse_device_attributes(line: ConfLine) -> GresDevice:
+    """Parse a gres.conf line into a device without files. Raises ConfigError."""
+    text = {key: entry.value for key, entry in line.items()}
+    count, cores = parse_gres_count(text.get("Count", "1")), 0
+    if count is None:
+        raise line["Count"].error("expected a number, with K, M, G, T or P")
+    if (cores_setting := line.get("Cores") or line.get("CPUs")) and not (
+        cores := parse_tasks(cores_setting.value.strip("[]"), 1 << 16) or 0
+    ):
+        raise cores_setting.error("expected core indexes such as 0-3,8")
+    if not re.fullmatch(r"(-?[0-9]{1,4}(,|$))*", text.get("Links", "")):
+        raise line["Links"].error("expected a link count for each device, with -1 for the device itself")
+    flags = tuple(filter(None, text.get("Flags", "").lower().split(",")))
+    if not _FLAGS.issuperset({*flags} - _SHARING.get(text["Name"], set())):
+        raise line["Flags"].error(f"expected one or more of {', '.join(sorted(_FLAGS))}")
+    return GresDevice(text["Name"], text.get("Type", ""), (), count, cores, text.get("Links", ""), flags)
+
+
+def _with_declared_type(device: GresDevice, declared_gres: Devices) -> GresDevice:
+    """Give a detected GPU the longest declared type that is a substring of its model name."""
+    matches = (
+        entry.type for entry in declared_gres if entry.name == GPU and entry.type and entry.type.lower() in device.type
+    )
+    return replace(device, type=max(matches, key=len, default=device.type))
+
+
+def _merge_detected(configured: list[GresDevice], detected_devices: list[GresDevice]) -> list[GresDevice]:
+    """Merge configured and detected devices. Values from gres.conf override detected ones."""
+    unmatched, devices = list(configured), []
+    for device in detected_devices:
+        if override := next((entry for entry in unmatched if {*entry.files} <= {*device.files}), None):
+            unmatched.remove(override)
+            device = replace(
+                device, **{k: v for k in ("type", "cores", "links", "flags") if (v := getattr(override, k))}
+            )
+        devices.append(device)
+    return [*devices, *unmatched]
+
+
+def _spread_shares(lines: list[GresDevice], gpus: list[GresDevice]) -> list[GresDevice]:
+    """Return one shard or MPS entry for every GPU, even an unshared one, spreading unassigned counts evenly."""
+    per_gpu, extra = divmod(sum(line.count for line in lines if not line.files), len(gpus) or 1)
+    explicit = [sum(line.count for line in lines if line.files and {*line.files} <= {*gpu.files}) for gpu in gpus]
+    return [
+        replace(gpu, name=lines[0].name, count=explicit[n] + per_gpu + (n < extra))
+        for n, gpu in enumerate(gpus)
+        if lines
+    ]

@@ -1,0 +1,184 @@
+"""Conversion of a `LaunchSpec` into the plan that a stepd executes. All decisions are made here.
+
+A plan is a plain dictionary stored in the spool as JSON, so the stepd and its tasks need no library to read it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+from typing import Any, TypeVar
+
+import msgspec
+
+from flurm.config.oci import load_oci_settings
+from flurm.node import scratch
+from flurm.node.error_numbers import ESLURMD_UID_NOT_FOUND
+from flurm.node.launch import environment, filenames
+from flurm.node.launch.spec import LaunchSpec, OpenMode
+from flurm.node.launch.srun_spec import SrunSpec
+from flurm.node.login_env import LOGIN_TIMEOUT_S
+
+DEFAULT_UMASK = 0o022
+
+
+class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The site's settings for a stepd: program paths (empty for none), timeouts and memory limits.
+
+    The field names are keys in the stored plan. `login_required` requeues a job whose login environment is unavailable.
+    `appends` makes append the default --open-mode. A step may use `ram_percent` of its memory (0 is unlimited) but at
+    least `least_ram_mib`, plus `swap_percent` of that as swap (None is unlimited).
+    """
+
+    task_prolog: str = ""
+    task_epilog: str = ""
+    unkillable: str = ""
+    unkillable_s: float = 60.0
+    login_s: float = LOGIN_TIMEOUT_S
+    login_required: bool = False
+    appends: bool = False
+    slurm_conf: str = ""
+    conf_dir: str = ""
+    ram_percent: float = 100.0
+    least_ram_mib: int = 0
+    swap_percent: float | None = 0.0
+    vsize_percent: int = 0
+    """VSizeFactor: each process's address space limit as a percentage of the step's memory; 0 is unlimited."""
+    private_dirs: dict[str, str] = {}
+    topology: dict[str, str] = {}
+    """The topology variables for all tasks, if the node is in a switch tree."""
+
+
+DEFAULT_STEPD_SETTINGS = StepdSettings()
+
+
+class LaunchRefusedError(Exception):
+    """This node cannot run the step. `slurm_rc` is the error code for the reply."""
+
+    def __init__(self, message: str, slurm_rc: int = ESLURMD_UID_NOT_FOUND) -> None:
+        super().__init__(message)
+        self.slurm_rc = slurm_rc
+
+
+def make_plan(
+    spec: LaunchSpec,
+    node_name: str,
+    host: str,
+    working_cluster: str = "",
+    cgroup_root: str = "",
+    programs: StepdSettings = DEFAULT_STEPD_SETTINGS,
+) -> dict[str, Any]:
+    """Build the stepd plan for a batch step. Raises `LaunchRefusedError` if flurmd may not run it."""
+    spec = resolve_user(spec)
+    submitted = environment.parse_submitted_environment(spec.environment)
+    variables = environment.batch_environment(spec, node_name, working_cluster, programs.slurm_conf)
+    return {
+        **common_plan(spec, submitted, node_name, cgroup_root, programs),
+        "arguments": list(spec.argv[1:]),
+        "environment": spec.gres_access.drop_stale(variables) | spec.gres_access.variables[0],
+        "job_memory_mib": spec.memory_mib,
+        "login": submitted.wants_login,
+        "work_dir": spec.work_dir or "/tmp",  # noqa: S108  # Same default as in Slurm.
+        "stdin": filenames.expand_filename(spec.std_in or "/dev/null", spec, host),
+        **_output_paths(spec, host),
+    }
+
+
+def _output_paths(spec: LaunchSpec, host: str) -> dict[str, str | None]:
+    """Return the expanded stdout and stderr paths of a batch step."""
+    stdout = filenames.expand_filename(filenames.stdout_pattern(spec), spec, host)
+    stderr = filenames.expand_filename(spec.std_err, spec, host) if spec.std_err else None
+    # Merge a stream that names the other, as in `-e /dev/stdout`. Opening that path would give the stepd's stream.
+    if stderr in ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"):
+        stderr = None
+    elif stderr and stdout in ("/dev/stderr", "/dev/fd/2", "/proc/self/fd/2"):
+        stdout = stderr
+    return {"stdout": stdout, "stderr": stderr}
+
+
+def common_plan(
+    spec: LaunchSpec | SrunSpec, submitted: environment.SubmittedEnvironment, node_name: str, cgroup_root: str,
+    programs: StepdSettings,
+) -> dict[str, Any]:  # fmt: skip
+    """Return the plan entries common to all kinds of step: owner, resources and site settings."""
+    return {
+        "name": spec.key.name,
+        "job_id": spec.job_id,
+        "step": spec.key.step,
+        "node": node_name,
+        "user": spec.user_name,
+        "home": spec.home,
+        "shell": spec.shell,
+        "uid": spec.uid,
+        "gid": spec.gid,
+        "gids": list(spec.gids),
+        "denied": list(spec.gres_access.denied),
+        "limits": submitted.limits,
+        "named_limits": sorted(submitted.explicit_limits),
+        "umask": DEFAULT_UMASK if submitted.umask is None else submitted.umask,
+        "append": spec.open_mode is OpenMode.APPEND or (programs.appends and spec.open_mode is OpenMode.DEFAULT),
+        "cpu_ids": list(spec.cpu_ids),
+        "memory_mib": spec.memory_mib,
+        "cgroup_root": cgroup_root,
+        "programs": msgspec.structs.asdict(programs),
+        **_container_entries(spec.container, programs),
+        **({"spank": spec.spank} if spec.spank else {}),
+    }
+
+
+def _container_entries(bundle: str, programs: StepdSettings) -> dict[str, Any]:
+    """Return the plan entries for running tasks in a container; empty without a bundle."""
+    if not bundle:
+        return {}
+    return {
+        "container": {"bundle": bundle, "runtime": load_oci_settings(programs.conf_dir)},
+        "scratch": scratch.new_path(),
+    }
+
+
+_S = TypeVar("_S", LaunchSpec, SrunSpec)
+
+
+def try_resolve_user(spec: _S) -> _S:
+    """Fill in the spec's user details early, in a thread that may block on the user database.
+
+    On failure, return the spec unchanged. Building the plan rejects it later.
+    """
+    with contextlib.suppress(LaunchRefusedError):
+        return resolve_user(spec)
+    return spec
+
+
+def resolve_user(spec: _S) -> _S:
+    """Fill in a missing user name, home, shell and groups from this node's user database.
+
+    Raises `LaunchRefusedError` if flurmd cannot become the user.
+    """
+    daemon_uid = os.geteuid()
+    if daemon_uid != 0 and spec.uid != daemon_uid:
+        raise LaunchRefusedError(
+            f"job {spec.job_id} belongs to uid {spec.uid}, but this node daemon runs as uid {daemon_uid} "
+            "and can only run "
+            "that user's jobs: start flurmd as root to serve others"
+        )
+    if spec.user_name and spec.home and spec.shell and spec.gids:
+        return spec
+    try:
+        entry = pwd.getpwuid(spec.uid)
+    except KeyError:
+        if spec.user_name and spec.gids:
+            return spec
+        # A container may run under a UID with no passwd entry, and this daemon cannot switch users.
+        if daemon_uid != 0:
+            name, gids = spec.user_name or str(daemon_uid), spec.gids or (spec.gid,)
+            return msgspec.structs.replace(spec, user_name=name, gids=gids)
+        raise LaunchRefusedError(f"job {spec.job_id}: uid {spec.uid} is unknown on this node") from None
+    gids = spec.gids or tuple(os.getgrouplist(entry.pw_name, entry.pw_gid))
+    return msgspec.structs.replace(
+        spec,
+        user_name=spec.user_name or entry.pw_name,
+        home=spec.home or entry.pw_dir,
+        shell=spec.shell or entry.pw_shell,
+        gids=gids,
+    )

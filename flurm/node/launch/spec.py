@@ -1,0 +1,273 @@
+"""Records that describe the steps a node runs and the events it reports about them.
+
+`LaunchSpec` holds everything needed to run one batch script. `from_wire` builds it from the launch request, and the
+`Launcher` runs it. Results come back as `StepStarted`, `StepEnded` and `StepFailedToStart`. A `StepKey` identifies a
+step, and a node never runs the same key twice.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flurm.node.stepd.jobacct_gather import UsageSample
+
+BATCH_STEP = 0xFFFFFFFB
+"""The step ID of a batch script on the wire."""
+
+EXTERN_STEP = 0xFFFFFFFC
+"""The ID of the extern step, which holds a job's logins."""
+
+NO_COMPONENT = 0xFFFFFFFE
+"""The component number of a step that is not heterogeneous."""
+
+_NAMED_STEPS = {BATCH_STEP: "batch", 0xFFFFFFFA: "interactive", EXTERN_STEP: "extern"}
+
+NO_VAL = 0xFFFFFFFE
+"""The 32-bit wire value for "not set", such as the array IDs of a job that is not an array task."""
+
+MEM_PER_CPU = 1 << 63
+"""The flag that marks a memory request as per CPU instead of per node."""
+
+
+class OpenMode(enum.IntEnum):
+    """How an existing output file is opened."""
+
+    DEFAULT = 0
+    APPEND = 1
+    TRUNCATE = 2
+
+
+class SignalTarget(enum.StrEnum):
+    """The recipients of a signal: the batch script, its children or both (scancel --batch, default, --full)."""
+
+    SCRIPT = "script"
+    CHILDREN = "children"
+    ALL = "all"
+
+
+class StepKey(NamedTuple):
+    """The identifier of one run of one step. A requeued job has a higher restart count."""
+
+    job_id: int
+    restart_count: int = 0
+    step_id: int = BATCH_STEP
+    component: int = NO_COMPONENT
+    """The component of a heterogeneous step within one job. A node runs at most one, so lookups can omit it."""
+
+    @property
+    def name(self) -> str:
+        """Name of the step's directory in the spool, e.g. 'job00042.0.batch'."""
+        step = "batch" if self.step_id == BATCH_STEP else str(self.step_id)
+        return f"job{self.job_id:05d}.{self.restart_count}.{step}{self.component_suffix}"
+
+    @property
+    def step(self) -> str:
+        """The step ID as shown to users: '0', 'batch' or 'interactive'."""
+        return _NAMED_STEPS.get(self.step_id, str(self.step_id))
+
+    @property
+    def component_suffix(self) -> str:
+        """The heterogeneous component suffix of the step's name, such as '+1', or an empty string."""
+        return "" if self.component == NO_COMPONENT else f"+{self.component}"
+
+    @property
+    def is_srun_step(self) -> bool:
+        """Whether srun launched the step, so that it is neither the batch nor the extern step."""
+        return self.step_id not in (BATCH_STEP, EXTERN_STEP)
+
+    @property
+    def is_batch(self) -> bool:
+        """Whether the step is the job's batch script."""
+        return self.step_id == BATCH_STEP
+
+    @classmethod
+    def parse(cls, name: str) -> StepKey | None:
+        """Parse the name of a step's spool directory. Return None for any other name."""
+        if not (match := re.fullmatch(r"job([0-9]+)\.([0-9]+)\.(?:batch|([0-9]+)(?:\+([0-9]+))?)", name)):
+            return None
+        return cls(int(match[1]), int(match[2]), int(match[3] or BATCH_STEP), int(match[4] or NO_COMPONENT))
+
+
+class GresAccess(msgspec.Struct, frozen=True):
+    """A step's access to the node's GRES devices.
+
+    `variables` and `notices` hold each task's environment and verbose binding message. `stale` lists variables that
+    must not be inherited, and `denied` lists device files that the step cannot open.
+    """
+
+    variables: tuple[dict[str, str], ...] = ({},)
+    stale: tuple[str, ...] = ()
+    denied: tuple[str, ...] = ()
+    notices: tuple[str, ...] = ()
+
+    def drop_stale(self, environment: dict[str, str]) -> dict[str, str]:
+        """Return the environment without the GRES variables that the step must not inherit."""
+        return {name: value for name, value in environment.items() if name not in self.stale}
+
+
+class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """A batch script to run on this node, with its owner, resources and environment.
+
+    `environment` holds 'NAME=value' strings, with surrogate escapes for bytes that are not UTF-8. `cpus_per_node` and
+    `cpu_count_reps` are the run-length encoded CPU counts of the nodes in `node_list`. `cpu_ids` are the CPUs that the
+    step may use here (empty: no binding). `memory_mib` is this node's share (0: no limit). `mem_request` is the user's
+    request, with `MEM_PER_CPU` set if it is per CPU. `start_s` and `end_s` are the job's start and expected end (0 if
+    unknown, as before 23.02).
+    """
+
+    job_id: int
+    uid: int
+    gid: int
+    script: bytes
+    restart_count: int = 0
+    step_id: int = BATCH_STEP
+    het_job_id: int = 0
+    array_job_id: int = 0
+    array_task_id: int = NO_VAL
+    user_name: str = ""
+    home: str = ""
+    shell: str = ""
+    gids: tuple[int, ...] = ()
+    job_name: str = ""
+    argv: tuple[str, ...] = ()
+    environment: tuple[str, ...] = ()
+    work_dir: str = "/tmp"  # noqa: S108  # Same default as in Slurm.
+    std_in: str = "/dev/null"
+    std_out: str = ""
+    std_err: str = ""
+    open_mode: OpenMode = OpenMode.DEFAULT
+    node_list: str = ""
+    node_aliases: str = ""
+    node_id: int = 0
+    ntasks: int = 0
+    cpus_per_task: int = 0
+    cpus_per_node: tuple[int, ...] = (1,)
+    cpu_count_reps: tuple[int, ...] = (1,)
+    overcommit: bool = False
+    cpu_ids: tuple[int, ...] = ()
+    memory_mib: int = 0
+    mem_request: int = 0
+    partition: str = ""
+    account: str = ""
+    qos: str = ""
+    reservation: str = ""
+    cluster_name: str = ""
+    container: str = ""
+    start_s: int = 0
+    end_s: int = 0
+    gres_access: GresAccess = GresAccess()
+    spank: dict[str, Any] = {}
+    """The data for the site's SPANK plugins, if any (see `spank.launch_options`)."""
+
+    @property
+    def key(self) -> StepKey:
+        """The identifier of this run of the step."""
+        return StepKey(self.job_id, self.restart_count, self.step_id)
+
+    @property
+    def is_array_task(self) -> bool:
+        """Whether the job is a task of a job array."""
+        return self.array_job_id not in (0, NO_VAL) and self.array_task_id != NO_VAL
+
+
+class MeasuredUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """A finished step's usage: the CPU time of all its processes and the peak RSS of the largest."""
+
+    user_s: float = 0.0
+    system_s: float = 0.0
+    max_rss_kib: int = 0
+    tasks: tuple[tuple[int, UsageSample], ...] = ()
+    """The usage of each task, as (task ID, usage)."""
+    started_s: float = 0.0
+    ended_s: float = 0.0
+
+
+class TaskEvent(msgspec.Struct, frozen=True, kw_only=True):
+    """An event for srun: tasks on this node started, failed to start (`rc`) or exited (`wait_status`).
+
+    `number` is the sequence number within the step. `is_last` means that no task is left on this node.
+    """
+
+    key: StepKey
+    number: int
+    ids: tuple[int, ...]
+    pids: tuple[int, ...] = ()
+    rc: int = 0
+    wait_status: int | None = None
+    is_last: bool = False
+
+
+class StepAbortRequested(msgspec.Struct, frozen=True):
+    """A request to terminate a whole srun step, because a task aborted or the step lost something it needs."""
+
+    key: StepKey
+
+
+class StepStarted(msgspec.Struct, frozen=True):
+    """The event that a step is running. `pid` is the process of its script."""
+
+    key: StepKey
+    pid: int
+
+
+class StepEnded(msgspec.Struct, frozen=True):
+    """The event that a step has ended and has been cleaned up.
+
+    `wait_status` is in waitpid format, as in the job_rc of REQUEST_COMPLETE_BATCH_SCRIPT. `slurm_rc` is 0 or an error
+    of the node itself. `lost` means that the stepd died before it learned the real status, `unkillable` that some
+    processes could not be killed in time, and `interrupted` that a node shutdown may have ended the step.
+    """
+
+    key: StepKey
+    wait_status: int
+    usage: MeasuredUsage
+    slurm_rc: int = 0
+    lost: bool = False
+    unkillable: bool = False
+    interrupted: bool = False
+
+
+PROLOG_STAGE = "prolog"
+
+
+class StepFailedToStart(msgspec.Struct, frozen=True):
+    """The event that a step was never executed. `stage` and `error` describe the failure.
+
+    `wait_status` and `slurm_rc` are as in `StepEnded`.
+    """
+
+    key: StepKey
+    stage: str
+    error: str
+    wait_status: int
+    slurm_rc: int = 0
+
+
+StepEvent = StepStarted | TaskEvent | StepAbortRequested | StepEnded | StepFailedToStart
+
+
+class WaitingStep(msgspec.Struct, frozen=True):
+    """A recovered step whose prolog is not known to have finished. `prolog` is the prolog's environment."""
+
+    key: StepKey
+    prolog: dict[str, str]
+
+
+class RunningStep(msgspec.Struct, frozen=True):
+    """A step recovered from the spool that is still running."""
+
+    key: StepKey
+    stepd_pid: int
+    script_pid: int
+
+
+class FinishedStep(msgspec.Struct, frozen=True):
+    """A step recovered from the spool that has ended, with its result and its task events for srun."""
+
+    key: StepKey
+    event: StepEnded | StepFailedToStart
+    task_events: tuple[TaskEvent, ...] = ()

@@ -1,0 +1,133 @@
+"""The output locations of this node's batch jobs, for `flurm logs`, and access to them as the user.
+
+The spool has a record of the owner and the output paths of each recent job, which outlives the job. A second record
+identifies the files that the job really opened. Reads use the owner's permissions, so a third party (an operator in the
+web UI) gets only what the job wrote to those files, or a file that every user may read anyway. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import time
+from pathlib import Path
+from typing import Any
+
+from flurm.node import spool
+from flurm.node.output_file import describe_file, make_os_error, open_output
+from flurm.node.stepd.task_files import enter_directory, make_parent_dirs, output_open_flags, write_task_error
+
+__all__ = [
+    "append_error",
+    "build_append_error_request",
+    "load_paths",
+    "opened_file",
+    "read_output_chunk",
+    "record_opened",
+    "record_paths",
+    "stale_before_ns",
+]
+
+RECORDS_DIR = "outputs"
+MAX_RECORDS = 10_000
+"""Records are stored by job ID modulo this number, so newer ones replace older ones."""
+CHUNK_BYTES = 1 << 20
+OPEN_GRACE_S = 5.0
+"""This long after its start, a script is assumed to have opened its files, regardless of the file server's clock."""
+
+
+def record_paths(spool_dir: Path, plan: dict[str, Any]) -> None:
+    """Record a batch step's owner and output paths in the spool, ignoring errors."""
+    record = {name: plan[name] for name in ("name", "job_id", "uid", "gid", "gids", "work_dir", "stdout")}
+    record["stderr"] = plan["stderr"] or plan["stdout"]
+    _write_record(spool_dir, str(plan["job_id"] % MAX_RECORDS), record)
+
+
+def record_opened(spool_dir: Path, plan: dict[str, Any], files: dict[str, list[int]]) -> None:
+    """Record the files that a batch script opened, by stream, in the format of `describe_file`."""
+    _write_record(spool_dir, f"{plan['job_id'] % MAX_RECORDS}.opened", {**files, "name": plan["name"]})
+
+
+def opened_file(spool_dir: Path, paths: dict[str, Any], stream: str) -> list[int] | None:
+    """Return the description of the file that the recorded step opened for a stream, or None."""
+    record = spool.read_record(spool_dir / RECORDS_DIR, f"{paths['job_id'] % MAX_RECORDS}.opened")
+    return record.get(stream) if record and record["name"] == paths.get("name") else None
+
+
+def _write_record(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
+    with contextlib.suppress(OSError):
+        with contextlib.suppress(FileExistsError):
+            (spool_dir / RECORDS_DIR).mkdir(0o700)
+        if _owns_records_dir(spool_dir):
+            spool.write_record(f"{spool_dir}/{RECORDS_DIR}", name, record)
+
+
+def load_paths(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
+    """Return the record of a job's owner and output paths, or None if it has not run here recently."""
+    record = (
+        spool.read_record(spool_dir / RECORDS_DIR, str(job_id % MAX_RECORDS)) if _owns_records_dir(spool_dir) else None
+    )
+    return record if record is not None and record["job_id"] == job_id else None
+
+
+def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:
+    """Return the job's arrival time if it may not have opened its output yet, and 0 otherwise.
+
+    A file last modified before that time holds an earlier job's output and is about to be truncated.
+    """
+    step = spool_dir / paths.get("name", "")
+    with contextlib.suppress(FileNotFoundError):
+        if (step / spool.STATUS).exists() or time.time() - (step / spool.STARTED).stat().st_mtime > OPEN_GRACE_S:
+            return 0
+    with contextlib.suppress(FileNotFoundError):
+        return (step / spool.PLAN).stat().st_mtime_ns
+    return 0
+
+
+def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
+    """Copy a chunk of a job's output file to `block_fd`.
+
+    Raises OSError, also for a pipe or device, where reading would consume the data.
+    """
+    directory = Path.cwd() if enter_directory(request["work_dir"]) else request["work_dir"]
+    with open_output(str(Path(directory, request["path"])), request["uid"]) as file:
+        if os.fstat(file.fd).st_mtime_ns < request["stale_before_ns"]:
+            return
+        initial_size, *identity = request.get("opened") or [0]
+        is_original, offset = describe_file(file.fd)[1:] == identity, request["offset"]
+        if file.has_foreign_link and not is_original:
+            raise make_os_error(errno.ELOOP)
+        if request.get("for_third_party") and not file.is_public:
+            if not is_original:
+                raise make_os_error(errno.EPERM)
+            offset += initial_size  # The job may have been made to append to a private file.
+        os.write(block_fd, os.pread(file.fd, CHUNK_BYTES, offset))
+
+
+def build_append_error_request(plan: dict[str, Any], text: str) -> dict[str, Any]:
+    """Build the file operation that appends a message to the stderr of a batch step that will not start."""
+    request = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "work_dir")}
+    return request | {"do": "complain", "path": plan["stderr"] or plan["stdout"], "text": text}
+
+
+def append_error(request: dict[str, Any], block_fd: int) -> None:
+    """Append an error message to a job's output file. Raises OSError.
+
+    The file is never truncated, because the job's next run may be writing to it.
+    """
+    enter_directory(request["work_dir"])
+    make_parent_dirs(request["path"])
+    fd = os.open(request["path"], output_open_flags({"append": True}) | os.O_NONBLOCK | os.O_NOCTTY, 0o666)
+    write_task_error(fd, request["text"], "slurmstepd")
+
+
+def _owns_records_dir(spool_dir: Path) -> bool:
+    """Return whether the records directory belongs to this process's user.
+
+    A record determines which user reads a file, so records from a previous owner of the spool are not trusted.
+    """
+    try:
+        return os.lstat(f"{spool_dir}/{RECORDS_DIR}").st_uid == os.geteuid()
+    except FileNotFoundError:
+        return False

@@ -1,0 +1,181 @@
+"""Setup of a stepd's child process, from root to the job's user, before it touches the user's files.
+
+`close_fds_except` drops the inherited descriptors, `enter_job` applies the job's cgroup, CPU affinity and limits, and
+`become_user` drops privileges permanently. From then on the user's permissions, quotas and groups apply, and a blocked
+call delays only this job. `starter.c` performs the same steps for a plain script. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import resource
+import signal
+from typing import Any
+
+from flurm.node import private_dirs
+from flurm.node.cgroups import Cgroup
+from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
+from flurm.node.stepd.task_files import SetupError
+from flurm.portable import files, kernel
+
+__all__ = [
+    "NON_DEFAULT_SIGNALS",
+    "become_user",
+    "close_fds_except",
+    "compute_rlimits",
+    "enter_job",
+    "fork_with_signals_blocked",
+    "ignore_signals",
+    "limit_address_space",
+    "reset_signals",
+    "set_oom_score",
+    "set_supplementary_groups",
+    "unmet_limit_warnings",
+]  # fmt: skip
+
+_IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
+_INHERITED = {signum for signum in signal.valid_signals() if signal.getsignal(signum) not in (signal.SIG_DFL, None)}
+NON_DEFAULT_SIGNALS = tuple(_IGNORED | _INHERITED | {signal.SIGCHLD})
+"""The signals that may have a non-default disposition in the zygote or a stepd."""
+
+
+def set_oom_score(score: int) -> None:
+    """Set this process's oom_score_adj, ignoring errors. Lowering it requires privileges."""
+    with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as stream:
+        stream.write(b"%d" % score)
+
+
+def ignore_signals() -> None:
+    """Make a stepd ignore termination signals, and restore SIGCHLD so that it can wait for children."""
+    for signum in _IGNORED:
+        signal.signal(signum, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+
+
+def fork_with_signals_blocked() -> int:
+    """Fork with signals blocked in the child until it calls `reset_signals`, so that none is lost."""
+    pid, old_mask = -1, signal.pthread_sigmask(signal.SIG_BLOCK, NON_DEFAULT_SIGNALS)
+    try:
+        pid = os.fork()
+    finally:
+        if pid != 0:
+            signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+    return pid
+
+
+def close_fds_except(*keep_fds: int) -> None:
+    """Close all file descriptors except `keep_fds`, redirecting the standard streams to /dev/null."""
+    null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+    for std_fd in {0, 1, 2} - {*keep_fds}:
+        os.dup2(null, std_fd)
+    highest = max(files.list_open_fds())
+    first = 3
+    for fd in sorted(fd for fd in (*keep_fds, highest + 1) if fd > 2):
+        os.closerange(first, fd)
+        first = fd + 1
+
+
+def enter_job(plan: dict[str, Any], cgroup: Cgroup | None) -> None:
+    """Apply the job's cgroup, private directories, CPU affinity and limits to this process, as root.
+
+    Raises SetupError if the job must be denied devices but has no cgroup.
+    """
+    if plan.get("denied") and cgroup is None:
+        raise SetupError(
+            "cgroup",
+            "cannot restrict the job to its allocated devices without a cgroup",
+            slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR,
+        )
+    reset_signals()
+    set_oom_score(0)
+    kernel.join_new_keyring()
+    if cgroup:
+        cgroup.add_process()
+    private_dirs.enter_step_namespace(plan)
+    kernel.bind_cpus(plan["cpu_ids"])
+    with contextlib.suppress(PermissionError):
+        os.nice(plan.get("nicer_by", 0))
+    for kind, soft, hard in compute_rlimits(plan):
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(kind, (soft, hard))
+
+
+def unmet_limit_warnings(plan: dict[str, Any]) -> list[str]:
+    """Return a warning for each limit in --propagate that this process could not be given.
+
+    RSS is skipped because it reports the job's memory.
+    """
+    warnings = []
+    for name in plan.get("named_limits", ()):
+        if name != "RSS" and (kind := getattr(resource, f"RLIMIT_{name}", None)) is not None:
+            soft, _ = resource.getrlimit(kind)
+            if soft != resource.RLIM_INFINITY and soft < plan["limits"][name]:
+                warnings.append(
+                    f"--propagate: RLIMIT_{name} is {soft}, less than submitted, because of this node's hard limit"
+                )
+    return warnings
+
+
+def limit_address_space(plan: dict[str, Any]) -> None:
+    """Apply VSizeFactor as RLIMIT_AS. Call it just before exec, since this process may exceed the limit."""
+    if size := (plan["memory_mib"] << 20) * plan.get("programs", {}).get("vsize_percent", 0) // 100:
+        with contextlib.suppress(OSError, ValueError, OverflowError):  # flurmd's own limit is lower.
+            resource.setrlimit(resource.RLIMIT_AS, (size, size))
+
+
+def become_user(plan: dict[str, Any], *, permanently: bool = True) -> None:
+    """Switch to the job's user, groups and umask, and forbid tracing until the next exec.
+
+    With `permanently=False`, the saved UID remains root. Raises OSError.
+    """
+    if os.getuid() == 0:
+        set_supplementary_groups(plan["gids"], plan["uid"])
+        os.setgid(plan["gid"])
+        if permanently:
+            os.setuid(plan["uid"])
+        else:
+            os.setresuid(plan["uid"], plan["uid"], 0)
+    kernel.forbid_tracing()
+    os.umask(plan["umask"])
+
+
+def set_supplementary_groups(gids: list[int], uid: int) -> None:
+    """Set this process's supplementary groups. Raises OSError.
+
+    In a container, root may be denied setgroups(2). Root's own jobs then keep flurmd's groups.
+    """
+    try:
+        os.setgroups(gids)
+    except PermissionError:
+        if uid:
+            raise
+
+
+def reset_signals() -> None:
+    """Restore the default signal dispositions and unblock all signals, delivering any pending ones."""
+    for signum in NON_DEFAULT_SIGNALS:
+        signal.signal(signum, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+
+
+def compute_rlimits(plan: dict[str, Any]) -> list[tuple[int, int, int]]:
+    """Return the resource limits for a task as (resource, soft, hard).
+
+    These are the submitter's soft limits, capped by this process's hard limits, and the advisory limit in which Slurm
+    reports the job's memory. The cgroup or the stepd enforces memory, because RLIMIT_AS and RLIMIT_DATA break programs
+    that reserve much more address space than they use.
+    """
+    limits = []
+    for name, value in plan["limits"].items():
+        kind = getattr(resource, f"RLIMIT_{name}", None)
+        if kind is None:
+            continue
+        _, hard = resource.getrlimit(kind)
+        soft = resource.RLIM_INFINITY if value >= (1 << 63) else value
+        if hard != resource.RLIM_INFINITY and (soft == resource.RLIM_INFINITY or soft > hard):
+            soft = hard
+        limits.append((kind, soft, hard))
+    if (size := plan["memory_mib"] << 20) and kernel.ADVISORY_MEMORY_RLIMIT is not None:
+        limits.append((kernel.ADVISORY_MEMORY_RLIMIT, size, size))
+    return limits

@@ -1,0 +1,148 @@
+"""The control connections between a stepd and flurmd.
+
+The flurmd that launched the step is connected from the start. A restarted flurmd connects to the `control` socket in
+the step's directory. Every client receives all events, including earlier ones, and may send commands. Both directions
+use one JSON object per line. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import select
+import socket
+from collections.abc import Callable
+from typing import Any
+
+from flurm.node import spool
+from flurm.node.event_loop import EventLoop
+from flurm.portable.sockets import NO_SIGNAL
+
+__all__ = ["ControlServer"]
+
+CommandHandler = Callable[[dict[str, Any]], None]
+
+
+class ControlServer:
+    """The stepd's end of its control connections, which publishes events and receives commands.
+
+    `events` holds every event published so far.
+    """
+
+    def __init__(self, loop: EventLoop, on_command: CommandHandler) -> None:
+        self.events: list[dict[str, Any]] = []
+        self._loop = loop
+        self._on_command = on_command
+        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self._clients: set[_ControlClient] = set()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a daemon is connected."""
+        return bool(self._clients)
+
+    def listen(self) -> None:
+        """Listen on the control socket in the current directory, which is the step's spool directory."""
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(spool.CONTROL)  # noqa: PTH108
+        self._listener.bind(spool.CONTROL)
+        self._listener.listen(8)
+        self._listener.setblocking(False)
+        self._loop.watch(self._listener.fileno(), select.POLLIN, self._accept)
+
+    def add_client(self, connection: socket.socket) -> None:
+        """Add a connection and replay all earlier events to it."""
+        client = _ControlClient(connection, self._loop, self._on_command, self._clients.discard)
+        self._clients.add(client)
+        for event in self.events:
+            client.send_event(event)
+
+    def publish(self, event: dict[str, Any]) -> None:
+        """Send an event to all clients unless it was already published."""
+        if event in self.events:
+            return
+        self.events.append(event)
+        for client in list(self._clients):
+            client.send_event(event)
+
+    def publish_started(self, pid: int) -> None:
+        """Publish the "started" event with the PIDs of the task and of this stepd."""
+        self.publish({"event": "started", "pid": pid, "manager": os.getpid()})
+
+    def close(self, keep: socket.socket | None) -> bool:
+        """Close the listener and all connections except `keep`.
+
+        Return whether `keep` is reusable: still open, with no partial line in either direction.
+        """
+        self._listener.close()
+        is_reusable = False
+        for client in self._clients:
+            if client.connection is keep:
+                is_reusable = client.is_drained
+            else:
+                client.connection.close()
+        return is_reusable
+
+    def _accept(self, events: int) -> None:
+        with contextlib.suppress(OSError):
+            self.add_client(self._listener.accept()[0])
+
+
+class _ControlClient:
+    """One non-blocking control connection, which buffers events until flurmd reads them."""
+
+    def __init__(
+        self,
+        connection: socket.socket,
+        loop: EventLoop,
+        on_command: CommandHandler,
+        on_close: Callable[[_ControlClient], None],
+    ) -> None:
+        connection.setblocking(False)
+        self.connection, self._loop, self._on_command, self._on_close = connection, loop, on_command, on_close
+        self._received = b""
+        self._unsent = bytearray()
+        self._update_poll_events()
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether all events are sent and no command is partly received."""
+        return not (self._received or self._unsent)
+
+    def send_event(self, event: dict[str, Any]) -> None:
+        """Queue an event and send as much as the socket accepts."""
+        self._unsent += json.dumps(event).encode() + b"\n"
+        self._flush()
+
+    def _update_poll_events(self) -> None:
+        events = select.POLLIN | (select.POLLOUT if self._unsent else 0)
+        self._loop.watch(self.connection.fileno(), events, self._on_ready)
+
+    def _on_ready(self, events: int) -> None:
+        if events & select.POLLOUT:
+            self._flush()
+        if events & ~select.POLLOUT:
+            self._receive()
+
+    def _flush(self) -> None:
+        with contextlib.suppress(OSError):  # A disconnect is detected by the next read.
+            while self._unsent:
+                del self._unsent[: self.connection.send(self._unsent, NO_SIGNAL)]
+        self._update_poll_events()
+
+    def _receive(self) -> None:
+        try:
+            data = self.connection.recv(65536)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data:
+            self._loop.unwatch(self.connection.fileno())
+            self.connection.close()
+            self._on_close(self)
+            return
+        *lines, self._received = (self._received + data).split(b"\n")
+        for line in lines:
+            self._on_command(json.loads(line))

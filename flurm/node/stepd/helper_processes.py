@@ -1,0 +1,117 @@
+"""Child processes of a stepd other than its tasks.
+
+They run task epilogs and UnkillableStepProgram, write messages to the job's output, and do other work as the user. The
+stepd itself never touches the user's files. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from flurm.node.cgroups import Cgroup
+from flurm.node.event_loop import wait_readable
+from flurm.node.process_setup import become_user, close_fds_except, enter_job, fork_with_signals_blocked
+from flurm.node.stepd import task_prolog
+from flurm.node.stepd.task import message_prefix
+from flurm.node.stepd.task_files import write_task_error
+
+__all__ = [
+    "fork_as_user",
+    "fork_as_user_unconfined",
+    "run_epilogs",
+    "spawn_unkillable_step_program",
+    "task_epilog_paths",
+    "write_as_user",
+]
+
+_WRITE_TIMEOUT_S = 1.0
+
+
+def fork_as_user(plan: dict[str, Any], cgroup: Cgroup | None, work: Callable[[], object], *keep_fds: int) -> int:
+    """Fork a child that calls `work` inside the job as the job's user, and return its PID."""
+    pid = fork_with_signals_blocked()
+    if pid == 0:
+        try:
+            close_fds_except(*keep_fds)
+            enter_job(plan, cgroup)
+            become_user(plan)
+            os.chdir("/tmp")  # noqa: S108  # Same fallback directory as in Slurm.
+            work()
+        finally:
+            os._exit(0)
+    return pid
+
+
+def fork_as_user_unconfined(plan: dict[str, Any], work: Callable[[], object]) -> int:
+    """Fork a child that calls `work` as the job's user outside the job's cgroup, and return its PID.
+
+    `work` must not execute any program.
+    """
+    return fork_as_user(plan | {"denied": ()}, None, work)
+
+
+def task_epilog_paths(plan: dict[str, Any]) -> list[str]:
+    """Return the programs to run after a task: srun's --task-epilog, then the site's TaskEpilog."""
+    return [path for path in (plan.get("task_epilog"), plan.get("programs", {}).get("task_epilog")) if path]
+
+
+def run_epilogs(plan: dict[str, Any], task_env: dict[str, str], stderr: int) -> None:
+    """Run a task's epilogs with its environment and stderr. Call it through `fork_as_user`."""
+    os.dup2(stderr, 2)
+    with contextlib.suppress(OSError, ValueError):
+        os.chdir(plan["work_dir"])
+    for path in task_epilog_paths(plan):
+        _run_epilog(path, plan, plan["environment"] | task_env)
+
+
+def _run_epilog(path: str, plan: dict[str, Any], environment: dict[str, str]) -> None:
+    try:
+        task_prolog.run_task_epilog(path, environment, plan["programs"]["slurm_conf"])
+    except OSError as error:
+        write_task_error(2, f"TaskEpilog {path} cannot be executed: {error.strerror}", message_prefix(plan))
+
+
+def write_as_user(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
+    """Write `data` to the job's stderr from a child process that runs as the user.
+
+    Return False if the write blocks for more than a second, for example on a pipe with no reader.
+    """
+    reader, writer = os.pipe()
+    try:
+        pid = fork_with_signals_blocked()
+        if pid == 0:
+            try:
+                close_fds_except(stderr, writer)
+                become_user(plan)
+                os.write(stderr, data)
+            finally:
+                os._exit(0)
+    finally:
+        os.close(writer)
+        ended = wait_readable([reader], _WRITE_TIMEOUT_S)
+        os.close(reader)
+    if not ended:
+        os.kill(pid, signal.SIGKILL)
+    return bool(ended)
+
+
+def spawn_unkillable_step_program(program: str, plan: dict[str, Any]) -> None:
+    """Start UnkillableStepProgram as this process's user without waiting for it."""
+    environment = {"SLURM_JOB_ID": str(plan["job_id"]), "SLURM_STEP_ID": plan["step"]}
+    try:
+        subprocess.Popen(
+            [program],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+    except OSError as error:
+        print(f"flurm stepd: UnkillableStepProgram {program}: {error.strerror}", file=sys.stderr, flush=True)

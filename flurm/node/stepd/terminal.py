@@ -1,0 +1,73 @@
+"""Pseudo-terminals for srun tasks, used for unbuffered output and for --pty. Standard library only."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import socket
+import struct
+import termios
+
+from flurm.node.event_loop import EventLoop
+
+__all__ = ["WindowResizer", "open_terminal", "resize", "set_controlling_terminal"]
+
+_SIZE = struct.Struct(">HH")
+"""The columns and rows that srun sends whenever its window is resized."""
+
+
+def open_terminal(uid: int, *, raw_output: bool) -> tuple[int, int]:
+    """Open a pseudo-terminal owned by the user and return (master, slave).
+
+    `raw_output` disables output processing.
+    """
+    master_fd, slave_fd = os.openpty()
+    if raw_output:
+        attributes = termios.tcgetattr(slave_fd)
+        attributes[1] &= ~termios.OPOST
+        termios.tcsetattr(slave_fd, termios.TCSANOW, attributes)
+    if os.getuid() == 0:
+        os.fchown(slave_fd, uid, -1)
+    return master_fd, slave_fd
+
+
+def set_controlling_terminal(terminal: int) -> None:
+    """Start a new session with this terminal as its controlling terminal."""
+    os.setsid()
+    fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
+
+
+def resize(terminal: int, columns: int, rows: int) -> None:
+    """Set a terminal's window size, which also notifies its programs."""
+    fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
+
+
+class WindowResizer:
+    """A connection to `srun --pty` that applies its window size changes to a task's terminal."""
+
+    def __init__(self, loop: EventLoop, terminal: int, address: tuple[str, int]) -> None:
+        self._loop = loop
+        self._terminal = os.dup(terminal)
+        self._received = b""
+        self._connection = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
+        self._connection.setblocking(False)
+        self._connection.connect_ex(address)
+        loop.watch(self._connection.fileno(), select.POLLIN, self._read)
+
+    def _read(self, events: int) -> None:
+        try:
+            data = self._connection.recv(4096)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data:
+            self._loop.unwatch(self._connection.fileno())
+            self._connection.close()
+            os.close(self._terminal)
+            return
+        self._received += data
+        while len(self._received) >= _SIZE.size:
+            resize(self._terminal, *_SIZE.unpack_from(self._received))
+            self._received = self._received[_SIZE.size :]

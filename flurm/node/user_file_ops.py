@@ -1,0 +1,46 @@
+"""Operations on a user's files, run for flurmd by a child of the zygote that becomes that user.
+
+A request names the operation, the user and the path. It comes with a file descriptor for the data block and a socket on
+which the child replies with an errno, or 0 on success. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import signal
+import socket
+from typing import Any
+
+from flurm.node import private_dirs
+from flurm.node.bcast import write_block
+from flurm.node.output_records import append_error, read_output_chunk
+from flurm.node.process_setup import become_user, close_fds_except, reset_signals
+from flurm.portable.sockets import NO_SIGNAL
+
+__all__ = ["TIMEOUT_S", "run_file_op"]
+
+TIMEOUT_S = 60
+"""How long the file system may take for one block."""
+_OPERATIONS = {"write": write_block, "read": read_output_chunk, "complain": append_error}
+
+
+def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.socket) -> None:
+    """Become the user, perform a file operation and reply with its errno. Call it in a dedicated process."""
+    error_number = errno.EIO
+    try:
+        close_fds_except(block_fd, reply_socket.fileno())
+        reset_signals()
+        signal.alarm(TIMEOUT_S + 1)
+        if request.get("private"):
+            private_dirs.enter_namespace(request["private"])
+        become_user({"umask": 0o022} | request)
+        _OPERATIONS[request["do"]](request, block_fd)
+        error_number = 0
+    except OSError as error:
+        error_number = error.errno or errno.EIO
+    except ValueError:
+        error_number = errno.EINVAL
+    finally:
+        with contextlib.suppress(BrokenPipeError):  # The requester has stopped waiting.
+            reply_socket.send(str(error_number).encode(), NO_SIGNAL)

@@ -1,0 +1,233 @@
+"""The dispatcher's event loop, which moves to another thread when a callback blocks.
+
+The interpreter runs one thread at a time, so passing a message between threads gains nothing and costs two wake-ups.
+Instead, one thread, the *runner*, executes queued callbacks and polls file descriptors when the queue is empty.
+
+A slow callback does not delay the others. One that expects to block calls `hand_off_dispatcher`, and a watchdog detects
+the rest. In both cases a spare thread becomes the runner, while the old runner finishes that callback and then becomes
+a spare. Two threads may briefly take work from the queue, so callers must ensure that the same callback is not queued
+twice.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from flurm.portable.polling import POLL_EXCLUSIVE, POLL_ONESHOT, WakeupFd, create_poller
+from flurm.util.threads import APPLICATION, ProcessThread, background_thread, format_thread_name
+
+__all__ = ["RunQueue"]
+
+WATCHDOG_INTERVAL_S: Final = 0.01
+"""A slow callback delays the others by at most twice this interval."""
+CALLBACKS_PER_POLL: Final = 64
+"""The maximum number of callbacks between two polls of the file descriptors."""
+SPARE_IDLE_TIMEOUT_S: Final = 10.0
+RUNNER_PURPOSE: Final = "dispatches messages to processes"
+_NO_TIMEOUT: Final = -1
+
+Work = Callable[[], object]
+
+_log = structlog.get_logger(__name__)
+
+
+class _Runner(ProcessThread):
+    """A dispatcher thread: the active runner, a replaced one or a spare."""
+
+    def __init__(self, main: Callable[[_Runner], None], replace_runner: Callable[[_Runner], None]) -> None:
+        super().__init__(target=main, args=(self,), name=format_thread_name(RUNNER_PURPOSE, APPLICATION), daemon=True)
+        self.callbacks_run = 0
+        self.is_polling = False
+        """Whether the thread is waiting for file descriptors."""
+        self.needs_wakeup = False
+        self.activation = threading.Lock()
+        """A spare blocks on this lock, which is released to activate it."""
+        self.activation.acquire()
+        self._replace_runner = replace_runner
+
+    def hand_off(self) -> None:
+        """Hand the run queue to another thread, because this one is about to block."""
+        self._replace_runner(self)
+
+
+class RunQueue:
+    """A thread-safe queue of callbacks and watched file descriptors. Its threads start on first use."""
+
+    def __init__(self) -> None:
+        self.overruns = 0
+        """How many times the watchdog has replaced a blocked runner."""
+        self._ready: deque[Work] = deque()
+        self._watched: dict[int, Work] = {}
+        self._poller, self._waker = create_poller(), WakeupFd()
+        weakref.finalize(self, self._waker.close).atexit = False  # Not in `close`: a thread may still signal it.
+        self._runner: _Runner | None = None
+        self._spares: list[_Runner] = []
+        self._lock = threading.Lock()
+        self._is_busy = threading.Event()
+        self._closed = False
+        self._watched[self._waker.fileno()] = self._waker.consume
+        self._poller.register(self._waker.fileno(), POLL_EXCLUSIVE)
+
+    def add(self, work: Work) -> None:
+        """Queue a callback behind those that are already queued."""
+        self._ready.append(work)
+        self._wake()
+
+    def add_first(self, work: Work) -> None:
+        """Queue a callback to run next."""
+        self._ready.appendleft(work)
+        self._wake()
+
+    def watch(self, fd: int, work: Work) -> None:
+        """Run `work` repeatedly whenever `fd` is readable."""
+        self._watched[fd] = work
+        self._poller.register(fd, POLL_EXCLUSIVE)
+        if self._runner is None:
+            self._start_threads()
+
+    def watch_once(self, fd: int, work: Work, *, rearm: bool = False) -> None:
+        """Run `work` once when `fd` is readable. Set `rearm` if `fd` is still registered from an earlier call."""
+        self._watched[fd] = work
+        (self._poller.modify if rearm else self._poller.register)(fd, POLL_ONESHOT)
+        if self._runner is None:
+            self._start_threads()
+
+    def unwatch(self, fd: int) -> None:
+        """Stop watching a file descriptor. Call this before closing it. A queued callback still runs."""
+        if self._watched.pop(fd, None) is not None:
+            self._poller.unregister(fd)
+
+    def close(self) -> None:
+        """Let the threads exit after they have run the queued callbacks."""
+        with self._lock:
+            self._closed = True
+            while self._spares:
+                self._spares.pop().activation.release()
+        self._is_busy.set()
+        self._waker.notify()
+
+    def _wake(self) -> None:
+        """Wake the runner if it is polling, or start it if there is none."""
+        runner = self._runner
+        if runner is None:
+            self._start_threads()
+        elif runner.needs_wakeup:
+            runner.needs_wakeup = False
+            self._waker.notify()
+
+    def _start_threads(self) -> None:
+        """Start the first runner and the watchdog, unless they are running."""
+        with self._lock:
+            if self._runner is None:
+                self._runner = _Runner(self._thread_main, self._replace_runner)
+                self._runner.start()
+                background_thread(
+                    "replaces the dispatcher thread when a callback blocks", self._run_watchdog, owner=APPLICATION
+                ).start()
+
+    def _thread_main(self, thread: _Runner) -> None:
+        """Alternate between running the queue and waiting as a spare, until the thread is not needed."""
+        while True:
+            while self._runner is thread and self._run_batch(thread):
+                pass
+            self._wake_successor()
+            if not self._wait_as_spare(thread):
+                return
+
+    def _wake_successor(self) -> None:
+        """Wake the new runner, in case the replaced one consumed its wake-up, which is sent only once."""
+        runner = self._runner
+        if runner is not None and runner.is_polling and not runner.needs_wakeup:
+            self._waker.notify()
+        elif self._ready:
+            self._wake()
+
+    def _run_batch(self, thread: _Runner) -> bool:
+        """Run a batch of callbacks, then poll. Return False once the queue is closed and empty."""
+        ready = self._ready
+        for _ in range(CALLBACKS_PER_POLL):
+            try:
+                work = ready.popleft()
+            except IndexError:
+                break
+            thread.callbacks_run += 1
+            try:
+                work()
+            except Exception:
+                _log.exception("unexpected error in the actor dispatcher", work=repr(work))
+            if self._runner is not thread:
+                return True
+        if self._closed:
+            return bool(ready)
+        self._poll(thread)
+        return True
+
+    def _poll(self, thread: _Runner) -> None:
+        """Queue the callbacks of readable file descriptors, blocking only if the queue is empty."""
+        # Set before checking the queue, so that a later `add` wakes the poll.
+        thread.is_polling = thread.needs_wakeup = True
+        events = self._poller.poll(0 if self._ready else _NO_TIMEOUT)
+        thread.is_polling = thread.needs_wakeup = False
+        if not self._is_busy.is_set():
+            self._is_busy.set()
+        for fd, _ in events:
+            if (work := self._watched.get(fd)) is not None:
+                self._ready.append(work)
+
+    def _wait_as_spare(self, thread: _Runner) -> bool:
+        """Wait to become the runner. Return False if the queue is closed or the idle timeout expires."""
+        with self._lock:
+            if self._closed:
+                return False
+            self._spares.append(thread)
+        if thread.activation.acquire(timeout=SPARE_IDLE_TIMEOUT_S):
+            return True
+        with self._lock:
+            if thread not in self._spares:
+                return thread.activation.acquire()
+            self._spares.remove(thread)
+            return False
+
+    def _replace_runner(self, runner: _Runner) -> None:
+        """Make a spare or new thread the runner, unless `runner` has already been replaced."""
+        if self._runner is not runner:
+            return
+        with self._lock:
+            if self._runner is not runner:
+                return
+            if self._spares:
+                self._runner = self._spares.pop()
+                self._runner.activation.release()
+                return
+            self._runner = _Runner(self._thread_main, self._replace_runner)
+            try:
+                self._runner.start()
+            except RuntimeError as error:
+                self._runner = runner
+                _log.error(
+                    "cannot start a new dispatcher thread; other actors must wait for a slow callback",
+                    reason=str(error),
+                )
+
+    def _run_watchdog(self) -> None:
+        """Replace the runner whenever it spends a whole watchdog interval in one callback."""
+        while not self._closed:
+            runner = self._runner
+            assert runner is not None
+            callbacks_run = runner.callbacks_run
+            time.sleep(WATCHDOG_INTERVAL_S)
+            if runner is not self._runner or runner.callbacks_run != callbacks_run:
+                continue
+            self._is_busy.clear()  # Clear before checking the runner, which sets it if it wakes later.
+            if not runner.is_polling:
+                self.overruns += 1
+                self._replace_runner(runner)
+            elif not self._closed:
+                self._is_busy.wait()

@@ -1,0 +1,161 @@
+"""Portable waiting for a wakeup from another thread, for many descriptors, or for a process to exit."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import threading
+import time
+from typing import Any, Protocol
+
+from flurm.portable import IS_LINUX, processes, syscalls
+
+__all__ = ["POLL_EXCLUSIVE", "POLL_ONESHOT", "Poller", "WakeupFd", "create_poller", "open_exit_fd", "open_own_exit_fd"]
+
+POLL_EXCLUSIVE = select.EPOLLIN | syscalls.EPOLLEXCLUSIVE if IS_LINUX else 0
+"""Watch a descriptor that other threads also watch. On Linux only one of them wakes up."""
+POLL_ONESHOT = select.EPOLLIN | select.EPOLLONESHOT if IS_LINUX else 1
+"""Watch a descriptor until it is ready once. `modify` rearms it."""
+_POLL_INTERVAL_S = 0.02
+
+
+class WakeupFd:
+    """A pollable semaphore: a descriptor that is readable until every `notify` has been consumed."""
+
+    def __init__(self) -> None:
+        if IS_LINUX:
+            self._read_fd = self._write_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_SEMAPHORE)
+        else:
+            self._read_fd, self._write_fd = os.pipe()
+            os.set_blocking(self._read_fd, False)
+
+    def fileno(self) -> int:
+        """Return the descriptor to poll."""
+        return self._read_fd
+
+    def notify(self) -> None:
+        """Add one wakeup."""
+        if IS_LINUX:
+            os.eventfd_write(self._write_fd, 1)
+        else:
+            os.write(self._write_fd, b"\0")
+
+    def consume(self) -> bool:
+        """Take one wakeup without blocking. Return False if there is none or another thread took it."""
+        try:
+            os.read(self._read_fd, 8 if IS_LINUX else 1)
+        except BlockingIOError:
+            return False
+        return True
+
+    def close(self) -> None:
+        """Close the descriptors."""
+        for fd in {self._read_fd, self._write_fd}:
+            os.close(fd)
+
+
+class Poller(Protocol):
+    """The subset of epoll that FLURM uses to wait for input, with POLL_EXCLUSIVE or POLL_ONESHOT.
+
+    Descriptors may be added and removed while a thread is waiting.
+    """
+
+    def register(self, file: Any, mode: int, /) -> None: ...
+    def modify(self, file: Any, mode: int, /) -> None: ...
+    def unregister(self, file: Any, /) -> None: ...
+    def poll(self, timeout_s: float, /) -> list[tuple[int, int]]: ...
+    def close(self) -> None: ...
+
+
+def create_poller() -> Poller:
+    """Return a new epoll object, or an emulation of one outside Linux."""
+    return select.epoll() if IS_LINUX else _PollEmulation()
+
+
+class _PollEmulation:
+    """A `Poller` implemented with poll(2), for systems without epoll."""
+
+    def __init__(self) -> None:
+        self._watched: dict[Any, int] = {}
+        self._changed = WakeupFd()
+        self._is_stale = False
+        self._lock = threading.Lock()
+
+    def register(self, file: Any, mode: int) -> None:
+        with self._lock:
+            self._watched[file] = mode
+            self._wake_poller()
+
+    modify = register
+
+    def unregister(self, file: Any) -> None:
+        with self._lock:
+            self._watched.pop(file, None)
+            self._wake_poller()
+
+    def _wake_poller(self) -> None:
+        if not self._is_stale:
+            self._is_stale = True
+            self._changed.notify()
+
+    def poll(self, timeout_s: float) -> list[tuple[int, int]]:
+        with self._lock:
+            self._changed.consume()
+            self._is_stale = False
+            files = {file if isinstance(file, int) else file.fileno(): file for file in self._watched}
+        waiter = select.poll()
+        for fd in {self._changed.fileno(), *files} - {-1}:  # A closed socket has descriptor -1.
+            waiter.register(fd, select.POLLIN)
+        ready = [(fd, events) for fd, events in waiter.poll(timeout_s * 1000) if fd in files]
+        with self._lock:
+            for fd, _ in ready:
+                if self._watched.get(files[fd]) == POLL_ONESHOT:
+                    del self._watched[files[fd]]
+        return ready
+
+    def close(self) -> None:
+        self._watched.clear()
+
+    def __del__(self) -> None:
+        self._changed.close()
+
+
+def open_exit_fd(pid: int) -> int:
+    """Return a descriptor that becomes readable when a process exits, without reaping it.
+
+    Raises ProcessLookupError.
+    """
+    if IS_LINUX and syscalls.has_pidfd():
+        return syscalls.pidfd_open(pid)
+    from flurm.util.threads import background_thread
+
+    initial = processes.get_process_info(pid)
+    reader, writer = os.pipe()
+
+    def watch() -> None:
+        """Poll until the process has exited, then close the pipe's write end."""
+        while (
+            initial
+            and (current := processes.get_process_info(pid))
+            and current.start == initial.start
+            and not current.has_ended
+        ):
+            time.sleep(_POLL_INTERVAL_S)
+        with contextlib.suppress(OSError):
+            os.close(writer)
+
+    background_thread("waits for a process to exit", watch).start()
+    return reader
+
+
+def open_own_exit_fd() -> int:
+    """Return a descriptor, for another process, that becomes readable when this process exits.
+
+    Without pidfds, it also waits for all children that this process starts afterwards.
+    """
+    if IS_LINUX and syscalls.has_pidfd():
+        return syscalls.pidfd_open(os.getpid())
+    reader, writer = os.pipe()
+    os.set_inheritable(writer, True)
+    return reader

@@ -1,0 +1,288 @@
+"""Composite codecs that map protocol records, lists and flag sets to JSON."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Callable, Iterable, Iterator
+from enum import Enum
+from operator import attrgetter
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+from flurm.rest import versions
+from flurm.rest.codecs import Codec, Schemas, read_csv
+from flurm.rest.request_context import ApiError, RequestContext
+from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64
+from protocol.errno import Errno
+
+__all__ = ["Deferred", "Flag", "FlagSet", "ListOf", "RecordCodec", "Row", "enum_flags", "no_effect", "whole_record"]
+
+
+def whole_record(record: Any) -> Any:
+    """Return the record itself. This is the `source` of a row whose codec needs several fields."""
+    return record
+
+
+class Row(NamedTuple):
+    """The mapping of one JSON key to a record, in API versions `since` to `until`. Dots nest the key.
+
+    `source` is the record's attribute, which defaults to the key, or a function of the record. A value in a request is
+    passed to `put(record, value)`, or else stored in the attribute. If there is neither, it is ignored, so that clients
+    can send a response back.
+    """
+
+    key: str
+    codec: Codec
+    source: str | Callable[[Any], Any] = ""
+    since: int = versions.OLDEST
+    until: int = versions.NEWEST
+    put: Callable[[Any, Any], None] | None = None
+
+
+_Tree = dict[str, "Row | _Tree"]
+_WritePlan = list[tuple[str, Callable[[Any], Any], Callable[[Any, RequestContext], Any]]]
+
+
+class RecordCodec:
+    """A codec that maps a record to a JSON object through a table of rows.
+
+    `factory` creates the empty record that a request fills. An `optional` record may be None.
+    """
+
+    def __init__(
+        self, name: str, *rows: Row, factory: Callable[[], Any] = SimpleNamespace, optional: bool = False
+    ) -> None:
+        self.name, self.rows, self.factory = name, rows, factory
+        self._nullable = {"nullable": True} if optional else {}
+        self._plans: dict[int, _WritePlan] = {}
+
+    def rows_in(self, version: int) -> list[Row]:
+        """Return the rows that exist in an API version."""
+        return [row for row in self.rows if row.since <= version <= row.until]
+
+    def write(self, record: Any, context: RequestContext) -> Any:
+        """Convert a record to a JSON object. None becomes null, or {} before v0.0.41."""
+        if record is None:
+            return None if context.version >= 41 else {}
+        if context.version not in self._plans:
+            self._plans[context.version] = _compile_plan(self._key_tree(context.version))
+        return _write_object(self._plans[context.version], record, context)
+
+    def read(self, data: Any, context: RequestContext) -> Any:
+        """Build a record from a JSON object, warning about unknown keys.
+
+        Raises ApiError with the path of an invalid field.
+        """
+        record = self.factory()
+        _fill_record(record, self._key_tree(context.version), data, context)
+        return record
+
+    def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Register the record's OpenAPI schema in `schemas` and return a reference to it."""
+        name = f"{versions.format_version(version)}_{self.name}"
+        if name not in schemas:
+            schemas[name] = _object_schema(self._key_tree(version), version, schemas) | self._nullable
+        return {"$ref": f"#/components/schemas/{name}"}
+
+    def _key_tree(self, version: int) -> _Tree:
+        """Arrange the rows of an API version into nested dicts by their dotted keys."""
+        tree: _Tree = {}
+        for row in self.rows_in(version):
+            *parents, key = row.key.split(".")
+            branch: Any = tree
+            for parent in parents:
+                branch = branch.setdefault(parent, {})
+            branch[key] = row
+        return tree
+
+
+def _compile_plan(tree: _Tree) -> _WritePlan:
+    """Return (key, getter, writer) for each entry of a key tree."""
+    return [(key, *_compile_node(node)) for key, node in tree.items()]
+
+
+def _compile_node(node: Row | _Tree) -> tuple[Callable[[Any], Any], Callable[[Any, RequestContext], Any]]:
+    """Return the (getter, writer) functions for a row or a nested object."""
+    if isinstance(node, Row):
+        return node.source if callable(node.source) else attrgetter(node.source or node.key), node.codec.write
+    inner = _compile_plan(node)
+    return whole_record, lambda record, context: _write_object(inner, record, context)
+
+
+def _write_object(plan: _WritePlan, record: Any, context: RequestContext) -> dict[str, Any]:
+    """Convert a record to a JSON object by running a compiled plan."""
+    return {key: write(get(record), context) for key, get, write in plan}
+
+
+def _object_schema(tree: _Tree, version: int, schemas: Schemas) -> dict[str, Any]:
+    properties = {
+        key: node.codec.schema(version, schemas) if isinstance(node, Row) else _object_schema(node, version, schemas)
+        for key, node in tree.items()
+    }
+    return {"type": "object", "properties": properties}
+
+
+def _fill_record(record: Any, tree: _Tree, data: Any, context: RequestContext) -> None:
+    """Store the values of a JSON object in `record`, in row order because JSON keys are unordered."""
+    if not isinstance(data, dict):
+        raise ValueError("expected an object")
+    for key in data:
+        if key not in tree and len(context.warnings) < _MAX_HINTS:
+            context.warn(_format_unknown(key, tree, "is an unknown field and has no effect"), key[:_MAX_NAME_CHARS])
+    for key, node in tree.items():
+        if data.get(key) is None:
+            continue
+        try:
+            if not isinstance(node, Row):
+                _fill_record(record, node, data[key], context)
+            elif node.put is not None:
+                node.put(record, node.codec.read(data[key], context))
+            elif isinstance(node.source, str):
+                *parents, name = (node.source or node.key).split(".")
+                setattr(attrgetter(*parents)(record) if parents else record, name, node.codec.read(data[key], context))
+        except (ValueError, ApiError) as error:
+            raise _prefix_error_path(key, error) from None
+
+
+def _prefix_error_path(segment: str, error: ValueError | ApiError) -> ApiError:
+    """Return an ApiError with a key or list index prepended to the error's path."""
+    if isinstance(error, ValueError):
+        return ApiError(f"{segment}: {error}", Errno.ESLURM_DATA_CONV_FAILED, segment)
+    return ApiError(f"{segment}/{error}", error.diagnostic.number, f"{segment}/{error.diagnostic.source}")
+
+
+def _format_unknown(name: str, known: Iterable[str], message: str) -> str:
+    """Format a message about an unknown name, suggesting the closest known one."""
+    matches = difflib.get_close_matches(name[:_MAX_NAME_CHARS], known, 1)
+    return f"{name[:_MAX_NAME_CHARS]!r} {message}" + (f"; did you mean {matches[0]!r}?" if matches else "")
+
+
+_MAX_NAME_CHARS, _MAX_HINTS, _MAX_ITEMS = 64, 20, 10_000
+
+
+class ListOf(NamedTuple):
+    """A codec for a list whose items all use the codec `item`."""
+
+    item: Codec
+
+    def write(self, values: Iterable[Any] | None, context: RequestContext) -> list[Any]:
+        """Convert each value to JSON. None becomes an empty list."""
+        return [self.item.write(value, context) for value in values or ()]
+
+    def read(self, data: Any, context: RequestContext) -> list[Any]:
+        """Read a JSON list of bounded length. Raises ApiError with the index of an invalid item."""
+        if not isinstance(data, list) or len(data) > _MAX_ITEMS:
+            raise ValueError(f"expected a list of at most {_MAX_ITEMS} items")
+        values = []
+        for index, item in enumerate(data):
+            try:
+                values.append(self.item.read(item, context))
+            except (ValueError, ApiError) as error:
+                raise _prefix_error_path(str(index), error) from None
+        return values
+
+    def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        return {"type": "array", "items": self.item.schema(version, schemas)}
+
+
+class Deferred(NamedTuple):
+    """A codec that leaves request data unparsed, so that the handler can parse it after preparatory steps."""
+
+    codec: Codec
+
+    def write(self, value: Any, context: RequestContext) -> Any:
+        return self.codec.write(value, context)
+
+    def read(self, data: Any, context: RequestContext) -> Any:
+        """Return the JSON data unparsed."""
+        return data
+
+    def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        return self.codec.schema(version, schemas)
+
+
+class _IgnoredField(NamedTuple):
+    """A codec for a field that appears in responses but has no effect in requests."""
+
+    codec: Codec
+    key: str
+    reason: str
+
+    def write(self, value: Any, context: RequestContext) -> Any:
+        return self.codec.write(value, context)
+
+    def read(self, data: Any, context: RequestContext) -> None:
+        """Discard the value, and warn unless it is empty or unset."""
+        if data and (value := self.codec.read(data, context)) and value not in (NO_VAL16, NO_VAL, NO_VAL64):
+            context.warn(f"{self.key!r} has no effect: {self.reason}", self.key.replace(".", "/"))
+
+    def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        return self.codec.schema(version, schemas)
+
+
+def no_effect(row: Row, reason: str) -> Row:
+    """Return a copy of `row` that is ignored in requests, with a warning if its value is not empty."""
+    return row._replace(codec=_IgnoredField(row.codec, row.key, reason), put=lambda record, value: None)
+
+
+class Flag(NamedTuple):
+    """The JSON name of a flag or state, which applies to a number if `number & mask == value`.
+
+    If the number equals the value of an `exclusive` flag, no other flag is listed.
+    """
+
+    name: str
+    value: int
+    mask: int
+    since: int = versions.OLDEST
+    until: int = versions.NEWEST
+    exclusive: bool = False
+
+
+def enum_flags(
+    enum: type[Enum], names: str, mask: int = 0, since: int = versions.OLDEST, until: int = versions.NEWEST
+) -> Iterator[Flag]:
+    """Yield a `Flag` for each space-separated `NAME` or `NAME:MEMBER`, taking its value from `enum`.
+
+    With a `mask`, the names are alternative states within it. Otherwise each is an independent flag.
+    """
+    for entry in names.split():
+        name, _, member = entry.partition(":")
+        value = enum[member or name].value
+        yield Flag(name, value, mask or value, since, until)
+
+
+class FlagSet:
+    """A codec for a number that JSON represents as a list of state and flag names.
+
+    `absent` is the number that corresponds to an empty list.
+    """
+
+    def __init__(self, *flags: Flag, absent: int = 0) -> None:
+        self._absent = absent
+        self._exclusive = {flag.value: flag.name for flag in flags if flag.exclusive}
+        self._flags = {
+            version: [flag for flag in flags if flag.since <= version <= flag.until]
+            for version in versions.BY_NAME.values()
+        }
+
+    def write(self, value: int, context: RequestContext) -> list[str]:
+        """Return the names of the state and flags that are set in `value`."""
+        number = int(value)
+        if number in self._exclusive:
+            return [self._exclusive[number]]
+        if number and number == self._absent:
+            return []
+        return [flag.name for flag in self._flags[context.version] if number & flag.mask == flag.value]
+
+    def read(self, data: Any, context: RequestContext) -> int:
+        """Combine case-insensitive flag names into a number. Raises ValueError for an unknown name."""
+        known, number = {entry.name.upper(): entry for entry in self._flags[context.version]}, 0
+        for name in (names := read_csv(data)):
+            if (flag := known.get(name.upper())) is None:
+                raise ValueError(_format_unknown(name.upper(), known, "is not a valid value for this field"))
+            number = number & ~flag.mask | flag.value
+        return number if names else self._absent
+
+    def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        return {"type": "array", "items": {"type": "string", "enum": [flag.name for flag in self._flags[version]]}}

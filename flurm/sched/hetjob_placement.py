@@ -1,0 +1,59 @@
+"""Simultaneous node selection for all components of a heterogeneous job, on separate nodes if possible.
+
+The most constrained component is placed first, so that no other takes the only nodes that it can use. If that fails,
+the largest goes first. Next, components that prefer more nodes than they need go last, and finally they get only their
+minimum.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import reduce
+from itertools import product
+from operator import or_
+
+from msgspec.structs import replace
+
+from flurm.core.records.jobs import Allocation
+from flurm.core.select.placement import Demand, FreeResources
+from flurm.sched.job_shapes import JobShape
+
+__all__ = ["place_components"]
+
+
+def place_components(
+    shapes: Sequence[JobShape], candidates: Sequence[int], free: FreeResources, at_s: int
+) -> list[Allocation] | None:
+    """Return an allocation for each shape within its candidate nodes, or None unless all fit."""
+    for (order, demands), is_disjoint in product(
+        _placement_strategies([other.demand for other in shapes], candidates), (True, False)
+    ):
+        remaining, used, allocations = free.copy(), 0, dict[int, Allocation]()
+        for n in order:
+            shape = shapes[n]
+            other_labels = (
+                other.node_mask for k, other in allocations.items() if shapes[k].mcs_label != shape.mcs_label
+            )
+            closed = reduce(or_, other_labels, used)
+            allocation = shape.constraints.place(
+                demands[n], remaining, candidates[n] & ~closed, at_s, at_s + shape.duration_s
+            )
+            if allocation is None:
+                break
+            remaining.take(allocation)
+            allocations[n], used = allocation, used | allocation.node_mask * is_disjoint
+        else:
+            return [allocations[n] for n in sorted(allocations)]
+    return None
+
+
+def _placement_strategies(demands: list[Demand], candidates: Sequence[int]) -> Iterator[tuple[list[int], list[Demand]]]:
+    """Yield the (component order, demands) combinations to try."""
+    order = sorted(range(len(demands)), key=lambda n: (not demands[n].required, candidates[n].bit_count()))
+    by_size = sorted(order, key=lambda n: (not demands[n].required, -demands[n].cpus))
+    orders = [order] if by_size == order else [order, by_size]
+    yield from ((item, demands) for item in orders)
+    if any(wants_more := [item.target_nodes > item.min_nodes for item in demands]):
+        yield sorted(order, key=wants_more.__getitem__), demands
+        minimal = [replace(item, target_nodes=item.min_nodes) for item in demands]
+        yield from ((item, minimal) for item in orders)

@@ -1,0 +1,139 @@
+"""The periodic priority update: decay usage, then recompute fair share and job priorities.
+
+The leader runs it every PriorityCalcPeriod, and immediately after accounts, partitions or nodes change. Jobs are
+updated in batches so that other commands are not delayed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from heapq import nsmallest
+from itertools import chain, islice
+
+from flurm.core.commands import DecayUsage, ExpireJobs, RecalculatePriorities
+from flurm.core.failover_grace import job_may_have_ended
+from flurm.core.policy import tres, usage
+from flurm.core.policy.assoc_qos_limits import Measure
+from flurm.core.policy.effective_limits import effective_limits_of
+from flurm.core.policy.limit_usage import LimitUsage
+from flurm.core.policy.priority import accrual_key, with_normalization
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
+from flurm.core.records.scheduling import PriorityState
+from flurm.sched.local_time import calendar_period_index
+from flurm.sched.priority.fair_tree import ShareTree
+from flurm.sched.queue import is_ready
+
+BATCH_SIZE = 2000
+
+
+def due_priority_commands(
+    cluster: Cluster, now_s: int, dampening: int = 1, leader_since_s: int = 0
+) -> list[DecayUsage | RecalculatePriorities | ExpireJobs]:
+    """Return the commands due for the periodic priority update, or an empty list.
+
+    During a recalculation, this is the next batch of jobs. Otherwise it is usage decay, plus expiry of jobs that have
+    used up a TRES-minutes limit.
+    """
+    settings, last = cluster.scheduling.priorities, cluster.priority_state
+    if last.calculated_through is not None:
+        batch = _next_batch(
+            last.calculated_through, cluster.pending, cluster.active if "calculate_running" in settings.flags else ()
+        )
+        return [RecalculatePriorities(tuple(batch), len(batch) < BATCH_SIZE, now_s=now_s)]
+    basis = f"{cluster.shape_version} {cluster.registry.version} {cluster.partitions_changed_s} {dampening}"
+    is_time = abs(now_s - (last.calculated_s or cluster.configured_s)) >= settings.period_s
+    has_usage = cluster.accounting.backend != "nobody" and (cluster.usage or cluster.qos_usage or cluster.active)
+    is_due = (is_time or basis != last.basis) if settings.weights else is_time and has_usage
+    if cluster.machine_version < 2 or not (is_due or _is_reset_now(cluster, now_s)):
+        return []
+    decay = _decay_factor(cluster, now_s)
+    updated = usage.charge_and_decay(cluster, now_s, decay).with_(priority_state=PriorityState(now_s))
+    command = DecayUsage(
+        last.calculated_s, decay, _compute_priority_state(updated, now_s, dampening).with_(basis=basis), now_s=now_s
+    )
+    exhausted = map(cluster.jobs.__getitem__, _jobs_over_minutes_limit(updated, now_s))
+    expired_ids = tuple(job.id for job in exhausted if not job_may_have_ended(cluster, job, leader_since_s, now_s))
+    return [command, ExpireJobs(expired_ids, now_s=now_s)] if expired_ids else [command]
+
+
+def _next_batch(last_id: int, pending: Collection[int], running: Collection[int]) -> list[int]:
+    """Return the next BATCH_SIZE pending or running job IDs above `last_id`."""
+    # IDs are usually dense, which avoids a scan of all jobs.
+    nearby_ids = range(last_id + 1, last_id + 1 + len(pending) + len(running))
+    batch = [*islice((job_id for job_id in nearby_ids if job_id in pending or job_id in running), BATCH_SIZE)]
+    if len(batch) == BATCH_SIZE:
+        return batch
+    return nsmallest(BATCH_SIZE, (job_id for job_id in chain(pending, running) if job_id > last_id))
+
+
+def _decay_factor(cluster: Cluster, now_s: int) -> float:
+    """Return the fraction of usage to keep since the last update; 0 if usage is reset."""
+    settings, since_s = cluster.scheduling.priorities, cluster.priority_state.calculated_s or now_s
+    if (
+        _is_reset_now(cluster, now_s)
+        if settings.reset == "now"
+        else calendar_period_index(settings.reset, now_s) > calendar_period_index(settings.reset, since_s)
+    ):
+        return 0.0
+    return float(0.5 ** (max(0, now_s - since_s) / settings.half_life_s)) if settings.half_life_s else 1.0
+
+
+def _is_reset_now(cluster: Cluster, now_s: int) -> bool:
+    """Return whether PriorityUsageResetPeriod=NOW was loaded after the last priority update."""
+    if cluster.scheduling.priorities.reset != "now":
+        return False
+    if cluster.configured_s != cluster.priority_state.calculated_s:
+        return cluster.priority_state.calculated_s < cluster.configured_s <= now_s
+    # Within the same second, the update's `shape_version` shows which came first.
+    return not cluster.priority_state.basis.startswith(f"{cluster.shape_version} ")
+
+
+def _compute_priority_state(cluster: Cluster, now_s: int, dampening: int) -> PriorityState:
+    """Compute the fair-share factors, accrual cutoffs and normalization values for job priorities."""
+    if cluster.scheduling.priorities.weights is None:
+        return PriorityState(now_s)
+    shares = dict(sorted(ShareTree(cluster, dampening).factors().items()))
+    return with_normalization(
+        cluster,
+        PriorityState(
+            now_s, fair_shares=shares, first_not_accruing=_accrual_cutoffs(cluster, now_s), calculated_through=0
+        ),
+    )
+
+
+def _accrual_cutoffs(cluster: Cluster, now_s: int) -> dict[str, int]:
+    """Return, for each limit key, the first job ID that may not accrue age priority.
+
+    The oldest jobs accrue, as many as the accrual limits allow in all their partitions.
+    """
+    accruing, cutoffs = Counter[object](), dict[str, int]()
+    for job in map(cluster.jobs.__getitem__, sorted(cluster.pending) if cluster.accounting.enforces_limits else ()):
+        all_limits = (effective_limits_of(cluster, job.spec, name) for name in job.possible_partitions)
+        bounds = [bound for limits in all_limits for bound in limits.bounds if bound.limit.measure is Measure.ACCRUING]
+        if any(accruing[bound.group] >= bound.amount for bound in bounds):
+            cutoffs.setdefault(accrual_key(job), job.id)
+        elif bounds and is_ready(job, now_s):
+            accruing.update({bound.group for bound in bounds})
+    return cutoffs
+
+
+def _jobs_over_minutes_limit(cluster: Cluster, now_s: int) -> tuple[int, ...]:
+    """Return the IDs of running jobs that have exhausted a group TRES-minutes limit.
+
+    This applies only without `safe` enforcement, where jobs start while any minutes remain.
+    """
+    if not cluster.accounting.enforces_limits or "safe" in cluster.accounting.enforced:
+        return ()
+    limit_usage = LimitUsage(cluster, now_s)
+    return tuple(
+        job.id
+        for job in map(cluster.jobs.__getitem__, sorted(cluster.active))
+        if job.state is JobState.RUNNING and job.allocation
+        and (limits := effective_limits_of(cluster, job.spec, job.partition)).qos_value("usage_factor", 1) and any(
+            bound.limit.measure is Measure.MINUTES_SPENT and limit_usage.minutes_spent(bound) >= bound.amount
+            and tres.allocated_tres(cluster, job.spec, job.partition, job.allocation).get(bound.tres)
+            for bound in limits.bounds
+        )
+    )  # fmt: skip

@@ -1,0 +1,29 @@
+"""The environment that a daemon's helper processes need to run the same Python and load the same libraries."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+__all__ = ["interpreter_environment", "package_environment"]
+
+_SEARCH_PATHS = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "PYTHONHOME")
+
+
+def interpreter_environment() -> dict[str, str]:
+    """Return the variables without which `sys.executable` may not start, as `module load` sets them."""
+    return {name: os.pathsep.join(entries) for name in _SEARCH_PATHS if (entries := _absolute_entries(name))}
+
+
+def package_environment() -> dict[str, str]:
+    """Return the whole environment of a helper process that imports this copy of FLURM."""
+    python_path = [str(Path(__file__).resolve().parents[2]), *_absolute_entries("PYTHONPATH")]
+    search_paths = {"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": os.pathsep.join(python_path)}
+    return interpreter_environment() | search_paths
+
+
+def _absolute_entries(name: str) -> list[str]:
+    """Return the absolute and $ORIGIN-relative entries of a search path variable."""
+    # Empty and relative entries refer to the working directory, and a privileged helper may enter that of a job.
+    entries = os.environ.get(name, "").split(os.pathsep)
+    return [entry for entry in entries if entry.startswith(("/", "$ORIGIN", "${ORIGIN}"))]

@@ -1,0 +1,241 @@
+"""Authentication of HTTP users, and Slurm RPCs made on their behalf.
+
+A user is identified by a signed token (`scontrol token`) or by peer credentials on the users' socket. Each RPC is
+passed to the connection handlers like one forwarded by another controller. It therefore gets the same permission
+checks, PrivateData filtering, leader forwarding, job_submit plugins and auditing as an RPC over TCP. The HTTP layer
+does not duplicate those decisions.
+
+    async def cancel(request):
+        user = HttpUser.authenticate(system, request)
+        await user.run_in_thread(lambda: user.ask(MessageType.REQUEST_KILL_JOB, ...))
+
+A handler finishes before the HTTP response is written, so a slow client cannot block it.
+"""
+
+from __future__ import annotations
+
+import errno
+import queue
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+from weakref import WeakValueDictionary
+
+import anyio
+import anyio.lowlevel
+import anyio.to_thread
+import msgspec
+from starlette.requests import HTTPConnection
+
+from flurm.bridge.name_service import user_name
+from flurm.controller.environment import ControllerSystem
+from flurm.controller.rpc import forwarding
+from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, RATE_LIMITED
+from flurm.net.persistent import PersistentRpcError
+from flurm.net.server.http_servers import PEER
+from flurm.rest import NAME_HEADER, TOKEN_HEADER
+from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
+from protocol.codec import decode_body, decode_body_at, encode_body, unpack_at
+from protocol.constants import HeaderFlag, MessageType
+from protocol.errno import Errno
+from protocol.frame import Frame, decode_frame, encode_frame
+from protocol.logout import LogoutRequest
+from protocol.messages import ForwardData, JobInfo, Reroute, ReturnCode, ReturnCodeText
+from protocol.schema import Record
+from protocol.versions import NEWEST
+
+__all__ = ["NAME_HEADER", "TOKEN_HEADER", "HttpUser", "PersistentRpcError"]
+
+MAX_CONCURRENT_PER_USER = 4
+"""A user's further requests wait without holding a thread."""
+MAX_QUEUED_PER_USER = 64
+BACKOFF_S = 1.0
+THIS_HOST = ("127.0.0.1", 0)
+_LENGTH_BYTES, _HEAD_BYTES = 4, 64
+_RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
+
+_R = TypeVar("_R", bound=Record)
+_T = TypeVar("_T")
+_user_semaphores: anyio.lowlevel.RunVar[WeakValueDictionary[int, anyio.Semaphore]] = anyio.lowlevel.RunVar("turns")
+
+
+class HttpUser:
+    """An authenticated HTTP user on whose behalf RPCs can be made, and the client's address."""
+
+    def __init__(self, system: ControllerSystem, identity: Identity, peer: tuple[str, int] = THIS_HOST) -> None:
+        self.system = system
+        self.uid, self.gid = identity.uid, identity.gid
+        self.peer = peer
+
+    @classmethod
+    def authenticate(cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None) -> HttpUser:
+        """Return the user who sent the request. Raises CredentialError.
+
+        The first available credential is used: `token` (such as a cookie's), slurmrestd's token header, `Authorization:
+        Bearer`, then the peer of the users' socket. Root and SlurmUser may act as another user through slurmrestd's
+        user name header.
+        """
+        authority, username = system.env.authority, _requested_user_name(request)
+        scheme, _, bearer_token = request.headers.get("Authorization", "").partition(" ")
+        token = (
+            token or request.headers.get(TOKEN_HEADER) or (bearer_token.strip() if scheme.lower() == "bearer" else None)
+        )
+        socket_peer = request.scope.get("state", {}).get(PEER)
+        if token:
+            holder = authority.authenticate_token(token, system.env.clock.time())
+        elif socket_peer is not None:
+            holder = Identity(socket_peer.uid, socket_peer.gid)
+        else:
+            raise NoCredential("the request has no authentication token; create one with `flurm scontrol token`")
+        peer = THIS_HOST if socket_peer is not None or request.client is None else request.client
+        return cls(
+            system, authority.check_access(authority.resolve_effective_user(holder, username)), (peer[0], peer[1])
+        )
+
+    @classmethod
+    def try_authenticate(
+        cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None
+    ) -> HttpUser | None:
+        """Return the user who sent the request, or None if the credential is missing or invalid."""
+        try:
+            return cls.authenticate(system, request, token)
+        except CredentialError:
+            return None
+
+    @property
+    def name(self) -> str:
+        """The user's login name, or the UID if there is none."""
+        return user_name(self.uid) or str(self.uid)
+
+    @property
+    def signer(self) -> FrameSigner:
+        """A signer that creates this user's credentials for RPCs to other daemons."""
+        return msgspec.structs.replace(self.system.env.authority.signer, uid=self.uid, gid=self.gid)
+
+    def request_slot(self) -> anyio.Semaphore:
+        """Return the semaphore to hold while processing a request of this user.
+
+        Raises `PersistentRpcError` if too many of the user's requests are already queued.
+        """
+        semaphores = _user_semaphores.get(None)
+        if semaphores is None:
+            _user_semaphores.set(semaphores := WeakValueDictionary())
+        semaphore = semaphores.setdefault(self.uid, anyio.Semaphore(MAX_CONCURRENT_PER_USER))
+        if semaphore.statistics().tasks_waiting >= MAX_QUEUED_PER_USER:
+            raise PersistentRpcError(
+                errno.EAGAIN,
+                f"too many concurrent requests: you already have {MAX_QUEUED_PER_USER} queued; try again shortly",
+            )
+        return semaphore
+
+    async def throttle(self, request: str) -> None:
+        """Wait until the user's rate limit admits the request, without holding a thread.
+
+        Raises `PersistentRpcError` after MessageTimeout.
+        """
+        env = self.system.env
+        with anyio.move_on_after(env.config.message_timeout):
+            while not env.service.take_token(self.uid, request, self.peer[0]):
+                env.service.count_refusal(RATE_LIMITED)
+                await anyio.sleep(BACKOFF_S)
+            return
+        raise PersistentRpcError(Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, "RPC rate limit exceeded: try again later")
+
+    async def run_in_thread(self, work: Callable[[], _T]) -> _T:
+        """Run `work` in a worker thread within the user's concurrency limit, and return its result.
+
+        Raises `PersistentRpcError` if the user's queue is full.
+        """
+        async with self.request_slot():
+            return await anyio.to_thread.run_sync(work)
+
+    def ask(
+        self, msg_type: int, record: Record | None = None, version: int = NEWEST, *, lazily: bool = False
+    ) -> Record:
+        """Send an RPC to the controller as this user, wait, and return the response body.
+
+        With `lazily`, the `jobs` of a job listing are an iterator, which needs a fifth of the memory. Raises
+        `PersistentRpcError` for an error code or timeout, and EncodeError if `record` cannot be encoded in `version`.
+        """
+        frame = Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, encode_body(msg_type, record, version))
+        response = self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
+        if lazily and response.msg_type == MessageType.RESPONSE_JOB_INFO:
+            return _decode_jobs_lazily(bytes(response.body), response.version)
+        body = decode_body(response.msg_type, response.body, response.version, trailing=True)
+        if (
+            response.msg_type in _RETURN_CODE_TYPES
+            and isinstance(body, ReturnCode | ReturnCodeText)
+            and body.return_code
+        ):
+            code = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
+            raise PersistentRpcError(code, getattr(body, "err_msg", None))
+        if isinstance(body, Reroute):
+            cluster_name = body.working_cluster_rec.name
+            raise PersistentRpcError(Errno.ESLURM_NOT_SUPPORTED, f"This request must be sent to cluster {cluster_name}")
+        if body is None:
+            raise PersistentRpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+        return body
+
+    def fetch(self, expected: type[_R], msg_type: int, record: Record | None = None, version: int = NEWEST) -> _R:
+        """Send an RPC as this user and return the response, which must be of the class `expected`."""
+        body = self.ask(msg_type, record, version)
+        if not isinstance(body, expected):
+            raise PersistentRpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+        return body
+
+    def log_out(self, token: str) -> None:
+        """Revoke one of this user's tokens on all controllers. Raises `PersistentRpcError` or CredentialError."""
+        self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_logout_request(self.system, token).address))
+
+    def _dispatch(self, data: bytes) -> Frame:
+        """Pass an encoded request to the controller's RPC handlers and return the response frame."""
+        env = self.system.env
+        if not env.listener.is_open:
+            raise PersistentRpcError(Errno.ESLURM_IN_STANDBY_MODE)
+        if len(data) > env.listener.max_message:
+            raise PersistentRpcError(Errno.SLURM_PROTOCOL_INSANE_MSG_LENGTH)
+        request_id = env.request_ids.next() if env.request_ids else ""
+        request = forwarding.ForwardedRequest(
+            request_id, data, self.uid, self.gid, self.peer, may_forward=True, is_local=True
+        )
+        responses: queue.SimpleQueue[bytes] = queue.SimpleQueue()
+        env.listener.enqueue_forwarded(forwarding.ForwardedConnection(request, responses.put, env.published))
+        try:
+            response = forwarding.decode_response(responses.get(timeout=CALL_TIMEOUT_S + env.config.message_timeout))
+        except queue.Empty:
+            raise PersistentRpcError(Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT) from None
+        if response.parts is None:
+            raise PersistentRpcError(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
+        return decode_frame(b"".join(response.parts)[_LENGTH_BYTES:])
+
+
+def _logout_request(system: ControllerSystem, token: str) -> LogoutRequest:
+    """Verify a token and build the request that revokes it."""
+    return LogoutRequest.from_claims(system.env.authority.verify_claims(token, system.env.clock.time()))
+
+
+def _decode_jobs_lazily(data: bytes, version: int) -> Record:
+    """Decode a RESPONSE_JOB_INFO body so that its `jobs` are decoded during iteration."""
+    # The body starts with the job count and ends with the jobs. A zero count decodes only the header.
+    head, first = decode_body_at(
+        MessageType.RESPONSE_JOB_INFO, bytes(_LENGTH_BYTES) + data[_LENGTH_BYTES:_HEAD_BYTES], 0, version
+    )
+
+    def iter_jobs(offset: int) -> Iterator[JobInfo]:
+        for _ in range(int.from_bytes(data[:_LENGTH_BYTES])):
+            job, offset = unpack_at(JobInfo, data, offset, version)
+            yield job
+
+    assert head is not None
+    return msgspec.structs.replace(head, jobs=iter_jobs(first))
+
+
+def _requested_user_name(request: HTTPConnection) -> str | None:
+    """Return slurmrestd's user name header, or None if it is absent.
+
+    Python clients encode it as Latin-1 and curl as UTF-8. Both are accepted.
+    """
+    username = request.headers.get(NAME_HEADER)
+    try:
+        return username and username.encode("latin-1").decode()
+    except UnicodeError:
+        return username

@@ -1,0 +1,87 @@
+"""The web UI's schedule forecast, which simulates the scheduler as `flurm plan` does.
+
+The simulation is expensive. It runs in the background, is shared by all users, and is followed by a cooldown many times
+as long as it took.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import anyio.to_thread
+
+from actors.sched_plugin import create_policies
+from flurm.bridge.info.jobs import time_limit_min
+from flurm.bridge.name_service import groups_of
+from flurm.controller.environment import ControllerEnvironment
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
+from flurm.sched.diagnostics.what_if import WhatIfSimulation
+
+__all__ = ["Forecast", "ForecastCache"]
+
+HORIZON_S = 7 * 24 * 3600
+MAX_COMPUTE_S = 1.0
+COOLDOWN_FACTOR = 20
+MAX_WAIT_S = 1.5
+MAX_AGE_S = 30
+
+
+class Forecast(NamedTuple):
+    """The predicted job runs in order of start time, complete up to `until_s`.
+
+    `version` is that of the cluster state from which the forecast was computed.
+    """
+
+    runs: list[Job]
+    until_s: int
+    created_s: int
+    version: int
+
+
+class ForecastCache:
+    """The latest schedule forecast, recomputed in the background. Use it from one event loop."""
+
+    def __init__(self, env: ControllerEnvironment) -> None:
+        self._env = env
+        self._last: Forecast | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._cooldown_until_s = 0.0
+
+    async def get_latest(self, cluster: Cluster, now_s: int) -> Forecast | None:
+        """Return the latest forecast, refreshing it if it is stale, or None until the first one is ready."""
+        last, is_computing = self._last, self._task is not None and not self._task.done()
+        is_stale = last is None or last.version != cluster.version or now_s > last.created_s + MAX_AGE_S
+        if is_stale and not is_computing and time.monotonic() >= self._cooldown_until_s:
+            self._task = asyncio.create_task(
+                anyio.to_thread.run_sync(self._compute, cluster, now_s, abandon_on_cancel=True)
+            )
+            await asyncio.wait([self._task], timeout=MAX_WAIT_S)
+        return self._last
+
+    def _compute(self, cluster: Cluster, now_s: int) -> None:
+        """Simulate the schedule within the CPU limit, store the forecast and start the cooldown."""
+        env, started_s, until_s = self._env, time.thread_time(), now_s + HORIZON_S
+        try:
+            policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)
+            replay = WhatIfSimulation(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
+            for time_s in replay.iter_event_times(until_s=until_s):
+                if time.thread_time() > started_s + MAX_COMPUTE_S:
+                    until_s = time_s
+                    break
+            runs = [*replay.runs, *map(replay.cluster.jobs.__getitem__, replay.cluster.active)]
+            runs += _backfill_runs(cluster, replay.cluster, until_s) if until_s < now_s + HORIZON_S else ()
+            self._last = Forecast(sorted(runs, key=lambda job: (job.start_s, job.id)), until_s, now_s, cluster.version)
+        finally:
+            self._cooldown_until_s = time.monotonic() + COOLDOWN_FACTOR * (time.thread_time() - started_s)
+
+
+def _backfill_runs(cluster: Cluster, simulated: Cluster, after_s: int) -> Iterator[Job]:
+    """Yield the real scheduler's backfill reservations for jobs that the simulation did not reach."""
+    for job in map(cluster.jobs.get, simulated.pending):
+        if job is not None and job.planned_nodes and job.start_s > after_s:
+            end_s = job.start_s + 60 * time_limit_min(job, cluster.partitions.get(job.partition))
+            yield job.with_(end_s=end_s, node_names=tuple(cluster.names_in(job.planned_nodes)))

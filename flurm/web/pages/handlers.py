@@ -1,0 +1,95 @@
+"""Request handlers for the web UI's pages, event streams, files and forms. Errors are rendered as pages."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from urllib.parse import parse_qsl
+
+import anyio
+import anyio.to_thread
+from starlette.datastructures import ImmutableMultiDict
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+
+from flurm.otp.specs import resolve_start
+from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages import live, render, sessions
+from flurm.web.pages.request import PageError, PageRequest
+from flurm.web.pages.site import Site
+
+__all__ = ["Form", "handle_form", "serve_file", "serve_page"]
+
+Form = ImmutableMultiDict[str, str]
+MAX_FORM_BYTES, MAX_LOGIN_BYTES = 4 << 20, 32 << 10
+MAX_FIELDS = 1000
+FORM_TIMEOUT_S = 60
+
+
+async def serve_page(site: Site, request: Request, name: str) -> Response:
+    """Serve the page `name` as HTML, or as a stream of updates if the client requests events."""
+
+    async def render_or_stream(page: PageRequest) -> Response:
+        if request.method == "GET" and request.headers.get("accept") == live.MEDIA_TYPE:
+            return live.PageEventStream(page, name)
+        await render.gather(page, name)
+        return await page.compute(lambda: render.render_page(page, name, render.view_values(page, name)))
+
+    return await _respond(site, request, render_or_stream)
+
+
+async def serve_file(site: Site, request: Request, target: str) -> Response:
+    """Serve a static file or download through the handler `target`, given as "module:function"."""
+    return await _respond(site, request, resolve_start(f"flurm.web.pages.{target}"))
+
+
+async def handle_form(site: Site, request: Request, target: str) -> Response:
+    """Check a posted form's origin and pass the form to the handler `target`."""
+
+    async def check_and_dispatch(page: PageRequest) -> Response:
+        if not sessions.is_same_origin(request):
+            raise PageError(403, "Form rejected because it was sent from another site", "Nothing was changed.")
+        fields = await _read_form(request, MAX_FORM_BYTES if page.user else MAX_LOGIN_BYTES)
+        return await resolve_start(f"flurm.web.pages.{target}")(page, fields)
+
+    return await _respond(site, request, check_and_dispatch)
+
+
+async def _respond(site: Site, request: Request, handler: Callable[[PageRequest], Awaitable[Response]]) -> Response:
+    """Identify the user and call `handler`, rendering an error page if it fails."""
+    page = await anyio.to_thread.run_sync(_build_page_request, site, request)
+    try:
+        if site.system.env.published.is_diverged and site.fixed_uid is None:
+            raise PageError(
+                503,
+                "This controller's state is being repaired",
+                "Use another controller until the repair has finished.",
+            )
+        return await handler(page)
+    except PersistentRpcError as refusal:
+        page_error = PageError(503, "The controller is temporarily unavailable", str(refusal))
+    except PageError as error:
+        page_error = error
+    return await page.compute(lambda: render.render_page(page, "trouble", {"trouble": page_error}, page_error.status))
+
+
+def _build_page_request(site: Site, request: Request) -> PageRequest:
+    if site.fixed_uid is not None:
+        return PageRequest(site, request)
+    token = sessions.read_session_token(site.system, request)
+    return PageRequest(site, request, HttpUser.try_authenticate(site.system, request, token), token)
+
+
+async def _read_form(request: Request, max_bytes: int) -> Form:
+    """Read a URL-encoded form. Raises PageError if it is too large, too slow or malformed."""
+    body = bytearray()
+    try:
+        with anyio.fail_after(FORM_TIMEOUT_S):
+            async for chunk in request.stream():
+                body += chunk
+                if len(body) > max_bytes:
+                    raise PageError(
+                        413, "The submitted form is too large", f"The maximum form size is {max_bytes >> 10} KiB."
+                    )
+        return ImmutableMultiDict(parse_qsl(body.decode(), max_num_fields=MAX_FIELDS, errors="strict"))
+    except (TimeoutError, ClientDisconnect, ValueError):
+        raise PageError(400, "The submitted form is malformed", "Nothing was changed.") from None

@@ -1,0 +1,132 @@
+"""Template rendering and static files. All values are HTML-escaped and have control characters replaced."""
+
+from __future__ import annotations
+
+import hashlib
+import importlib
+from functools import lru_cache
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import jinja2
+from markupsafe import Markup, escape
+from starlette.responses import HTMLResponse, Response
+
+from flurm import web
+from flurm.console.sanitize import sanitize_text
+from flurm.web.pages import filters
+from flurm.web.pages.request import PageError, PageRequest
+
+__all__ = [
+    "gather",
+    "login_name",
+    "render_blocks",
+    "render_page",
+    "should_always_refresh",
+    "static_file",
+    "view_values",
+]
+
+LIVE_BLOCKS = ("title", "health", "main", "output", "more")
+"""The template blocks that are updated live, each in the element with the same ID."""
+MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+
+
+async def gather(page: PageRequest, name: str) -> None:
+    """Run the page module's `gather` hook, if any, to fetch remote data. Raises PageError."""
+    if (hook := getattr(_page_module(name), "gather", None)) is not None:
+        await hook(page)
+
+
+def view_values(page: PageRequest, name: str) -> dict[str, Any]:
+    """Return the template values from the page module's `view` function. Raises PageError."""
+    return _page_module(name).view(page)
+
+
+def should_always_refresh(name: str) -> bool:
+    """Return whether a page can change while the cluster state stays the same."""
+    return getattr(_page_module(name), "ALWAYS_REFRESH", False)
+
+
+def render_page(page: PageRequest, name: str, values: dict[str, Any], status: int = 200) -> Response:
+    """Render the template `name` as a complete HTML response."""
+    text = _jinja_environment(_web_directory()).get_template(f"{name}.html").render(_common_values(page, name) | values)
+    return HTMLResponse(text.encode(errors="replace"), status)
+
+
+def render_blocks(page: PageRequest, name: str) -> dict[str, str]:
+    """Return the HTML of a page's live blocks, keyed by element ID. Raises PageError."""
+    templates, values = _jinja_environment(_web_directory()), _common_values(page, name) | view_values(page, name)
+    template = templates.get_template(f"{name}.html")
+    blocks, context = templates.get_template("base.html").blocks | template.blocks, template.new_context(values)
+    return {block: "".join(blocks[block](context)) for block in LIVE_BLOCKS}
+
+
+def login_name(page: PageRequest) -> str:
+    """Return the name of the logged-in user, or "" for an anonymous request."""
+    return page.user.name if page.user else ""
+
+
+async def static_file(page: PageRequest) -> Response:
+    """Serve a stylesheet, script or icon. Browsers may cache it if the URL has its current digest."""
+    name = page.request.path_params["name"]
+    if (content := _load_static_files(_web_directory()).get(name)) is None:
+        raise PageError(404, "File not found")
+    cache_headers = {"Cache-Control": "max-age=31536000, immutable"} if page.query.get("v") == _digest(content) else {}
+    return Response(content, media_type=MEDIA_TYPES[Path(name).suffix], headers=cache_headers)
+
+
+def _web_directory() -> Path:
+    """Return the running release's `flurm.web` directory, which can change without a reload of this module."""
+    return Path(web.__path__[0])
+
+
+def _page_module(name: str) -> ModuleType:
+    return importlib.import_module(f"flurm.web.pages.{name}")
+
+
+def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
+    """Return the values that every template receives."""
+    env = page.site.system.env
+    return {
+        "page": name,
+        "visit": page,
+        "query": page.query,
+        "now_s": page.context.now_s,
+        "user": login_name(page),
+        "has_logins": page.site.fixed_uid is None,
+        "config": env.config,
+        "health": page.viewer.filter_health(env.published.health),
+        "closed": page.context.cluster.closed,
+        "version": env.release,
+    }
+
+
+@lru_cache(1)
+def _jinja_environment(directory: Path) -> jinja2.Environment:
+    environment = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(directory / "templates"), autoescape=True, undefined=jinja2.StrictUndefined,
+        finalize=_sanitize_value, trim_blocks=True, lstrip_blocks=True, auto_reload=False,
+    )  # fmt: skip
+    environment.filters |= {name: getattr(filters, name) for name in filters.__all__}
+    environment.globals["static"] = lambda name: f"/static/{name}?v={_digest(_load_static_files(directory)[name])}"
+    environment.globals["as_typed"] = escape  # Text that is put back into a form must keep every character.
+    environment.globals["show"] = environment.get_template("show.html").module
+    return environment
+
+
+def _sanitize_value(value: object) -> object:
+    """Replace control characters in a template's output value, and render None as ""."""
+    if isinstance(value, str) and not isinstance(value, Markup):
+        return sanitize_text(value, multiline=True)
+    return "" if value is None else value
+
+
+@lru_cache(1)
+def _load_static_files(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in (directory / "static").iterdir() if path.suffix in MEDIA_TYPES}
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()[:12]

@@ -1,0 +1,64 @@
+"""The web UI's routes. Their handlers are in `flurm.web.pages` and are imported on the first request."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from flurm.controller.environment import ControllerSystem
+from flurm.otp.specs import resolve_start
+
+__all__ = ["FORMS", "PAGES", "web_ui_routes"]
+
+PAGES = {
+    "/": "jobs",
+    "/jobs/{job}": "job",
+    "/history": "history",
+    "/nodes": "nodes",
+    "/nodes/{node}": "node",
+    "/partitions": "partitions",
+    "/reservations": "reservations",
+    "/timetable": "timetable",
+    "/usage": "usage",
+    "/tree": "tree",
+    "/submit": "submit",
+    "/login": "login",
+}
+"""Maps each path to the name of its page module and template."""
+FILES = {
+    "/static/{name}": "render:static_file",
+    "/jobs/{job}/output": "job:download_output",
+}
+FORMS = {
+    "/jobs": "actions:apply_action",
+    "/submit": "submit:submit_job",
+    "/login": "login:log_in",
+    "/logout": "login:log_out",
+}
+"""Maps each path to the handler of the form that is posted to it."""
+
+
+def web_ui_routes(system: ControllerSystem, *, fixed_uid: int | None = None) -> list[Route]:
+    """Return the web UI's routes. With `fixed_uid`, show that user's view without login or forms."""
+
+    @cache
+    def get_site() -> Any:
+        return resolve_start("flurm.web.pages.site:Site")(system, fixed_uid)
+
+    def make_route(path: str, handler_name: str, target: str, method: str = "GET") -> Route:
+        """Return a route that lazily imports the named handler and calls it with `target`."""
+
+        async def endpoint(request: Request) -> Response:
+            return await resolve_start(f"flurm.web.pages.handlers:{handler_name}")(get_site(), request, target)
+
+        return Route(path, endpoint, methods=[method])
+
+    return [
+        *(make_route(path, "serve_page", name) for path, name in PAGES.items()),
+        *(make_route(path, "serve_file", target) for path, target in FILES.items()),
+        *(make_route(path, "handle_form", target, "POST") for path, target in FORMS.items() if fixed_uid is None),
+    ]
