@@ -58,12 +58,12 @@ compiled: $(READY) $(NATIVE)  # for the thousands of processes that may not writ
 test: compiled slurm ## run the standard test suite in parallel (WORKERS=4)
 	$(PY) -m pytest $(TOGETHER)
 
-$(PROGRAMS): tests/steps/programs.txt | $(READY)
+$(PROGRAMS): tests/support/steps/programs.txt | $(READY)
 	$(PY) -m venv $(@D)
 	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
-$(GENERATOR): tests/rest/generator.txt | $(READY)
+$(GENERATOR): tests/support/rest/generator.txt | $(READY)
 	@.ci/setup-java
 	$(PY) -m venv $(@D)
 	$(@D)/bin/pip install -q -r $<
@@ -106,7 +106,7 @@ sim-raft: $(READY) ## test Raft on simulated disks and networks and print failin
 
 otp: $(READY) ## benchmark the actor runtime against pykka, and test 10,000 random supervision trees against a model
 	$(PY) -m bench.otp
-	FLURM_MODEL_RUNS=10000 $(PY) -m pytest tests/otp/test_model.py
+	FLURM_MODEL_RUNS=10000 $(PY) -m pytest tests/simulation/otp/test_against_model.py
 
 bench: compiled slurm ## run the benchmarks, including the comparisons with Slurm and HyperQueue
 	$(PY) -m bench
@@ -119,18 +119,18 @@ bench: compiled slurm ## run the benchmarks, including the comparisons with Slur
 	$(PY) -m bench.million 10000 100000
 
 failover: compiled slurm ## measure failover by killing the leader 20 times under load; test network partitions and membership changes
-	FLURM_KILLS=20 FLURM_AWAY=50000 FLURM_THOROUGH=1 $(PY) -m pytest -s --timeout 1200 tests/faults/test_failover.py tests/faults/test_partitions.py tests/faults/test_members.py
+	FLURM_KILLS=20 FLURM_AWAY=50000 FLURM_THOROUGH=1 $(PY) -m pytest -s --timeout 1200 tests/integration/faults/test_failover.py tests/integration/faults/test_network_partitions.py tests/integration/faults/test_membership.py
 
 roots: $(READY) slurm ## build Debian root file systems with Slurm 24.11 and 26.05 for compatibility tests (needs root)
-	$(PY) -m tests.slurm.roots
+	$(PY) -m tests.support.slurm.chroots
 
 sim: $(READY) ## simulate a three-controller cluster with injected faults (SEEDS=1000 runs of MINUTES=5, in JOBS=2 processes)
 	$(PY) -m flurm.cli.main simulate --seeds $(SEEDS) --minutes $(MINUTES) --jobs $(JOBS)
 
 fuzz: $(READY) $(NATIVE) ## fuzz every decoder, then repeat under sanitizers (SECONDS=60; failing inputs are saved in this directory)
 	$(VENV)/bin/pip install -q -e '.[fuzz]' || echo 'no atheris here: mutations without guidance'
-	$(PY) -m tests.fuzz --seconds $(SECONDS)
-	$(PY) -m tests.fuzz.sanitized $(SECONDS)
+	$(PY) -m tests.support.fuzz --seconds $(SECONDS)
+	$(PY) -m tests.support.fuzz.sanitized $(SECONDS)
 
 tla: $(READY) ## model-check the TLA+ specifications and check simulation traces against them (MODEL=large for larger models)
 	@.ci/setup-java

@@ -18,8 +18,8 @@ from protocol.constants import BATCH_STEP, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_nested import NestedMessage, pack_messages
 from protocol.versions import Version
-from tests.accounting import past
-from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
+from tests.support.accounting import sample_history
+from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
 
 TRES = "1=1,2=100,4=1,5=1"
 QUERY = "sacct -nP -u 1001 -S 2024-03-20 -E 2024-03-21 -o jobid,state,elapsed,maxrss"
@@ -73,7 +73,7 @@ def measure(setup: Deployment, jobs: int) -> tuple[str, list[float]]:
     first and third batches of jobs.
     """
     with tempfile.TemporaryDirectory(dir="/var/tmp") as directory, DiskBackedCluster(setup, directory) as cluster:
-        time_sql = f"{past.START_S} + round(seq * {100 * 86400 / jobs})"
+        time_sql = f"{sample_history.START_S} + round(seq * {100 * 86400 / jobs})"
         job = f"{time_sql}, {time_sql}, {time_sql}, {time_sql} + 600, 1001 + seq % 100, 3, 'job', 'debug', 'n1', "
         job += f"'{TRES}', '{TRES}', 2, 0, 1, 1, {NO_VAL}"
         cluster.check_output(
@@ -101,7 +101,7 @@ def _job_lifecycle_messages(job_id: int, now_s: int) -> Iterator[NestedMessage]:
         Dbd.DBD_STEP_START, w.DbdStepStart(name="batch", nodes="n1", node_inx="0", start_time=now_s, **step)
     )
     yield NestedMessage(
-        Dbd.DBD_STEP_COMPLETE, w.DbdStepComplete(end_time=now_s, jobacct=past.make_step_usage(1), **step)
+        Dbd.DBD_STEP_COMPLETE, w.DbdStepComplete(end_time=now_s, jobacct=sample_history.make_step_usage(1), **step)
     )
     yield NestedMessage(Dbd.DBD_JOB_COMPLETE, w.DbdJobComplete(job_state=3, end_time=now_s, **job))
 
@@ -111,7 +111,7 @@ def measure_ingest_rate(first_id: int, count: int) -> float:
 
     Runs inside the sandbox. The time is measured from the first message until the last job is read back.
     """
-    call, now_s = past.FakeController("22.05").request, int(time.time())
+    call, now_s = sample_history.FakeController("22.05").request, int(time.time())
     messages = [
         message for job_id in range(first_id, first_id + count) for message in _job_lifecycle_messages(job_id, now_s)
     ]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench.checkout import THIS_CHECKOUT, Checkout
 from bench.load import BenchError, LoadResult, parse_load_result
-from tests.slurm.sandbox import MUNGE_KEY, CommandResult, Sandbox
+from tests.support.slurm.sandbox import MUNGE_KEY, CommandResult, Sandbox
 
 NODE_CPUS = 2
 STARTUP_TIMEOUT_S = 60.0

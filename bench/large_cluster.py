@@ -14,7 +14,7 @@ from pathlib import Path
 from bench.checkout import THIS_CHECKOUT, Checkout
 from bench.clusters import STARTUP_TIMEOUT_S, FlurmCluster
 from bench.load import BenchError
-from tests.slurm.sandbox import MUNGE_KEY
+from tests.support.slurm.sandbox import MUNGE_KEY
 
 NODES = 1000
 PORT = 17002

@@ -36,7 +36,7 @@ from flurm.core import commands
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec, Script
-from tests.slurm.sandbox import MUNGE_KEY
+from tests.support.slurm.sandbox import MUNGE_KEY
 
 SUBMISSIONS_BY_THREADS = {1: 300, 8: 1_500, 64: 1_500}
 """The number of submissions per measurement, by number of concurrent clients."""

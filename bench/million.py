@@ -45,7 +45,7 @@ from flurm.otp import GenServer, NoReply, Ok, Response
 from flurm.util.gc_tuning import tune_gc, untrack_map_nodes
 from protocol.messages import JobInfoRequest
 from protocol.versions import NEWEST
-from tests.application.controllers import write_config
+from tests.support.controller.in_process import write_config
 
 SIZES = (10_000, 100_000, 1_000_000)
 NODES, CPUS, MEMORY_MIB = 1000, 32, 64_000

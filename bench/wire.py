@@ -49,8 +49,8 @@ from protocol.exchange import make_reply, make_request
 from protocol.frame import Frame, decode_frame
 from protocol.messages import JobInfo, JobInfoRequest, JobInfoResponse, ReturnCode, SubmitResponse
 from protocol.versions import Version
-from tests.protocol.both import without_native
-from tests.protocol.wire_data import KEY, recorded_frames
+from tests.support.protocol.native_parity import without_native
+from tests.support.protocol.wire_data import KEY, recorded_frames
 
 BASELINE_LABEL = "libslurmfull"
 VERSIONS = (Version.V22_05, Version.V26_05)

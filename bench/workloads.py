@@ -19,7 +19,7 @@ from random import Random
 
 from flurm.simulation.workload.metrics import CompletedJob, mean_slowdown, utilisation
 from flurm.simulation.workload.traces import TraceJob
-from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
+from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
 
 NODES, CPUS, TARGET_LOAD = ("b1", "b2", "b3", "b4"), 128, 0.9
 CONF = (

@@ -38,7 +38,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     """Split slow test files across workers in a thorough run; otherwise use xdist's scheduler."""
     if THOROUGH and config.getvalue("dist") == "loadscope":
-        from tests.long_ones import SlowFilesFirstScheduling
+        from tests.support.xdist_scheduler import SlowFilesFirstScheduling
 
         return SlowFilesFirstScheduling(config, log)
     return None

@@ -45,7 +45,8 @@ PARTS = {
     "config": SuitePart(
         "configuration files; FLURM as a drop-in replacement for slurmctld and slurmd",
         4,
-        "config drop_in slurm/test_configless.py slurm/test_drop_in.py slurm/test_bare_machine.py",
+        "config drop_in compat/slurm/test_configless.py compat/slurm/test_drop_in.py "
+        "compat/slurm/test_builtin_munge_socket.py",
     ),
     "clients": SuitePart(
         "output of Slurm's and FLURM's client commands; authorization",
@@ -55,14 +56,16 @@ PARTS = {
     "jobs": SuitePart(
         "job, node and partition rules; the scheduler; prolog, epilog and job submit plugins",
         1,
-        "core sched job_submit programs slurm/test_hooks.py slurm/test_programs.py faults/test_programs.py"
-        " slurm/test_moving_address.py",
+        "core sched job_submit programs compat/slurm/test_job_submit_lua.py "
+        "compat/slurm/test_controller_scripts.py integration/faults/test_prolog_failover.py"
+        " compat/slurm/test_slurmctld_addr.py",
     ),
     "nodes": SuitePart(
         "job execution and fault recovery on flurmd and slurmd; dynamic nodes",
         3,
-        "node node_daemon slurm/test_real_slurmd.py slurm/test_real_slurmd_faults.py slurm/test_node_programs.py"
-        " slurm/test_sackd.py slurm/test_dynamic_nodes.py faults/test_dynamic_nodes.py",
+        "node node_daemon compat/slurm/test_real_slurmd.py compat/slurm/test_real_slurmd_faults.py "
+        "compat/slurm/test_node_scripts.py"
+        " compat/slurm/test_sackd.py compat/slurm/test_dynamic_nodes.py integration/faults/test_dynamic_nodes.py",
     ),
     "power": SuitePart("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),
     "buffers": SuitePart("burst buffer scripts, compared with slurmctld and during failover", 2, "buffers"),
@@ -73,8 +76,8 @@ PARTS = {
     "steps": SuitePart(
         "srun, salloc and related commands on flurmd and slurmd; MPI; third-party workflow tools",
         6,
-        "steps node_daemon/test_srun.py core/test_steps.py core/test_step_queue.py"
-        " faults/test_steps.py sim/test_steps.py",
+        "steps compat/flurmd/test_srun.py unit/core/test_steps.py unit/core/test_step_queue.py"
+        " compat/faults/test_step_failover.py simulation/cluster/test_steps.py",
     ),
     "accounting": SuitePart(
         "accounting commands compared with slurmdbd on three databases; flurmdbd; database import",
@@ -115,7 +118,7 @@ PARTS = {
     "wire": SuitePart(
         "the wire protocol, credentials, certificates, controller traffic and malformed input",
         8,
-        "protocol wire fuzz peers tls slurm/test_accounting_wire.py",
+        "protocol wire fuzz peers tls compat/slurm/test_accounting_wire.py",
     ),
     "faults": SuitePart(
         "killed daemons, full disks, network partitions, membership changes; storage and backups",
@@ -125,9 +128,11 @@ PARTS = {
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",
         3,
-        "upgrade importing slurm/test_import.py slurm/test_import_several.py slurm/test_import_living.py"
-        " faults/test_upgrade.py"
-        " faults/test_rolling.py application/test_rolling.py application/test_upgrade_place.py",
+        "upgrade importing compat/slurm/test_import.py compat/slurm/test_import_backup_controllers.py "
+        "compat/slurm/test_import_busy_cluster.py"
+        " integration/faults/test_hot_upgrade.py"
+        " integration/faults/test_rolling_upgrade.py unit/controller/test_rolling_upgrade.py "
+        "unit/controller/test_upgrade_release_argument.py",
     ),
     "simulation": SuitePart(
         "simulation of Raft and full clusters, with injected exceptions and deliberate bugs",

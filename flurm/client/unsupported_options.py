@@ -1,7 +1,7 @@
 """Options of Slurm's commands that FLURM's commands do not support.
 
 They are rejected explicitly so that they are neither reported as typos nor taken as abbreviations of other options, as
-`--threads` would be. tests/client/test_spellings.py checks that the list is complete.
+`--threads` would be. tests/compat/client/test_option_spellings.py checks that the list is complete.
 """
 
 __all__ = ["UNSUPPORTED_ENV_VARS", "UNSUPPORTED_OPTIONS", "UNSUPPORTED_SHORT_OPTIONS"]

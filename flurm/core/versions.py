@@ -12,13 +12,13 @@ To change the behavior of `apply`:
 2. Provide a `migrate` function if the state must be converted at the switch.
 3. Check `cluster.machine_version >= n` before proposing a command or field added in version n. Older controllers cannot
    decode it.
-4. Freeze the new version with `python -m tests.upgrade.frozen` before it reaches main. From then on, the tests fail if
+4. Freeze the new version with `python -m tests.support.upgrade.frozen` before it reaches main. From then on, the tests fail if
    any reply, state or stored name of that version changes.
 5. Remove a version and its rules once upgrades from it are no longer supported. Clusters older than the first entry of
    `VERSIONS` are refused.
 
 Controllers of the first release never run beside later ones, but their logs are read as version 1.
-`flurm.core.legacy_format` converts their format, and `tests/upgrade/test_replay.py` compares the results.
+`flurm.core.legacy_format` converts their format, and `tests/integration/upgrade/test_replay.py` compares the results.
 
 Code outside `apply` (the scheduler, the wire protocol, the actors) needs no version, because only the leader decides
 there.

@@ -1,0 +1,1 @@
+from tests.support.flurmd.fixtures import cluster, site, stopped_cluster  # noqa: F401

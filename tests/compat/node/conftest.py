@@ -1,0 +1,1 @@
+from tests.support.node.fixtures import node  # noqa: F401

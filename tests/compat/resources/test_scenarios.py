@@ -1,0 +1,43 @@
+"""FLURM allocates and displays the resources of jobs and steps like slurmctld and slurmd."""
+
+import pytest
+
+from tests.compat.scheduling.test_scenarios import assert_matches_golden
+from tests.support.accounting.sandbox import Deployment
+from tests.support.resources.allocation_table import HERE
+from tests.support.scheduling.scenario import REAL_SLURM
+from tests.thorough import thorough_only
+
+pytestmark = pytest.mark.slurm
+ALL_CASES = sorted(
+    (e.name, path.name[-5:]) for e in (HERE / "stories").iterdir() for path in HERE.glob(f"golden/{e.name}.*")
+)
+DEFAULT_CASES = {("cards", "24.11")}
+
+
+@pytest.mark.keys(
+    "AccountingStorageTRES", "AllowSpecResourcesUsage", "DefCpuPerGPU", "DefMemPerGPU", "GresTypes",
+    "NodeName.CoreSpecCount", "NodeName.CpuSpecList", "NodeName.Gres", "NodeName.MemSpecLimit",
+    "PartitionName.DefCpuPerGPU", "PartitionName.DefMemPerGPU",
+)  # fmt: skip
+@pytest.mark.parametrize(
+    ("name", "release"), [pytest.param(*e, marks=[] if e in DEFAULT_CASES else thorough_only) for e in ALL_CASES]
+)
+def test_scenario_matches_golden_on_flurmd(name, release):
+    assert_matches_golden(name, release, Deployment("embedded", controller="flurm"))
+
+
+@thorough_only
+class TestMixedDaemons:
+    @pytest.mark.parametrize("release", ["22.05", "24.11"])
+    @pytest.mark.parametrize("name", ["cards", "counted", "hetjobs", "visible"])
+    def test_scenario_matches_golden_with_real_slurmd_and_slurmdbd(self, name, release):
+        assert_matches_golden(name, release, REAL_SLURM._replace(controller="flurm"))
+
+
+@thorough_only
+@pytest.mark.goldens
+class TestRealSlurm:
+    @pytest.mark.parametrize(("name", "release"), ALL_CASES)
+    def test_real_slurm_still_matches_golden(self, name, release):
+        assert_matches_golden(name, release, REAL_SLURM)

@@ -1,0 +1,1 @@
+from tests.support.spank.fixtures import probe  # noqa: F401

@@ -1,0 +1,1 @@
+from tests.support.steps.fixtures import _site, site, srun  # noqa: F401

@@ -1,0 +1,1 @@
+from tests.support.accounting.fixtures import _require_slurm, harness  # noqa: F401

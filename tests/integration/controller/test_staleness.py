@@ -1,0 +1,93 @@
+"""A controller that was paused or is lagging neither serves stale reads nor executes abandoned requests."""
+
+import socket
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from flurm.bridge.requests import ServedBy
+from flurm.controller.ha.staleness import StalenessTracker
+from flurm.controller.published import Published
+from flurm.controller.rpc.routing import route_for
+from flurm.net import rpc
+from protocol.constants import MessageType
+from protocol.exchange import make_request
+from protocol.messages import JobIdRequest, JobInfoRequest
+from tests.support.controller.in_process import wait_until
+from tests.support.controller.three_controllers import ThreeControllers
+from tests.support.core.world import World
+from tests.support.faults.daemons import make_job_description
+from tests.thorough import thorough_only
+
+
+class FakeMember:
+    """A controller's published state and its staleness check, on a virtual clock."""
+
+    def __init__(self, is_leader):
+        self.now_s, self.published = 0.0, Published()
+        self.published.is_active_leader, self.published.leader = is_leader, "c2"
+        self.published.consensus = SimpleNamespace(known_commit=0)
+        self.staleness = StalenessTracker(self.published, SimpleNamespace(monotonic=lambda: self.now_s))
+
+    def is_stale_after(self, seconds):
+        """Run the periodic check for `seconds` of virtual time and return whether the state counts as stale."""
+        for _ in range(seconds * 4):
+            self.now_s += 0.25
+            self.staleness.tick()
+        return self.now_s >= self.published.recent_until_s
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+def test_paused_controller_is_stale_immediately_and_recovers(is_leader):
+    member = FakeMember(is_leader)
+    assert not member.is_stale_after(10)
+    member.now_s += 60
+    assert [member.is_stale_after(seconds) for seconds in (0, 1, 1)] == [True, True, False]
+
+
+def test_lagging_follower_is_stale_until_fully_caught_up():
+    member = FakeMember(is_leader=False)
+    member.published.consensus.known_commit = 5
+    assert [member.is_stale_after(seconds) for seconds in (2, 2)] == [False, True]
+    member.published.cluster_index, member.published.consensus.known_commit = 5, 9
+    assert member.is_stale_after(1)
+    member.published.cluster_index = 9
+    assert not member.is_stale_after(1)
+
+
+def test_unknown_job_and_stale_state_route_reads_to_leader():
+    world = World()
+    job_id = world.submit()
+
+    def route(msg_type, record, is_stale=False):
+        return route_for(msg_type, record, world.cluster, is_stale=is_stale)
+
+    assert route(MessageType.REQUEST_JOB_INFO_SINGLE, JobIdRequest(job_id=job_id)) is ServedBy.UP_TO_DATE
+    assert route(MessageType.REQUEST_JOB_INFO_SINGLE, JobIdRequest(job_id=job_id + 1)) is ServedBy.CONFIRMED_LEADER
+    assert route(MessageType.REQUEST_JOB_INFO, JobInfoRequest(), is_stale=True) is ServedBy.CONFIRMED_LEADER
+    assert route(MessageType.REQUEST_PING, None, is_stale=True) is ServedBy.RECEIVER
+
+
+@thorough_only
+def test_stale_controller_forwards_only_requests_with_waiting_client(tmp_path, monkeypatch):
+    with ThreeControllers(tmp_path, raft_election_timeout=[1500, 3000], max_job_count=1) as cluster:
+        monkeypatch.setattr(StalenessTracker, "tick", lambda self: None)
+        env, stale_client = cluster.controllers["c2"].system.env, cluster.client("c2")
+        wait_until(lambda: env.service._is_replica_stale())
+
+        def submission(name):
+            job = make_job_description("true", name=name, priority=0)
+            return make_request(
+                MessageType.REQUEST_SUBMIT_BATCH_JOB, job, stale_client.version, stale_client.signer, time.time()
+            )
+
+        with socket.create_connection(stale_client.address) as impatient:
+            impatient.sendall(submission("given up"), socket.MSG_MORE)  # the data arrives together with the FIN
+        wait_until(lambda: env.service.refused.get("given_up"))
+        request = submission("waited for")
+        responses = [rpc.send(cluster.client(name).address, request, timeout_s=60).body for name in ("c2", "c3")]
+        assert [response.job_id for response in responses] == [1, 1], "the queue is full of that very job"
+        before = env.forwarder.forwarded
+        assert [job.name for job in stale_client.jobs().values()] == ["waited for"]
+        assert env.forwarder.forwarded == before + 1

@@ -1,0 +1,64 @@
+"""`flurm status` and `flurm versions` report current information."""
+
+from __future__ import annotations
+
+import urllib.request
+
+import pytest
+
+from flurm import __version__
+from flurm.cli.main import main
+from flurm.console import releases
+from flurm.otp.upgrade import Generation
+from tests.support.controller.in_process import running_controller
+
+
+@pytest.fixture(scope="module")
+def controller(tmp_path_factory):
+    with running_controller(tmp_path_factory.mktemp("status")) as application:
+        yield application
+
+
+@pytest.fixture
+def flurm(controller, capsys, monkeypatch):
+    monkeypatch.setenv("FLURM_CONF", controller.config.source)
+
+    def run(*args):
+        main(list(args))
+        return capsys.readouterr().out
+
+    return run
+
+
+@pytest.fixture
+def upgraded_twice(controller, monkeypatch, tmp_path):
+    generations = [Generation("9.0", tmp_path, 2), Generation("8.0", tmp_path, 1)]
+    monkeypatch.setattr(controller.system.env.upgrader, "generations", generations)
+
+
+def test_status_does_not_use_stale_health_check(controller, flurm):
+    controller.system.env.published.health = {"status": "healthy", "nodes": {"up": 0, "down": 1, "total": 1}}
+    assert " 0 down, " in flurm("status")
+
+
+def test_reported_version_is_that_of_running_release(controller, flurm, upgraded_twice):
+    assert ", version 9.0\n" in flurm("status")
+    assert "9.0" in flurm("eval", "version()") and "9.0" in flurm("eval", "status()")
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"http://127.0.0.1:{controller.config.http_port}/metrics") as response:
+        assert b'flurm_build_info{version="9.0"}' in response.read()
+
+
+def test_versions_shows_installed_release_after_several_upgrades(controller, upgraded_twice, monkeypatch):
+    monkeypatch.setattr(releases, "__version__", "9.0", raising=False)  # as an upgrade rebinds it
+    rows = releases.Releases(controller.system).versions()
+    assert [row["version"] for row in rows if "a restart" in row["from"]] == [__version__]
+
+
+def test_versions_shows_release_installed_since_startup(controller, tmp_path, monkeypatch):
+    (tmp_path / "__init__.py").write_text('__version__ = "7.1"\n')
+    monkeypatch.setattr(releases, "_INSTALLED", tmp_path / "__init__.py", raising=False)
+    rows = releases.Releases(controller.system).versions()
+    assert [(row["version"], row["state"]) for row in rows if "a restart" in row["from"]] == [("7.1", "installed")]
+    (tmp_path / "__init__.py").unlink()
+    assert not any("a restart" in row["from"] for row in releases.Releases(controller.system).versions())

@@ -1,0 +1,170 @@
+"""The systemd units and example flurm.toml files, checked statically and on hosts booted by real systemd."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from flurm.config import load
+from tests.support.controller.in_process import wait_until
+from tests.support.deploy import images
+from tests.support.deploy.docker_host import DockerHost
+from tests.support.deploy.images import DEPLOY, PROJECT
+from tests.thorough import thorough_only
+
+TIMEOUT_S = 300
+CGROUP2_MOUNT = next(
+    (line.split()[1] for line in Path("/proc/mounts").read_text().splitlines() if " cgroup2 " in line), None
+)
+SKIP_REASON = images.skip_reason() or (
+    None if CGROUP2_MOUNT and os.access(CGROUP2_MOUNT, os.W_OK) else "systemd needs a cgroup v2 to write to"
+)
+needs_analyze = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze here")
+
+
+def needs_systemd_host(test):
+    """Mark a test that boots systemd: thorough only, skipped if unsupported, and with a long timeout."""
+    return thorough_only(
+        pytest.mark.skipif(SKIP_REASON is not None, reason=SKIP_REASON or "")(pytest.mark.timeout(1800)(test))
+    )
+
+
+@needs_analyze
+def test_units_pass_systemd_analyze_verify(tmp_path):
+    for unit in DEPLOY.glob("systemd/*.service"):  # verify looks for the programs, which are elsewhere here
+        (tmp_path / unit.name).write_text(
+            unit.read_text().replace("ExecStart=", f"ExecStart={Path(sys.executable).parent}/")
+        )
+    result = subprocess.run(
+        ["systemd-analyze", "verify", *tmp_path.iterdir()], capture_output=True, text=True, check=False
+    )
+    problems = [line for line in result.stderr.splitlines() if "flurm" in line and "DelegateSubgroup" not in line]
+    assert (result.returncode, problems) == (0, [])
+
+
+@needs_analyze
+@pytest.mark.parametrize("unit", ["flurm.service", "flurmdbd.service"])
+def test_unprivileged_units_meet_documented_exposure_score(unit):
+    args = ["systemd-analyze", "security", "--offline=true", "--threshold=20", DEPLOY / "systemd" / unit]
+    result = subprocess.run(args, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.mark.parametrize("name", ["one-machine", "three-controllers", "node"])
+def test_example_config_loads_cleanly_and_comments_show_defaults(name, tmp_path):
+    text, path = (DEPLOY / "config" / f"{name}.toml").read_text(), tmp_path / "flurm.toml"
+    path.write_text(text)
+    plain = load(path)
+    path.write_text(re.sub(r"^# (\w+ = )", r"\1", text, flags=re.MULTILINE))
+    uncommented = load(path)
+    assert plain.warnings == ()
+    assert msgspec.structs.replace(uncommented, http_host=uncommented.http_host.replace("127.0.0.1", "")) == plain
+
+
+@contextlib.contextmanager
+def booted_hosts(*names: str) -> Iterator[DockerHost]:
+    """Boot hosts on one network, each with FLURM installed and deploy/ in its working directory."""
+    current_cgroup = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
+    top = Path(tempfile.mkdtemp(prefix="flurm-test-", dir=f"{CGROUP2_MOUNT}{current_cgroup}"))
+    host = {
+        "image": "systemd",
+        "command": ["/usr/lib/systemd/systemd", "--unit=basic.target"],
+        "environment": {"container": "test"},
+        "cap_add": ["sys_admin", "sys_resource", "sys_ptrace", "net_admin"],
+        "tmpfs": ["/run:mode=755"],
+        "networks": {"cluster": None},
+        "working_dir": "/usr/src",
+        "volumes": [
+            {"type": "bind", "source": str(DEPLOY), "target": "/usr/src/deploy", "read_only": True},
+            {"type": "volume", "source": "home", "target": "/home"},
+        ],
+        "healthcheck": {"test": ["CMD", "systemctl", "is-active", "basic.target"]},
+    }
+    for name in names:
+        (top / name).mkdir()
+    services = {name: host | {"cgroup_parent": str(top / name)} for name in names}
+    try:
+        with DockerHost({"services": services, "networks": {"cluster": {}}}) as machine:
+            machine.check_shell("docker compose up")
+            try:
+                yield machine
+            finally:
+                for name in names:
+                    print(machine.try_shell(f"docker compose exec {name} journalctl -n 40").stdout)
+    finally:
+        wait_until(lambda: "populated 0" in (top / "cgroup.events").read_text(), TIMEOUT_S)
+        for group, _, _ in os.walk(top, topdown=False):
+            Path(group).rmdir()
+
+
+def run_documented_commands(machine: DockerHost, host: str, label: str) -> None:
+    """Run, as root, the lines that follow the comment `label` in docs/administration/deployment.md."""
+    page = (PROJECT / "docs/administration/deployment.md").read_text()
+    (lines,) = re.findall(rf"^# {label}\n(.*?)^(?:```|$)", page, re.MULTILINE | re.DOTALL)
+    machine.exec_in(host, f"set -e\n{lines}")
+
+
+@needs_systemd_host
+def test_single_host_job_survives_unit_restarts_in_its_own_cgroup():
+    with booted_hosts("alone") as machine:
+        run_documented_commands(machine, "alone", "on every machine")
+        run_documented_commands(machine, "alone", "for a single-machine cluster only")
+        script = "srun cat /proc/self/cgroup; touch runs; until [ -e go ]; do sleep 0.1; done; id -un"
+        machine.exec_in("alone", f"cd; flurm sbatch -o out --wrap '{script}'", "user")
+        wait_until(lambda: (machine.volume("home") / "user/runs").exists(), TIMEOUT_S)
+        machine.exec_in("alone", "systemctl restart flurm flurmd; systemctl reload flurm; touch /home/user/go")
+        wait_until(
+            lambda: machine.exec_in("alone", "sacct -S now-1day -nXPo state", "user") == "COMPLETED\n", TIMEOUT_S
+        )
+        output = (machine.volume("home") / "user/out").read_text()
+        assert re.search(r"^0::/system.slice/flurmd-jobs.scope/.*job", output, re.MULTILINE)
+        assert output.endswith("user\n")
+        assert machine.exec_in("alone", "flurm status").count("failing") == 0
+        pid = machine.exec_in("alone", "systemctl show --value -p MainPID flurm").strip()
+        status = machine.exec_in("alone", f"cat /proc/{pid}/status")
+        assert {"Uid:\t6817\t6817\t6817\t6817", "CapBnd:\t0000000000000000", "Seccomp:\t2"} <= set(status.splitlines())
+
+        machine.exec_in("alone", "flurm backup create /tmp/b.tar.gz && systemctl stop flurm")
+        machine.exec_in("alone", "flurm backup restore --force /tmp/b.tar.gz && ! flurm start")
+        machine.exec_in("alone", "sed -i '/^cluster_name/a join_port = 6815' /etc/flurm/flurm.toml")
+        machine.exec_in("alone", "systemctl start flurm && flurm nodes token create > token && echo [flurm] > no.toml")
+        machine.exec_in("alone", "flurmd --token token -f no.toml --munge-key joined.key -N guest --port 6900")
+        wait_until(lambda: "guest" in machine.exec_in("alone", "sinfo -h -t idle -o %N"), TIMEOUT_S)
+        assert machine.exec_in("alone", "cd; timeout 250 flurm run -w guest id -un", "user") == "user\n"
+
+        conf = "DbdHost=localhost SlurmUser=flurm PidFile=/run/flurmdbd/pid StorageLoc=sqlite:////var/lib/flurm-dbd/db"
+        machine.exec_in("alone", f"printf '%s\n' {conf} | install -o flurm -m 600 /dev/stdin /etc/slurm/slurmdbd.conf")
+        machine.exec_in("alone", "systemctl enable --now flurmdbd")
+        point_at_dbd = (
+            "sed s/AccountingStoragePort=6817/AccountingStoragePort=6819/ /etc/slurm/slurm.conf > /run/slurm.conf"
+        )
+        list_qos = f"{point_at_dbd}; SLURM_CONF=/run/slurm.conf sacctmgr -nP list qos format=name || true"
+        wait_until(lambda: machine.exec_in("alone", list_qos) == "normal\n", TIMEOUT_S)
+
+
+@needs_systemd_host
+def test_job_runs_with_one_of_three_controllers_stopped():
+    controllers, nodes = ("ctl1", "ctl2", "ctl3"), ("node1", "node2")
+    with booted_hosts(*controllers, *nodes) as machine:
+        machine.exec_in("ctl1", "mkdir /home/admin")
+        run_documented_commands(machine, "ctl1", "once, on a trusted machine")
+        machine.exec_in("ctl1", "cp -r ~/flurm-keys /home/admin")
+        for name in (*controllers, *nodes):
+            machine.exec_in(name, "cp -r /home/admin/flurm-keys ~")
+            run_documented_commands(machine, name, "on every machine")
+            run_documented_commands(machine, name, "on each controller" if name in controllers else "on each node")
+        assert machine.exec_in("ctl2", "flurm cluster status").count("voter") == 2
+        machine.exec_in("ctl1", "systemctl stop flurm")
+        output = machine.exec_in("node2", "cd; timeout 250 srun -N2 hostname", "user")
+        assert sorted(output.split()) == list(nodes)
+        assert "flurm_certificate_expiry_seconds " in machine.exec_in("node1", "curl -sS ctl2:9090/metrics")

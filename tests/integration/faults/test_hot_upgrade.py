@@ -1,0 +1,222 @@
+"""`flurm upgrade` and rollback while clients submit and jobs run."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+import flurm
+from flurm.otp.release import PACKAGES
+from tests.support.faults.daemons import Daemons
+from tests.support.faults.load import SubmitLoad
+from tests.thorough import thorough_only
+
+SOURCE_ROOT = Path(flurm.__file__).parent.parent
+INSTALLED_VERSION = flurm.__version__
+
+# These edits change the state layout of three actors, a scheduling policy and one message.
+UPGRADE_EDITS: dict[str, tuple[tuple[str, str], ...]] = {
+    "actors/job_manager.py": (
+        ("    collected_s: float = 0.0\n", "    collected_s: float = 0.0\n    generation: int = 0\n"),
+        ("    vsn = 1\n", "    vsn = 2\n"),
+        (
+            "    def handle_call(",
+            "    def code_change(self, old_vsn, state, extra):\n"
+            "        if isinstance(old_vsn, Down):\n"
+            "            return State(state.ended, state.submitted, state.collected_s)\n"
+            "        return State(state.ended, state.submitted, state.collected_s, 2)\n\n"
+            "    def handle_call(",
+        ),
+        (
+            "import msgspec\n",
+            "import msgspec\nfrom flurm.otp.upgrade import Down\n",
+        ),
+    ),
+    "actors/queue_manager.py": (
+        ("    order: tuple[int, ...] = ()\n", "    order: tuple[int, ...] = ()\n    sorted: int = 0\n"),
+        ("    vsn = 1\n", "    vsn = 2\n"),
+        ("return State()\n", "return State(state.cluster, state.now_s, state.order)\n"),
+        ("State(cluster, now_s, order,", "State(cluster, now_s, order, state.sorted + 1,"),
+    ),
+    "actors/partition_manager.py": (
+        ('return Ok({"changes": 0})', 'return Ok({"changed": 0})'),
+        ("    vsn = 1\n", "    vsn = 2\n"),
+        ('state["changes"] += 1', 'state["changed"] += 1'),
+        (
+            "    def handle_call(",
+            "    def code_change(self, old_vsn, state, extra):\n"
+            '        if "changes" in state:\n'
+            '            return {"changed": state["changes"]}\n'
+            '        return {"changes": state["changed"]}\n\n'
+            "    def handle_call(",
+        ),
+    ),
+    "flurm/sched/policies.py": (
+        (
+            "        return self._planner.plan(cluster, order, now_s, depth=depth)\n",
+            '        order = tuple(each for each in order if cluster.jobs[each].script.name != "later")\n'
+            "        return self._planner.plan(cluster, order, now_s, depth=depth)\n",
+        ),
+    ),
+    "flurm/sched/diagnostics/explain.py": (("There is no job {job_id}.", "No job has the number {job_id}."),),
+}
+FAILING_EDITS = {
+    "actors/queue_manager.py": (
+        ("return State(state.cluster,", "raise ValueError('not today')\n        return State(state.cluster,"),
+    )
+}
+
+
+def build_release(
+    directory: Path, cluster: Daemons, version: str, *edits: dict[str, tuple[tuple[str, str], ...]]
+) -> Path:
+    """Build a release in `directory` from the current source with `edits` applied."""
+    copy_source(directory, *edits)
+    result = cluster.run("release", "make", "--version", version, str(directory))
+    assert result.returncode == 0, result.stderr
+    return directory
+
+
+def copy_source(directory: Path, *edits: dict[str, tuple[tuple[str, str], ...]]) -> None:
+    """Copy the current source to `directory` and apply `edits`."""
+    for package in PACKAGES:
+        shutil.copytree(SOURCE_ROOT / package, directory / package, ignore=shutil.ignore_patterns("__pycache__"))
+    for changes in edits:
+        for name, pairs in changes.items():
+            path = directory / name
+            text = path.read_text()
+            for old, new in pairs:
+                assert old in text, f"{name}: {old!r}"
+                text = text.replace(old, new, 1)
+            path.write_text(text)
+
+
+def running_version(cluster: Daemons) -> str:
+    """Return the release that `flurm versions` shows as running."""
+    return next(row["version"] for row in cluster.evaluate("versions()") if row["state"] == "runs")
+
+
+def explain_missing_job(cluster: Daemons) -> str:
+    return cluster.evaluate("scheduler.debug_job(999999)")
+
+
+def job_manager_state(cluster: Daemons) -> dict:
+    return cluster.evaluate('sys.get_state("flurm_job_manager")')
+
+
+@thorough_only
+@pytest.mark.timeout(600)
+def test_hot_upgrade_and_rollback_under_load(tmp_path):
+    with Daemons() as cluster:
+        cluster.wait_for_node()
+        gate = tmp_path / "gate"
+        running = {
+            cluster.client.submit(f"until test -e {gate}; do sleep 0.1; done; exit {number}", name=f"running-{number}")
+            for number in range(10)
+        }
+        newer = build_release(tmp_path / "newer", cluster, "9.0", UPGRADE_EDITS)
+        broken = build_release(tmp_path / "broken", cluster, "9.1", UPGRADE_EDITS, FAILING_EDITS)
+        load = SubmitLoad(cluster, clients=4, pause_s=0.5)  # a rate that slow hosts sustain without a growing queue
+        load.start()
+        try:
+            before = {row["name"]: row["pid"] for row in _named_processes(cluster)}
+            assert running_version(cluster) == INSTALLED_VERSION
+            assert explain_missing_job(cluster) == "There is no job 999999."
+
+            refused = cluster.run("upgrade", "--dry-run", str(broken))
+            failed = cluster.run("upgrade", str(broken))
+            assert (refused.returncode, refused.stderr) == (1, failed.stderr)
+            assert (failed.returncode, "code_change of flurm_queue_manager failed" in failed.stderr) == (1, True)
+            assert (running_version(cluster), explain_missing_job(cluster)) == (
+                INSTALLED_VERSION,
+                "There is no job 999999.",
+            )
+            assert "generation" not in job_manager_state(cluster)
+
+            dry_run = cluster.run("upgrade", "--dry-run", str(newer))
+            assert dry_run.returncode == 0 and "actors.queue_manager" in dry_run.stdout, dry_run
+            assert running_version(cluster) == INSTALLED_VERSION
+
+            upgraded = cluster.run("upgrade", str(newer))
+            assert upgraded.returncode == 0, upgraded.stderr
+            assert (running_version(cluster), explain_missing_job(cluster)) == ("9.0", "No job has the number 999999.")
+            assert job_manager_state(cluster)["generation"] == 2
+            later = cluster.client.submit("true", name="later")
+            cluster.wait_for_jobs({cluster.client.submit("true", name="sooner")})
+            assert cluster.client.jobs()[later].job_state == 0
+
+            rollback = cluster.run("upgrade", "--rollback")
+            assert rollback.returncode == 0, rollback.stderr
+            assert (running_version(cluster), explain_missing_job(cluster)) == (
+                INSTALLED_VERSION,
+                "There is no job 999999.",
+            )
+            assert "generation" not in job_manager_state(cluster)
+            cluster.wait_for_jobs({later})
+            assert {row["name"]: row["pid"] for row in _named_processes(cluster)} == before
+        finally:
+            load.stop()
+        assert load.failed == []
+        assert len(load.acknowledged) > 20
+        gate.touch()
+        ended = cluster.wait_for_jobs(running)
+        assert sorted(ended[job_id].exit_code >> 8 for job_id in running) == list(range(10))
+        load.check()
+        assert all(row["restarts"] == 0 for row in _named_processes(cluster))
+
+
+@thorough_only
+def test_http_server_follows_upgrade_and_stays_reachable(tmp_path):
+    with Daemons(embedded_node=False) as cluster:
+        fix = ("return JSONResponse(status())", "return JSONResponse({**status(), 'is': 'newer'})")
+        newer = build_release(tmp_path / "newer", cluster, "9.0", {"flurm/web/app.py": (fix,)})
+
+        def is_newer():
+            assert cluster.evaluate("x = 2 * 21; x") == 42
+            return cluster.fetch_json("/api/status").get("is") == "newer"
+
+        assert not is_newer()
+        assert cluster.run("upgrade", str(newer)).returncode == 0
+        cluster.wait_until("the page is the newer one", is_newer)
+        assert cluster.run("upgrade", "--rollback").returncode == 0
+        cluster.wait_until("the page is the older one again", lambda: not is_newer())
+
+
+@thorough_only
+def test_incompatible_release_is_rejected_with_reason(tmp_path):
+    with Daemons() as cluster:
+        records = {
+            "flurm/core/records/cluster.py": (
+                ("closed: str | None = None", "closed: str | None = None\n    more: int = 0"),
+            )
+        }
+        newer = build_release(tmp_path / "newer", cluster, "9.0", records)
+        refused = cluster.run("upgrade", str(newer))
+        assert refused.returncode == 1
+        assert "flurm.core.records.cluster.Cluster" in refused.stderr and "rolling upgrade" in refused.stderr
+        assert cluster.run("upgrade", "nowhere").returncode == 1
+        assert cluster.run("upgrade").returncode == 2
+        assert "no release before" in cluster.run("upgrade", "--rollback").stderr
+        dry_run = cluster.run("upgrade", "--dry-run", str(newer))
+        assert (dry_run.returncode, dry_run.stderr) == (1, refused.stderr)
+        older = build_release(tmp_path / "older", cluster, "8.0")
+        diff = cluster.run("release", "diff", str(older), str(newer))
+        assert 'module = "flurm.core.records.cluster"' in diff.stdout
+        assert cluster.client.submit("true")
+
+
+def _named_processes(cluster: Daemons) -> list[dict]:
+    """Return the supervision tree rows of all named processes."""
+    rows: list[dict] = []
+
+    def walk(row: dict) -> None:
+        if row["name"]:
+            rows.append(row)
+        for child in row["children"]:
+            walk(child)
+
+    for root in cluster.fetch_json("/api/tree"):
+        walk(root)
+    return rows

@@ -1,0 +1,1 @@
+from tests.support.install.fixtures import controller_config, flurm  # noqa: F401

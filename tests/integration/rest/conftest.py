@@ -1,0 +1,1 @@
+from tests.support.rest.fixtures import server, site  # noqa: F401

@@ -1,0 +1,55 @@
+"""Tests that requests blocked on the name service or the controller do not block other users' reads."""
+
+import pwd
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+from flurm.bridge import name_service
+from flurm.web.auth import MAX_CONCURRENT_PER_USER, HttpUser
+from flurm.web.rest import THREADS
+from protocol.constants import MessageType
+from tests.support.controller.in_process import wait_until
+from tests.support.rest.server import OTHER, SLURM, USER
+
+
+def assert_reads_not_blocked(served, blocked, release, *requests):
+    """Start `requests`, wait until all are blocked, and assert that another read still succeeds."""
+    with ThreadPoolExecutor(len(requests) + 1) as threads:
+        try:
+            futures = [threads.submit(item) for item in requests]
+            wait_until(lambda: len(blocked) == len(requests))
+            assert threads.submit(served.client().request, "GET", f"{SLURM}/nodes").result(5).status == 200
+        finally:
+            release.set()
+    assert all(item.result() for item in futures)
+
+
+def test_slow_name_lookup_does_not_block_other_users(server, monkeypatch):
+    blocked, release, look_up = [], threading.Event(), pwd.getpwnam
+
+    def slow_getpwnam(name):
+        if name == USER:
+            blocked.append(name)
+            release.wait(30)
+        return look_up(name)
+
+    monkeypatch.setattr(pwd, "getpwnam", slow_getpwnam)
+    name_service.clear_cache()
+    assert_reads_not_blocked(
+        server, blocked, release, *[lambda: server.client(USER).request("GET", f"{SLURM}/nodes")] * THREADS
+    )
+
+
+def test_blocked_submissions_do_not_block_listings(server, monkeypatch):
+    blocked, release, real_request = [], threading.Event(), HttpUser.ask
+
+    def slow_request(caller, msg_type, *rest, **options):
+        if msg_type == MessageType.REQUEST_SUBMIT_BATCH_JOB:
+            blocked.append(caller)
+            release.wait(30)
+        return real_request(caller, msg_type, *rest, **options)
+
+    monkeypatch.setattr(HttpUser, "ask", slow_request)
+    assert_reads_not_blocked(
+        server, blocked, release, *[lambda: server.submit(USER), lambda: server.submit(OTHER)] * MAX_CONCURRENT_PER_USER
+    )

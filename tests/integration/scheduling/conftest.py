@@ -1,0 +1,1 @@
+from tests.support.scheduling.fixtures import set_timezone  # noqa: F401

@@ -1,0 +1,1 @@
+from tests.support.specs.fixtures import require_tlc  # noqa: F401

@@ -1,0 +1,77 @@
+"""A running controller refuses releases that it cannot load safely, and keeps launching jobs."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from flurm import nesting
+from flurm.cli import upgrade
+from flurm.cli.rolling_upgrade import MemberError, OutcomeUnknownError
+from flurm.config import load
+from flurm.otp.release import PACKAGES, build_release
+from protocol.constants import JobState
+from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
+from tests.support.upgrade.releases import CURRENT_SOURCE, SECOND_RELEASE, pythonpath_prefix, unpack_release
+
+LOADED_ENUM_MODULES = "sorted({each.__module__ for each in __import__('enum').Enum.__subclasses__()})"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Daemons() as daemons:
+        yield daemons
+
+
+def rename_module(tree: Path, module: str) -> None:
+    """Give a module a new name, and update the imports of it."""
+    package, _, name = module.rpartition(".")
+    path = tree.joinpath(*module.split(".")).with_suffix(".py")
+    path.rename(path.with_stem(f"{name}_renamed"))
+    for source in tree.rglob("*.py"):
+        if name in (text := source.read_text()):
+            text = re.sub(rf"\b{re.escape(module)}\b", f"{module}_renamed", text)
+            imported = rf"(?m)^( *from {re.escape(package)} import (?:.*, )?){name}(?=,|$)"
+            source.write_text(re.sub(imported, rf"\1{name}_renamed as {name}", text))
+
+
+def assert_job_completes(cluster: Daemons) -> None:
+    job_id = cluster.client.submit("true")
+    assert cluster.wait_for_jobs({job_id})[job_id].job_state & BASE_STATE_MASK == JobState.COMPLETE
+
+
+def test_release_with_a_renamed_module_is_refused(cluster, tmp_path):
+    # A second copy of an enum is what breaks the controller, so rename any loaded actor module that defines one.
+    module = next(name for name in cluster.evaluate(LOADED_ENUM_MODULES) if name.startswith("actors."))
+    nesting.copy(CURRENT_SOURCE, tmp_path, nested=False)
+    rename_module(tmp_path, module)
+    build_release(tmp_path, "flurm", "9.0", PACKAGES)
+    result = cluster.run("upgrade", str(tmp_path))
+    assert result.returncode == 1
+    assert f"the loaded module {module}: this change needs a rolling upgrade" in result.stderr
+    assert_job_completes(cluster)
+
+
+def test_rejected_upgrade_is_not_treated_as_a_timeout(cluster, tmp_path):
+    config = load(cluster.config)
+    with pytest.raises(MemberError, match="there is no release") as failure:
+        upgrade._ControlSocketClient(config).run(config.member_name, "upgrade", str(tmp_path))
+    assert not isinstance(failure.value, OutcomeUnknownError)
+
+
+def test_second_release_refuses_to_load_the_current_code(tmp_path_factory):
+    """Release 95a7e4d2 does not detect moved modules, so every later release must fail one of the checks that it has.
+
+    A changed record in a module that keeps its name is enough.
+    """
+    old, new = unpack_release(tmp_path_factory.mktemp("old"), SECOND_RELEASE), tmp_path_factory.mktemp("new")
+    nesting.copy(CURRENT_SOURCE, new, nested=False)
+    build_release(new, "flurm", "9.0", PACKAGES)
+    with Daemons(command_prefix=pythonpath_prefix(old)) as cluster:
+        assert cluster.evaluate("__import__('flurm').__file__").startswith(str(old))
+        result = cluster.run("upgrade", str(new))
+        assert result.returncode == 1
+        assert "is a record, message or enum" in result.stderr
+        assert_job_completes(cluster)

@@ -1,0 +1,77 @@
+"""Tests of how actors reduce or delay periodic work when there are very many jobs."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from actors import state_manager
+from actors.health_checker import count_nodes_and_jobs
+from flurm.controller.messages import Committed, Recovered, SnapshotFinished
+from flurm.core.commands import WakeJobs, encode
+from flurm.core.snapshot import dump
+from flurm.otp import Reply
+from flurm.otp.runtime.sim import Simulation
+from flurm.raft.records import Configuration, Entry, EntryKind
+from tests.simulation.cluster.test_regressions import RecordingActor
+from tests.support.controller_environment import make_controller_env
+from tests.support.core.world import World
+
+
+class SnapshotHarness:
+    """A state manager with `jobs` jobs, a snapshot interval of ten entries and one-second snapshots."""
+
+    def __init__(self, jobs, monkeypatch):
+        world, self.snapshot_indexes, self._index = World(), [], 0
+        for _ in range(jobs):
+            world.submit()
+
+        class Consensus(RecordingActor):
+            def handle_call(self, request, sender, messages):
+                return Reply(Recovered(dump(world.cluster), 0), messages)
+
+        def fake_snapshot(manager, state):
+            self.snapshot_indexes.append(state.index)
+            manager.info(manager.pid, SnapshotFinished(state.index, state.term, None, 1.0))
+
+        monkeypatch.setattr(state_manager.StateManager, "_start_snapshot", fake_snapshot)
+        config = SimpleNamespace(raft_snapshot_interval=10, member_name="c1")
+        self.system = Simulation(make_controller_env({"members": Configuration(voters=("c1",))}, config=config))
+        self.system.spawn(Consensus, name="flurm_consensus")
+        self._manager = self.system.spawn(state_manager.StateManager, name="flurm_state_manager")
+
+    def commit(self, count):
+        """Commit `count` entries, and return the log indexes of all snapshots so far."""
+        for _ in range(count):
+            self._index += 1
+            entry = Entry(self._index, 1, EntryKind.COMMAND, encode(WakeJobs(now_s=2000)))
+            self.system.cast(self._manager, Committed([entry], [None]))
+            self.system.settle()
+        return self.snapshot_indexes
+
+
+@pytest.mark.parametrize(("jobs", "first_index"), [(0, 10), (3, 10), (4, 20), (6, 30)])
+def test_snapshot_interval_scales_with_job_count(jobs, first_index, monkeypatch):
+    monkeypatch.setattr(state_manager, "JOBS_PER_INTERVAL", 2)
+    assert SnapshotHarness(jobs, monkeypatch).commit(30)[0] == first_index
+
+
+def test_snapshots_are_deferred_during_burst_and_caught_up_afterwards(monkeypatch):
+    monkeypatch.setattr(state_manager, "JOBS_PER_INTERVAL_IN_COOLDOWN", 2)
+    manager = SnapshotHarness(8, monkeypatch)
+    assert manager.commit(95) == [10, 40, 80]
+    manager.system.sleep(state_manager.SNAPSHOT_COOLDOWN_FACTOR - 1)
+    assert manager.snapshot_indexes == [10, 40, 80]
+    manager.system.sleep(2)
+    assert manager.snapshot_indexes == [10, 40, 80, 95]
+
+
+def test_health_counts_running_jobs_and_pending_array_tasks():
+    world = World(nodes=1, cpus=2)
+    world.submit(array="0-9")
+    world.submit(array="3")
+    world.submit()
+    world.kill(world.submit(array="0-4"))
+    world.schedule()
+    assert count_nodes_and_jobs(world.cluster)["jobs"] == {"running": 2, "pending": 10}

@@ -1,0 +1,87 @@
+"""Tests that a task that fails on every controller is skipped without taking a controller down.
+
+Such failures have their cause in the replicated state.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from actors import health_checker, job_manager, node_manager, queue_manager, scheduler_engine
+from flurm.bridge.info.response_cache import ResponseCache
+from flurm.controller.agent import node_rpcs
+from flurm.controller.rpc import dispatch
+from flurm.controller.scripts.runner import ProgramRunner
+from flurm.sched.policies import Fifo
+from flurm.simulation.tree.plan import Plan
+from flurm.simulation.tree.world import ClusterWorld, _capture_logs
+from tests.support.cluster.exception_injection import InjectionTolerantChecker
+from tests.support.exception_injection import InjectedError
+from tests.thorough import THOROUGH
+
+FAULT_END_S = 65.0 if THOROUGH else 20.0
+"""Long enough, in a thorough run, for a task that runs every 30 seconds to fail twice."""
+FAILURE_POINTS = {
+    "checking job time limits and deadlines": (job_manager, "find_due_work"),
+    "applying the cluster configuration": (job_manager.JobManager, "_configure"),
+    "running controller hook programs": (ProgramRunner, "follow"),
+    "resuming node requests after a leader change": (node_manager, "outstanding"),
+    "sending requests to nodes": (node_rpcs, "tasks_of"),
+    "checking node heartbeats": (node_manager, "_is_watched"),
+    "processing node replies": (node_manager.NodeManager, "_heard"),
+    "processing node registrations": (node_manager.NodeManager, "_registered"),
+    "scheduling node health checks": (node_manager, "health_checks"),
+    "sorting the pending job queue": (queue_manager.PendingQueue, "_places_of"),
+    "scheduling cycles": (scheduler_engine, "admitted"),
+    "counting nodes and jobs": (health_checker, "census"),
+    "pruning the cache of encoded job records": (ResponseCache, "sweep"),
+    "handling client requests": (dispatch.RpcService, "open"),
+    "the policy": (Fifo, "plan"),
+}
+SCHEDULING_TASKS = ("scheduling cycles", "the policy")
+"""If these fail, each leader tries for a while and then hands over to another, which also fails."""
+
+
+class FailingTaskSimulation(ClusterWorld):
+    """A simulation in which one function raises on every controller until `FAULT_END_S`."""
+
+    def __init__(self, directory: Any, patch: pytest.MonkeyPatch, failure_point: tuple[Any, str]) -> None:
+        super().__init__(Plan(3, seconds=FAULT_END_S + 5, programs=True), directory)
+        self.checker = InjectionTolerantChecker(self)
+        self.reported_tasks: set[str] = set()
+        original = getattr(*failure_point)
+
+        def fail_until_end(*args: Any, **kwargs: Any) -> Any:
+            if self.scheduler.now_s < FAULT_END_S:
+                raise InjectedError("of what all controllers have")
+            return original(*args, **kwargs)
+
+        patch.setattr(*failure_point, fail_until_end)
+        for at_s in range(4, int(FAULT_END_S), 5):
+            self.scheduler.call_at(at_s, self._collect_reported_tasks)
+
+    def _collect_reported_tasks(self) -> None:
+        for controller in self.controllers.values():
+            assert controller.system is not None
+            self.reported_tasks |= controller.system.env.failures.current_problems().keys()
+            self.reported_tasks |= (
+                {"the policy"} if controller.published.cycles and controller.published.cycles.trouble else set()
+            )
+
+
+@pytest.mark.parametrize("task", FAILURE_POINTS if THOROUGH else ["checking job time limits and deadlines"])
+def test_task_failing_everywhere_is_reported_and_takes_down_no_leader(task, tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        world = FailingTaskSimulation(tmp_path, patch, FAILURE_POINTS[task])
+        try:
+            with _capture_logs(world):
+                world.run()
+        finally:
+            world.close()
+    assert world.checker.violations == []
+    max_leaders = 4 if task in SCHEDULING_TASKS else 1
+    assert len(world.checker.leaders) <= max_leaders, "who led goes on to lead"
+    assert world.reported_tasks == {task}
+    assert set(world.checker.injected_deaths.values()) <= {1}, "a process ends once, and its successor knows"

@@ -1,6 +1,0 @@
-"""Compatibility tests that run unmodified Slurm programs against FLURM and compare the output with real Slurm's.
-
-`scenarios/*.story` list the commands to run. `golden/<release>/` holds the output of real Slurm of that release, as
-recorded by `tests.slurm.record`. Start with `tests.slurm.test_clients`, which runs the same commands against FLURM and
-compares the results.
-"""

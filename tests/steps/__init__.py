@@ -1,1 +1,0 @@
-"""End-to-end tests of job steps. Most use the two-node cluster in `tests.steps.site`."""

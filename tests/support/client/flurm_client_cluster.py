@@ -1,0 +1,47 @@
+"""A real Slurm cluster with FLURM's client commands, for running the Slurm scenarios with those commands."""
+
+from __future__ import annotations
+
+import os
+import sysconfig
+from pathlib import Path
+
+from flurm.client.main import COMMANDS
+from tests.support.slurm.cluster import RealCluster
+from tests.support.slurm.sandbox import CLUSTER_DIR, CommandResult
+
+BIN = f"{CLUSTER_DIR}/bin"
+CONFIG = f"{CLUSTER_DIR}/client.toml"
+SOURCE = Path(__file__).parents[3]
+_TOML = f"""\
+[flurm]
+slurm_conf = "/etc/slurm/slurm.conf"
+munge_key = "{CLUSTER_DIR}/munge.key"
+munge_socket = "/run/munge/munge.socket.2"
+state_dir = "{CLUSTER_DIR}/client-state"
+"""
+
+
+def find_system_python() -> str | None:
+    """Return the path of a system Python of this version that any user can run, or None."""
+    candidate = Path(f"/usr/bin/{Path(sysconfig.get_config_var('EXENAME') or 'python3.11').name}")
+    return str(candidate) if os.access(candidate, os.X_OK) else None
+
+
+class FlurmClientCluster(RealCluster):
+    """A cluster of Debian's slurmctld and slurmd in which `client` runs FLURM's sbatch, squeue and so on."""
+
+    def start(self) -> None:
+        """Start the cluster, then put the commands on the users' path."""
+        super().start()
+        self.sandbox.expose_paths(SOURCE / "flurm", Path(sysconfig.get_paths()["purelib"]))
+        self.sandbox.write(CONFIG, _TOML)
+        paths = f"{SOURCE}:{sysconfig.get_paths()['purelib']}"
+        for name in COMMANDS:
+            script = f"#!/bin/sh\nexport FLURM_CONF={CONFIG} PYTHONPATH={paths}\n"
+            script += f'exec {find_system_python()} -m flurm.client.main {name} "$@"\n'
+            self.sandbox.write(f"{BIN}/{name}", script, mode=0o755)
+
+    def client(self, command: str, user: str = "root", timeout_s: int = 60) -> CommandResult:
+        """Run a shell command as `user` with FLURM's commands first on the PATH."""
+        return self.sandbox.run(f"export PATH={BIN}:$PATH\n{command}", user=user, timeout_s=timeout_s)

@@ -1,0 +1,23 @@
+# Debian's builds in the place of the public images that deploy/ names, each begun as its image begins, and the tools
+# that read our files. A stage is called as the image that it stands for; see images.py.
+FROM debian:trixie-slim AS tools
+RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        dnsmasq-base docker-compose kubectl mariadb-server prometheus prometheus-node-exporter wget
+
+FROM tools AS prom/prometheus
+RUN install -d -o nobody -g nogroup /prometheus
+USER nobody
+# dnsmasq is the engine's name server, for what is looked up past /etc/hosts.
+ENTRYPOINT ["sh", "-c", "dnsmasq --no-resolv --pid-file= && exec prometheus \"$@\"", "-"]
+
+FROM tools AS prom/node-exporter
+USER nobody
+ENTRYPOINT ["prometheus-node-exporter"]
+
+FROM tools AS mariadb
+COPY tests/support/deploy/mariadb.sh /usr/local/bin/
+RUN rm -r /var/lib/mysql/* && ln -s mariadb.sh /usr/local/bin/healthcheck.sh
+ENTRYPOINT ["mariadb.sh"]
+
+FROM debian:trixie-slim AS systemd
+RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends systemd

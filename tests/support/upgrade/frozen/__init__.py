@@ -1,0 +1,17 @@
+"""Recorded behaviour and stored formats of each frozen machine version, and the tools that record them.
+
+`python -m tests.support.upgrade.frozen` writes `tests/data/frozen/vN`; see docs/internals/contributing.md. `corpus` defines the
+recorded logs, `schema` the stored types, and `installation` the files that running daemons leave on disk.
+"""
+
+from pathlib import Path
+
+DATA = Path(__file__).parents[3] / "data/frozen"
+
+
+def frozen_versions() -> list[int]:
+    return sorted(int(path.name.removeprefix("v")) for path in DATA.glob("v*"))
+
+
+def directory_of(version: int) -> Path:
+    return DATA / f"v{version}"

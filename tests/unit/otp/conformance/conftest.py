@@ -1,0 +1,1 @@
+from tests.support.otp.conformance.fixtures import harness  # noqa: F401

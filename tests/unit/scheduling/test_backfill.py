@@ -1,0 +1,108 @@
+"""Tests for backfill and its options in SchedulerParameters."""
+
+import pytest
+
+from flurm.core.policy.effective_limits import NO_RESERVE
+from flurm.core.records.registry import CPU
+from flurm.sched.diagnostics.will_run import will_run
+from flurm.sched.plan import plan
+from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
+
+
+def started_indexes(site, *jobs):
+    """Plan one cycle over `jobs` and return the positions of those that would start."""
+    return [jobs.index(start.job_id) for start in plan(site.cluster, jobs, site.now_s).starts]
+
+
+@pytest.mark.keys("SchedulerParameters.bf_job_part_count_reserve")
+@pytest.mark.parametrize(("depth", "state"), [(1, "RUNNING"), (2, "PENDING"), (0, "PENDING")])
+def test_reservation_depth_decides_if_second_blocked_job_is_protected(depth, state):
+    site = SchedulingSite(f"SchedulerParameters=bf_job_part_count_reserve={depth}")
+    site.run(2, required_nodes="n1")
+    site.run(2, required_nodes="n1")
+    site.run(4)
+    assert site.states(site.run(1, 60)) == state
+
+
+@pytest.mark.keys(
+    "SchedulerParameters.bf_window", "SchedulerParameters.bf_min_age_reserve", "SchedulerParameters.bf_min_prio_reserve"
+)
+@pytest.mark.parametrize(
+    ("params", "qos", "expected"),
+    [
+        ("bf_window=60", {}, []),
+        ("bf_window=5", {}, [1]),
+        ("bf_min_age_reserve=30", {}, []),
+        ("bf_min_age_reserve=90", {}, [1]),
+        ("bf_min_prio_reserve=100", {}, []),
+        ("bf_min_prio_reserve=101", {}, [1]),
+        ("bf_continue", {"min_prio_thresh": 101}, [1]),
+        ("bf_continue", {"flags": NO_RESERVE}, [1]),
+    ],
+)
+def test_job_without_backfill_reservation_can_be_delayed(params, qos, expected):
+    site = SchedulingSite(f"SchedulerParameters={params}", "PriorityWeightPartition=100")
+    site.add_qos("q", **qos)
+    site.run(2)
+    wide = site.run(4, qos="q")
+    site.wait(60)
+    assert started_indexes(site, wide, site.submit(1, 60)) == expected
+
+
+@pytest.mark.keys(
+    "SchedulerParameters.bf_max_job_test", "SchedulerParameters.bf_max_job_part",
+    "SchedulerParameters.bf_max_job_user", "SchedulerParameters.sched_max_job_start",
+)  # fmt: skip
+@pytest.mark.parametrize(
+    ("params", "expected"),
+    [
+        ("bf_continue", [1, 2, 3]),
+        ("bf_max_job_test=2", [1]),
+        ("bf_max_job_part=3", [1, 2]),
+        ("bf_max_job_user=2", [1, 3]),
+        ("sched_max_job_start=2", [1, 2]),
+    ],
+)
+def test_per_cycle_job_limits(params, expected):
+    site = SchedulingSite(f"SchedulerParameters={params}")
+    site.run()
+    assert (
+        started_indexes(site, site.submit(4), site.submit(1, 5), site.submit(1, 5), site.submit(1, 5, BOB)) == expected
+    )
+
+
+@pytest.mark.keys("SchedulerParameters.assoc_limit_stop")
+@pytest.mark.parametrize(("params", "expected"), [("bf_continue", [1]), ("assoc_limit_stop", [])])
+def test_assoc_limit_stop_blocks_later_jobs(params, expected):
+    site = SchedulingSite(f"SchedulerParameters={params}", "AccountingStorageEnforce=limits")
+    site.set_limits("physics", grp_tres={CPU: 4})
+    site.run()
+    assert started_indexes(site, site.submit(4), site.submit(1, 60)) == expected
+
+
+def test_time_min_job_is_shortened_to_fit_before_reservation():
+    site = SchedulingSite()
+    site.run(2, 30)
+    site.run(4)
+    fits, too_long = site.run(1, 60, time_min_min=20), site.run(1, 60, time_min_min=31)
+    assert (site.job(fits).time_limit_min, site.states(too_long)) == (30, "PENDING")
+
+
+@pytest.mark.parametrize("depth", [1, 0])
+def test_own_backfill_reservation_does_not_block_second_partition(depth):
+    site = SchedulingSite(
+        "PartitionName=small Nodes=n1 PriorityTier=2", f"SchedulerParameters=bf_job_part_count_reserve={depth}"
+    )
+    site.run(1, 10, required_nodes="n1"), site.run(1, 30, required_nodes="n2")
+    job = site.run(2, 20, partitions=("small", "debug"))
+    assert (site.states(job), site.job(job).partition) == ("RUNNING", "debug")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "user", "waits_s"),
+    [(2, None, BOB, 600), (None, 2, BOB, 600), (2, None, ALICE, 0), (None, 2, ALICE, 0), (None, None, BOB, 0)],
+)
+def test_forecast_respects_exclusive_user(first, second, user, waits_s):
+    site = SchedulingSite(nodes=1)
+    site.run(exclusive=first)
+    assert will_run(site.cluster, make_spec(user=user, exclusive=second), site.now_s).start_s == site.now_s + waits_s

@@ -1,0 +1,77 @@
+"""Tests for the division of the thorough suite into parts, and for its command line."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from unittest import mock
+
+import pytest
+
+from tests.support.xdist_scheduler import BATCH_SIZES, SlowFilesFirstScheduling
+from tests.thorough import PARTS, TESTS, find_part, list_part_files
+
+
+def run_module(*args, cwd=TESTS.parent):
+    return subprocess.run([sys.executable, "-m", *args], cwd=cwd, capture_output=True, text=True, check=False)
+
+
+def test_file_without_part_fails_collection(tmp_path):
+    for name in ("__init__.py", "conftest.py", "thorough.py"):
+        (tmp_path / "tests").mkdir(exist_ok=True)
+        shutil.copy(TESTS / name, tmp_path / "tests")
+    (tmp_path / "tests" / "test_new.py").write_text("def test_something(): pass\n")
+    result = run_module("pytest", "--collect-only", "-p", "no:cacheprovider", "tests", cwd=tmp_path)
+    assert result.returncode == pytest.ExitCode.INTERRUPTED
+    assert "tests/test_new.py belongs to no part: add it to PARTS" in result.stdout
+
+
+def test_every_part_has_existing_paths_and_tests():
+    paths = [TESTS / path for part in PARTS.values() for path in part.paths.split()]
+    assert [path for path in paths if not path.exists()] == []
+    assert [name for name in PARTS if not list_part_files(name)] == []
+
+
+def test_slow_files_are_scheduled_first_in_interleaved_batches():
+    assert [name for name in BATCH_SIZES if not (TESTS / name).exists()] == []
+    seeds, scenarios, others = (
+        [f"tests/{file}::test[{number}]" for number in range(count)]
+        for file, count in (
+            ("simulation/cluster/test_cluster_simulation.py", 3),
+            ("compat/client/test_goldens.py", 31),
+            ("unit/core/test_jobs.py", 40),
+        )
+    )
+    tests, worker = [*scenarios, *others, *seeds], mock.Mock(shutting_down=False)
+    scheduler = SlowFilesFirstScheduling(mock.Mock(getvalue={"tx": ["popen"]}.get))
+    scheduler.add_node(worker)
+    scheduler.add_node_collection(worker, tests)
+    scheduler.schedule()
+    batches = []
+    for (batch,), _ in worker.send_runtest_some.call_args_list:  # The list grows during the loop.
+        batches.append([tests[index] for index in batch])
+        for index in batch:
+            scheduler.mark_test_complete(worker, index)
+    assert batches == [seeds[:1], scenarios[:30], seeds[1:2], scenarios[30:], seeds[2:], others]
+
+
+def test_most_specific_path_determines_part():
+    assert find_part(TESTS / "integration/faults/test_storage.py") == "faults"
+    assert find_part(TESTS / "integration/faults/test_rolling_upgrade.py") == "upgrade"
+
+
+def test_question_mark_lists_parts():
+    result = run_module("tests.thorough", "?")
+    assert (result.returncode, [line.split()[0] for line in result.stdout.splitlines()]) == (0, list(PARTS))
+
+
+def test_unknown_part_error_lists_available_parts():
+    result = run_module("tests.thorough", "wires")
+    assert (result.returncode, result.stdout) == (2, "")
+    assert "'wires'" in result.stderr and all(f"\n{name} " in result.stderr for name in PARTS)
+
+
+def test_only_one_module_reads_thorough_env_var():
+    variable = "FLURM_" + "THOROUGH"
+    assert [file.name for file in TESTS.rglob("*.py") if variable in file.read_text()] == ["thorough.py"]

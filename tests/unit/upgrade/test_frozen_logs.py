@@ -1,0 +1,44 @@
+"""The logs of every frozen machine version still give the replies and the states that they gave when recorded."""
+
+import functools
+from typing import get_args
+
+import pytest
+
+from flurm.core import apply, commands, versions
+from flurm.core.effects import Rejected
+from flurm.core.outcome import Outcome
+from tests.support.upgrade.frozen import corpus, directory_of, frozen_versions
+
+
+@functools.lru_cache(maxsize=1)
+def load_logs(version):
+    return corpus.read(directory_of(version))
+
+
+def test_every_machine_version_is_frozen():
+    # The corpus of version 2 holds the logs of version 1 too.
+    assert [1, *frozen_versions()] == sorted(versions.VERSIONS), "run `python -m tests.support.upgrade.frozen`"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("version", frozen_versions())
+def test_replay_gives_the_recorded_replies_and_states(version):
+    differences = [diff for log in load_logs(version) if (diff := corpus.first_difference(log, version))]
+    advice = f"{len(differences)} logs replay differently. A change to `apply` needs a new machine version."
+    assert not differences, "\n".join([advice, *differences[:5]])
+
+
+def test_corpus_has_every_command_accepted_and_rejected():
+    steps = (step for log in load_logs(frozen_versions()[-1]) for step in log.steps)
+    recorded = {(type(commands.decode(step.command)), isinstance(step.reply, Rejected)) for step in steps}
+    kinds = get_args(commands.AnyCommand)
+    expected = {(kind, False) for kind in kinds} | {(kind, True) for kind in kinds if "Rejected" in kind.__doc__}
+    assert expected - recorded == set()
+
+
+def test_changed_rule_is_detected(monkeypatch):
+    monkeypatch.setitem(apply.RULES, commands.LaunchDone, lambda cluster, _: Outcome(cluster))
+    version = frozen_versions()[-1]
+    difference = next(filter(None, (corpus.first_difference(log, version) for log in load_logs(version))))
+    assert "gives another state: {'type': 'LaunchDone'" in difference
