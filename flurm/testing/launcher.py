@@ -61,8 +61,6 @@ memory = {mem}
 class _PortInUseError(Error):
     """A daemon could not start because its port was taken."""
 
-    pass
-
 
 def main() -> None:
     """Start a test cluster, report it on stdout, and remove it on input or EOF on stdin."""

@@ -148,7 +148,7 @@ def _get_jws() -> PyJWS:
 
         def check_key_length(self, key: bytes) -> None:
             """Accept a key of any length."""
-            return None
+            return
 
     jws = jwt.PyJWS(algorithms=[])
     jws.register_algorithm(_ALGORITHM, RawKeyHmac(RawKeyHmac.SHA256))

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import flurm
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.api import doc_examples
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.cluster import ALL_RELEASES, RealCluster
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import CommandResult, Sandbox

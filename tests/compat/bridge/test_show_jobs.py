@@ -19,25 +19,8 @@ from protocol.constants import MEM_PER_CPU, NO_VAL
 from protocol.messages import JobInfo
 from protocol.versions import Version
 from tests.support.bridge import recorded, recorded_state
+from tests.support.bridge.show_jobs_helpers import CASES, UNTRACKED_FIELDS
 from tests.support.core.world import World
-
-CASES = [
-    (release, version, moment)
-    for release in recorded.RELEASES
-    for version in recorded.VERSIONS[release]
-    for moment in ("running", "pending", "mixed")
-]
-UNTRACKED_FIELDS = {
-    "array": {"accrue_time"},
-    "long": {"accrue_time", "tres_alloc_str", "bitflags"},
-    "two": {"max_nodes"},
-}
-"""Fields that may differ, by job name, because the core does not track them.
-
-slurmctld tracks the accrue time of array tasks separately from their eligible time, and keeps traces of an allocation
-lost to a node failure. The core also does not record how a pending array was cancelled: slurmctld drops the task list
-if scancel named the tasks, as it does when given a filter, and keeps it otherwise.
-"""
 
 
 @pytest.mark.parametrize(("release", "version", "moment"), CASES)

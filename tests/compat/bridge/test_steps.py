@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import functools
-import gzip
-import json
 from typing import Any
 
 import msgspec
 import pytest
 
-from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs import steps
 from flurm.bridge.nodes import reports
@@ -19,27 +15,28 @@ from flurm.config.records import Config
 from flurm.core import versions
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected, StepCreated
-from flurm.core.records.cluster import Cluster, Settings
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
-from flurm.core.records.tables import put_node
 from flurm.core.select.gres_request import gres_requests_of
 from protocol import messages as wire
-from protocol.auth import Authenticator
-from protocol.auth.identity import Signer
-from protocol.auth.munge import MungeKey
-from protocol.codec import decode_body, pack, unpack
+from protocol.codec import pack, unpack
 from protocol.constants import EXTERN_STEP, NO_VAL, NO_VAL16, MessageType, StepFlag
 from protocol.credential import verify_launch_signature, verify_sbcast_signature
 from protocol.errno import Errno
-from protocol.frame import decode_frame
 from protocol.versions import Version
-from tests.support.bridge.recorded import DATA_DIR, diff_fields
+from tests.support.bridge.recorded import diff_fields
 from tests.support.bridge.request_helpers import dispatch_request
+from tests.support.bridge.steps_helpers import (
+    KEY,
+    NOW_S,
+    decode_hex_frame,
+    load_step_recordings,
+    make_step_context,
+    make_step_request,
+    make_two_node_job,
+)
 from tests.support.core.world import ALICE, BOB, World
 
-NOW_S = 1000
-KEY = MungeKey(b"k" * 128)
-AUTHORITY = Authenticator(Signer(KEY, 0, 0), launch_signer=Signer(KEY, 0, 0))
 IGNORED_CREDENTIAL_FIELDS = (
     "uid", "gid", "pw_name", "pw_gecos", "pw_dir", "pw_shell", "gids", "gr_names", "id", "ctime", "job_start_time",
     "job_end_time", "job_std_in", "job_std_out", "job_std_err", "step_id",
@@ -54,17 +51,6 @@ KNOWN_DIFFERENCES = {
 }
 
 
-@functools.cache
-def load_step_recordings() -> dict[str, list[tuple[str, str]]]:
-    return json.loads(gzip.decompress((DATA_DIR / "steps.json.gz").read_bytes()))
-
-
-def decode_hex_frame(text: str) -> tuple[int, int, Any]:
-    """Return (protocol version, message type, record) for a frame in hex."""
-    frame = decode_frame(bytes.fromhex(text))
-    return frame.version, frame.msg_type, decode_body(frame.msg_type, frame.body, frame.version)
-
-
 def recorded_cases() -> list[Any]:
     """Return a pytest parameter for each recorded request and response, named after srun's command line."""
     params = []
@@ -76,25 +62,6 @@ def recorded_cases() -> list[Any]:
                     pytest.param(version, record, decode_hex_frame(response)[1:], id=f"{release} {record.submit_line}")
                 )
     return params
-
-
-def make_two_node_job() -> tuple[Cluster, int]:
-    """Return a cluster and the ID of the job of the recordings: two CPUs and 400 MiB on each of n1 and n2."""
-    world = World(nodes=4, settings=Settings(cluster_name="testc", default_memory_per_cpu_mib=100))
-    for node in list(world.cluster.nodes.values()):
-        features = ("fast",) if node.name in ("n1", "n2") else ("big",)
-        world.cluster = put_node(world.cluster, node.with_(cores_per_socket=2, features=features))
-    job_id = world.start(min_nodes=2, max_nodes=2, num_tasks=4, min_cpus=4, memory_per_node_mib=400)
-    return world.cluster, job_id
-
-
-def make_step_context(
-    cluster: Cluster, version: int = Version.V22_05, uid: int = ALICE, config: Config | None = None
-) -> Context:
-    return Context(
-        cluster=cluster, version=version, uid=uid, gid=uid, now_s=NOW_S, authority=AUTHORITY, peer=("10.0.0.7", 40000),
-        config=config or Config(),
-    )  # fmt: skip
 
 
 def request_step(
@@ -185,12 +152,6 @@ def test_cpu_count_derived_from_gpus_by_newer_srun_is_not_per_task(version, gres
         ).command.spec.cpus
         == cpus
     )
-
-
-def make_step_request(**fields: Any) -> wire.StepCreateRequest:
-    """Return a recorded basic srun step request with `fields` overridden."""
-    record = decode_hex_frame(load_step_recordings()["22.05"][1][0])[2]
-    return msgspec.structs.replace(record, **fields)
 
 
 def test_srun_callback_address_is_peer_address():

@@ -14,9 +14,9 @@ from flurm.client.srun import het_components
 from flurm.client.steps import terminal
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.config import Config
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.client.getopt_tables import read_option_spellings
 from tests.support.slurm import chroots
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.cluster import ALL_RELEASES
 from tests.support.slurm.sandbox import Sandbox
 from tests.support.slurm.slurm_conf import slurm_conf

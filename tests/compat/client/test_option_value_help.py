@@ -6,8 +6,8 @@ import pytest
 
 from flurm.client import main
 from protocol.messages import BuildInfoResponse, NodeInfo, NodeInfoResponse
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.client.getopt_tables import read_option_spellings
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.cluster import ALL_RELEASES, RealCluster
 from tests.thorough import thorough_only
 

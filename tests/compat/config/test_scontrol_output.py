@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.config import conf_summary, scontrol_output
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.thorough import THOROUGH, thorough_only
 

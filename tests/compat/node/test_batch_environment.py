@@ -1,30 +1,15 @@
 """Compares a batch script's environment with the one that slurmd 22.05 set for the same launch."""
 
-import base64
-import json
-from pathlib import Path
-
 import msgspec
 import pytest
 
 from flurm.node.launch import environment
 from flurm.node.launch.from_wire import launch_spec
 from flurm.node.launch.spec import LaunchSpec
-from protocol.codec import decode_body
-from protocol.constants import MessageType
-from protocol.messages.launch import BatchLaunch
 from protocol.versions import Version
+from tests.support.node.batch_environment_helpers import RECORDED_LAUNCHES, decode_launch
 
-RECORDED_LAUNCHES = json.loads((Path(__file__).parents[2] / "data/node/batch_launches.json").read_text())["cases"]
 WORKING_CLUSTER = "tb:ctl1:6817:9728:109"
-
-
-def decode_launch(case: dict) -> BatchLaunch:
-    """Decode the batch launch request of a recorded case."""
-    body = base64.b64decode(case["body"])
-    message = decode_body(MessageType.REQUEST_BATCH_JOB_LAUNCH, body, Version.V22_05)
-    assert isinstance(message, BatchLaunch)
-    return message
 
 
 @pytest.mark.parametrize("case", RECORDED_LAUNCHES, ids=lambda case: f"{case['job_id']} {case['options']}")

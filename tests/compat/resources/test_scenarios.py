@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.compat.scheduling.test_scenarios import assert_matches_golden
 from tests.support.accounting.sandbox import Deployment
 from tests.support.resources.allocation_table import HERE
 from tests.support.scheduling.scenario import REAL_SLURM
+from tests.support.scheduling.scenarios_helpers import assert_matches_golden
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm

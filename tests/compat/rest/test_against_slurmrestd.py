@@ -8,6 +8,9 @@ import re
 import pytest
 import yaml
 
+from tests.support.rest.against_slurmrestd_helpers import (
+    is_known_difference,
+)
 from tests.support.rest.json_diff import diff_json
 from tests.support.rest.slurmrestd_sandbox import VERSIONS
 from tests.thorough import thorough_only
@@ -27,37 +30,6 @@ READ_PATHS = """
     slurmdb/diag slurmdb/ping slurmdb/config slurmdb/conf slurmdb/instances slurmdb/instance slurm/conf
     slurm/resources/70002 slurm/resources/70003 slurm/resources/70005 slurm/resources/9
 """.split()  # noqa: SIM905
-VOLATILE_FIELDS = re.compile(
-    r"""last_update | slurm_conf_meta\.LastUpdate | last_backfill | .*latency
-    | nodes\.(cpu_load|free_mem) | jobs\.last_sched_evaluation
-    | jobs(\.steps)?\.time\.(elapsed|planned) | shares\.shares\.(usage|tres\.(usage|run_seconds)\.value)
-    | statistics\.(req_time|job_states_ts|rpcs_by|RPCs|users|schedule_cycle|schedule_exit|bf_(?!table_size_mean))""",
-    re.VERBOSE,
-)
-"""Values that change between requests. Their keys and types are still compared."""
-KNOWN_DIFFERENCES = {
-    "meta.plugin.name": "FLURM says who it is",
-    "meta.client": "the client of FLURM is the user, not a socket of slurmrestd",
-    "warnings": "they are in our words, and there are none about numbers that come as text",
-    "partitions.defaults.job": "slurmrestd leaves it empty",
-    "statistics.bf_table_size_mean": "slurmrestd tells something else than the mean of bf_table_size_sum",
-    "slurm_conf.CpuFreqGovernors": "slurmrestd leaves it empty",
-    "clusters.rpc_version": "it is that of whoever asks",
-}
-KNOWN_DIFFERENCES_BY_REQUEST = {
-    ("jobs.job_id", "jobs/state/"): "a task is called by its array's id, as v0.0.40 does",
-    ("associations.id", "v0.0.4[12]"): "slurmrestd says 0",
-    ("jobs.association", "v0.0.4[345]"): "slurmrestd leaves account and user empty",
-    ("jobs.shared", "v0.0.45"): "slurmrestd leaves `none` out",
-    ("shares.shares.fairshare.level", "24.11"): "Infinity is no JSON: it is written as by 26.05",
-    ("meta.slurm", "24.11.*v0.0.42"): "both releases serve v0.0.42, and FLURM answers as the newer",
-    ("nodes.tres_weighted", "24.11.*v0.0.42"): "the same",
-    ("statistics.parts_packed", "24.11.*v0.0.42"): "the same",
-    ("nodes.partitions", "24.11.*node/n4"): "asked for one node, 24.11 tells the partitions of the first",
-    ("jobs.standard_", "26.05.*v0.0.42"): "26.05 leaves the usual file out, 24.11 tells it",
-    ("jobs.time.", "slurmdb/.*/jobs($|.*true)"): "slurmrestd cuts times to now, also where a query has any switch",
-    ("jobs.steps.time.", "slurmdb/.*/jobs($|.*true)"): "the same",
-}
 JOB = {"name": "r", "current_working_directory": "/mnt/alice", "environment": ["A=1"], "hold": True}
 JOB_VARIANTS = (
     {},
@@ -84,16 +56,6 @@ JOB_VARIANTS = (
     {"ntasks_per_tres": 1, "tres_per_job": "gres/gpu:2", "memory_per_tres": "gres/gpu:50", "reservation": "later"},
 )  # fmt: skip
 PER_JOB_FIELDS = re.compile(r".*(_time|job_id|evaluation|het_job_id_set|_expanded)\b")
-
-
-def is_known_difference(field: str, expected, actual, request: str) -> bool:
-    if VOLATILE_FIELDS.match(field):
-        return type(expected) is type(actual)
-    if field.startswith(tuple(KNOWN_DIFFERENCES)):
-        return True
-    return any(
-        field.startswith(prefix) and re.search(pattern, request) for prefix, pattern in KNOWN_DIFFERENCES_BY_REQUEST
-    )
 
 
 def test_read_responses_match(site):

@@ -2,22 +2,15 @@
 
 import pytest
 
-from tests.support.accounting.sandbox import Deployment, accounting_skip_reason
+from tests.support.accounting.sandbox import Deployment
 from tests.support.scheduling import scenario
+from tests.support.scheduling.scenarios_helpers import assert_matches_golden
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 RECORDED = sorted(tuple(each.name.split(".", 1)) for each in (scenario.HERE / "golden").iterdir())
 QUICK_CASES = {"priority.22.05"}
 CASES = [pytest.param(*each, marks=[] if ".".join(each) in QUICK_CASES else [thorough_only]) for each in RECORDED]
-
-
-def assert_matches_golden(name, release, daemons, **options):
-    if reason := accounting_skip_reason(release):
-        pytest.skip(reason)
-    expected = scenario.golden_path(name, release).read_text()
-    with scenario.cluster_for_scenario(name, daemons, release) as cluster:
-        assert scenario.run_scenario(name, cluster, expected, **options) == expected
 
 
 @pytest.mark.keys(

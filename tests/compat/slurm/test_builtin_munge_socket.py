@@ -4,43 +4,26 @@ from __future__ import annotations
 
 import os
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 import flurm
-from tests.compat.slurm.test_clients import skip_reason
-from tests.support.slurm import chroots
+from tests.support.slurm.builtin_munge_socket_helpers import (
+    checked_stdout,
+    sandbox_without_munge,
+    wait_for_output,
+)
 from tests.support.slurm.flurm_cluster import PROGRAMS
-from tests.support.slurm.sandbox import CLUSTER_DIR, CommandResult, Sandbox
+from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import THOROUGH, thorough_only
 
 FLURM = str(PROGRAMS / "flurm")
-JOB_TIMEOUT_S = 20.0
 READ_METRICS = "import urllib.request as r; print(r.urlopen('http://localhost:9090/metrics').read().decode())"
 RELEASES = ["22.05"]
 if THOROUGH:
     RELEASES.append(pytest.param("24.11", marks=pytest.mark.trixie))
 pytestmark = pytest.mark.slurm
-
-
-def sandbox_without_munge(release: str) -> Sandbox:
-    if reason := skip_reason(release):
-        pytest.skip(reason)
-    return Sandbox(chroots.ensure() if release != "22.05" else None, munged=False)
-
-
-def checked_stdout(result: CommandResult) -> str:
-    assert result.exit == 0, result.stderr
-    return result.stdout
-
-
-def wait_for_output(sandbox: Sandbox, path: str) -> str:
-    deadline = time.monotonic() + JOB_TIMEOUT_S
-    while not (text := sandbox.read(path)) and time.monotonic() < deadline:
-        time.sleep(0.05)
-    return text
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from flurm.bridge.replies import STANDBY
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.slurm import chroots
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import wait_for_file_text, wait_for_job_state
 from tests.support.slurm.sandbox import MUNGE_KEY, Sandbox

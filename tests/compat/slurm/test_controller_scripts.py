@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmDaemons, spawn_daemon, start_flurm
 from tests.support.slurm.real_slurmd import (
     kill_slurmd,

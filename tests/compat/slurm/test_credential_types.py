@@ -2,28 +2,15 @@
 
 from __future__ import annotations
 
-import shutil
-
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
-from tests.support.slurm import chroots
+from tests.support.slurm.credential_types_helpers import sandbox_for
 from tests.support.slurm.flurm_cluster import start_flurm
 from tests.support.slurm.real_slurmd import start_real_slurmd, wait_for_node_state
-from tests.support.slurm.sandbox import Sandbox
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-
-
-def sandbox_for(release: str) -> Sandbox:
-    """Create a sandbox with a slurm.key for `release`, or skip the test if a prerequisite is missing."""
-    if reason := skip_reason(release) or (None if shutil.which("slurmd") else "slurmd is not installed"):
-        pytest.skip(reason)
-    box = Sandbox(None if release == "22.05" else chroots.BY_RELEASE[release].ensure())
-    box.write("/etc/slurm/slurm.key", "k" * 64, mode=0o600)
-    return box
 
 
 @thorough_only

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 import flurm
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.real_slurmd import wait_for_file_text
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import submit, wait_for_file_text, wait_for_job_state, wait_for_node_state
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.slurm import chroots
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.migration_site import CONF, MigrationSite
 from tests.support.slurm.sandbox import CLUSTER_DIR, CommandResult, Sandbox
 from tests.thorough import thorough_only

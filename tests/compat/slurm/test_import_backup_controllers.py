@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.slurm import migration_site
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.hosts import add_bridge, add_host
 from tests.support.slurm.migration_site import SBIN, MigrationSite
 from tests.support.slurm.sandbox import CLUSTER_DIR, CommandResult, Sandbox

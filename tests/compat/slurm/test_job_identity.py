@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.permissions_scenario import wait_for_controller
 from tests.support.slurm.real_slurmd import (

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import start_flurm
 from tests.support.slurm.job_submit_scenario import CONF, LUA, RECORDED, SCRIPT, run_job_submit_scenario
 from tests.support.slurm.permissions_scenario import wait_for_controller

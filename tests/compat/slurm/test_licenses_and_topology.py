@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import FlurmCluster, start_flurm
 from tests.support.slurm.real_slurmd import wait_for_file_text
 from tests.support.slurm.slurm_conf import slurm_conf

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.bridge.permissions_helpers import USER_RETURN_CODES
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import start_flurm
 from tests.support.slurm.permissions_scenario import (
     ADMIN_COMMANDS,
@@ -21,7 +22,6 @@ from tests.support.slurm.permissions_scenario import (
     wait_for_controller,
 )
 from tests.support.slurm.sandbox import MUNGE_KEY, USERS, Sandbox
-from tests.unit.bridge.test_permissions import USER_RETURN_CODES
 
 pytestmark = pytest.mark.slurm
 

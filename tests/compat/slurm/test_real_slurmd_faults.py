@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.slurm import chroots
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import FlurmDaemons, spawn_daemon, start_flurm
 from tests.support.slurm.real_slurmd import (
     get_job_field,

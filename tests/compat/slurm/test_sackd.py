@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
 from tests.support.slurm import chroots
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import start_flurm
 from tests.support.slurm.real_slurmd import wait_for_file_text
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import (
     start_real_slurmd,

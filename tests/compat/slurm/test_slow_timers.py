@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.cluster import RealCluster, SandboxCluster
 from tests.support.slurm.flurm_cluster import FlurmCluster
 from tests.thorough import thorough_only

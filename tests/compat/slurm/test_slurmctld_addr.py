@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import FlurmCluster
 from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.cluster import RELEASES
 from tests.support.spank.spank_cluster import SpankCluster
 from tests.thorough import thorough_only

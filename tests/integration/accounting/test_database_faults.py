@@ -17,7 +17,7 @@ from flurm.dbd.backend import DbdBackend
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
-from tests.integration.accounting.test_flurmdbd import PID, await_completed, kill_and_wait
+from tests.support.accounting.flurmdbd_helpers import PID, await_completed, kill_and_wait
 from tests.support.accounting.harness import AccountingHarness
 from tests.support.accounting.sandbox import POSTGRES, AccountingSandbox, Deployment, accounting_skip_reason
 from tests.support.slurm.flurm_cluster import spawn_daemon

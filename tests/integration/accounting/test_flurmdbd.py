@@ -8,6 +8,7 @@ import time
 
 import pytest
 
+from tests.support.accounting.flurmdbd_helpers import PID, await_completed, kill_and_wait
 from tests.support.accounting.sandbox import (
     DBD_ENV,
     MARIADB_URL,
@@ -23,7 +24,6 @@ from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 EXPORT_CONF = f"export FLURM_CONF={DBD_ENV['FLURM_CONF']}"
-PID = "$(cat /mnt/cluster/dbd.pid)"
 DATABASE_PID = "$(cat /mnt/db/*pid | head -1)"
 SPECIAL_NAME = "a'b%;\"\\🙂"
 SPAN = "start=2024-01-30 end=2024-02-03"
@@ -33,15 +33,6 @@ from flurm.accounting.history.database import Database
 with multiprocessing.Pool(4) as daemons:
     daemons.starmap(exec, [("Database(url)", {"Database": Database, "url": sys.argv[1]})] * 4, chunksize=1)
 """
-
-
-def kill_and_wait(sandbox, pid, signal_name="TERM"):
-    sandbox.check_output(f"p={pid}; kill -{signal_name} $p; while kill -0 $p; do sleep 0.05; done")
-
-
-def await_completed(sandbox, count):
-    """Wait until sacct lists exactly `count` jobs, all completed."""
-    sandbox.wait_until(f'[ "$(sacct -anXDP -S now-1hour -o state | uniq -c | xargs)" = "{count} COMPLETED" ]')
 
 
 @thorough_only

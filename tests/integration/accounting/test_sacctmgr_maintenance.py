@@ -11,9 +11,9 @@ from flurm.client.sacctmgr import command, runaways
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno
+from tests.support.accounting.provisioning_helpers import sacctmgr
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.thorough import thorough_only
-from tests.unit.accounting.test_provisioning import sacctmgr
 
 __all__ = ["sacctmgr"]
 

@@ -2,47 +2,23 @@
 
 import base64
 import contextlib
-import functools
 import hmac
 import json
 
-import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from flurm.config import ConfigError, create_authenticator
 from flurm.config.auth import reload_keys
 from flurm.core.effects import Done
 from protocol.auth import CredentialError, TokenKey, make_user_token
+from tests.support.config.auth_helpers import load_config, write_key
+from tests.support.config.identity_provider_helpers import NOW_S, private_key, provider_token, public_jwks
 from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.thorough import thorough_only
-from tests.unit.config.test_auth import load_config, write_key
 
-NOW_S = 10_000
 USERS = {"ann": (1, 1), "ben": (2, 2)}
-
-
-@functools.cache
-def private_key(name):
-    return rsa.generate_private_key(65537, 2048)
-
-
-def public_jwks(*names, extra_keys=()):
-    """Return a JWKS document with the public keys of the given names."""
-
-    def entry(name):
-        public = jwt.algorithms.RSAAlgorithm.to_jwk(private_key(name).public_key(), as_dict=True)
-        return public | {"kid": name, "alg": "RS256", "use": "sig"}
-
-    return json.dumps({"keys": [*extra_keys, *map(entry, names)]})
-
-
-def provider_token(signer="a", kid=None, algorithm="RS256", now_s=NOW_S, **claims):
-    """Return a token signed with the named private key. A claim set to None is omitted."""
-    claims = {name: value for name, value in ({"iat": now_s, "exp": now_s + 600} | claims).items() if value is not None}
-    return jwt.encode(claims, private_key(signer), algorithm, {"kid": kid or signer})
 
 
 def make_authority(tmp_path, extra_params="", text=None, mode=0o644, **options):

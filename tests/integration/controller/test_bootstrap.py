@@ -13,8 +13,8 @@ from flurm.controller.ha import bootstrap
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft import membership
 from flurm.raft.effects import RejectReason
-from tests.integration.controller.test_new_member import flurm
 from tests.support.controller.in_process import wait_until
+from tests.support.controller.new_member_helpers import flurm
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
 from tests.thorough import thorough_only
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import urllib.error
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -22,6 +20,7 @@ from flurm.storage.errors import StateDirLockedError
 from flurm.util.log_levels import LEVELS
 from protocol.constants import MessageType
 from protocol.versions import Version
+from tests.support.controller.controller_helpers import http_get
 from tests.support.controller.in_process import running_controller, wait_until, write_config
 from tests.support.faults import supervision_tree
 from tests.thorough import thorough_only
@@ -55,15 +54,6 @@ DOCUMENTED_METRICS = {
     "flurm_storage_checkpoint_failing": "gauge",
     "flurm_consensus_longest_silence_seconds": "gauge",
 }
-
-
-def http_get(application: Application, path: str) -> tuple[int, str]:
-    url = f"http://127.0.0.1:{application.config.http_port}{path}"
-    try:
-        with urllib.request.urlopen(url, timeout=10) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
 
 
 def walk(row):

@@ -23,20 +23,9 @@ from flurm.cli.start import command as start_command
 from flurm.config import Config, load
 from flurm.config.discovery import CONTROL_SOCKET
 from tests.support.controller.in_process import wait_until, write_config
+from tests.support.controller.lifecycle_commands_helpers import TIMEOUT_S, flurm
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
-
-TIMEOUT_S = 60
-
-
-def flurm(*arguments: str, config: Path | None = None) -> subprocess.CompletedProcess[str]:
-    environment = {name: value for name, value in os.environ.items() if name != "FLURM_CONF"}
-    if config is not None:
-        environment["FLURM_CONF"] = str(config)
-    return subprocess.run(
-        [sys.executable, "-m", "flurm.cli.main", *arguments],
-        capture_output=True, text=True, timeout=TIMEOUT_S, env=environment, check=False,
-    )  # fmt: skip
 
 
 @pytest.fixture

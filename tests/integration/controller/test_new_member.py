@@ -7,15 +7,14 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from click.testing import CliRunner
 
 from flurm import tls
 from flurm.cli import start
-from flurm.cli.main import group
 from flurm.console import backups
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft.events import ChangeMembership
 from tests.support.controller.in_process import is_connection_refused, wait_until
+from tests.support.controller.new_member_helpers import flurm
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.thorough import thorough_only
 
@@ -98,10 +97,6 @@ def test_returning_member_finds_leader_added_during_its_absence(cluster):
     cluster.start_again("c2")
     wait_until(lambda: cluster.leader("c2") == "c4")
     wait_until(lambda: not refuses_clients(cluster, "c2"))
-
-
-def flurm(args, path):
-    return CliRunner().invoke(group, [*args.split(), "--config", str(path)])
 
 
 @thorough_only

@@ -2,8 +2,8 @@
 
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.core.records.enums import JobState
-from tests.integration.deploy.test_otlp_tracing import TIMEOUT_S, client_of
 from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.deploy.otlp_tracing_helpers import TIMEOUT_S, client_of
 from tests.thorough import thorough_only
 
 

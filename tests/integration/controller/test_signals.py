@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.controller.test_lifecycle_commands import flurm
 from tests.support.controller.in_process import wait_until, write_config
+from tests.support.controller.lifecycle_commands_helpers import flurm
 from tests.thorough import thorough_only
 
 

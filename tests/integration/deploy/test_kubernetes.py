@@ -6,7 +6,6 @@ import functools
 from collections.abc import Iterator
 
 import kubernetes_validate
-import pytest
 import yaml
 
 from tests.support.controller.in_process import wait_until
@@ -14,17 +13,7 @@ from tests.support.deploy import images
 from tests.support.deploy.dashboards import DASHBOARDS
 from tests.support.deploy.docker_host import DockerHost, compose_config
 from tests.support.deploy.fake_docker import HOME
-from tests.thorough import thorough_only
-
-pytestmark = [
-    thorough_only,
-    pytest.mark.skipif(images.skip_reason() is not None, reason=images.skip_reason() or ""),
-    pytest.mark.timeout(1800),
-]
-
-OLDEST_KUBERNETES = "1.31"
-SECRETS = {"cluster-key": "cluster", "controller-keys": "controllers", "database-key": "database"}
-"""The flurm-keys directory from which each secret is created."""
+from tests.support.deploy.kubernetes_helpers import OLDEST_KUBERNETES, SECRETS
 
 
 @functools.cache

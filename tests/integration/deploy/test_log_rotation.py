@@ -13,8 +13,8 @@ import structlog
 
 from flurm.cli.daemons import log_writer, logs
 from flurm.config import Config
-from tests.integration.controller.test_lifecycle_commands import flurm
 from tests.support.controller.in_process import wait_until, write_config
+from tests.support.controller.lifecycle_commands_helpers import flurm
 from tests.support.deploy.images import DEPLOY
 from tests.thorough import thorough_only
 

@@ -27,9 +27,9 @@ from flurm.storage.writer import WriterStats
 from flurm.web import metrics
 from flurm.web.viewer import Viewer
 from protocol.versions import NEWEST
-from tests.integration.controller.test_controller import http_get
-from tests.integration.controller.test_private_data import PRIVATE, controller  # noqa: F401
+from tests.support.controller.controller_helpers import http_get
 from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.private_data_helpers import PRIVATE, controller  # noqa: F401
 from tests.support.core.world import World
 from tests.support.deploy.dashboards import DASHBOARDS, dashboard_queries
 from tests.support.deploy.images import DEPLOY, PROJECT

@@ -16,18 +16,14 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
 
 from actors.tracer import Span
-from flurm.app.application import Application, StartupError
+from flurm.app.application import StartupError
 from flurm.config import ConfigError, load
 from flurm.controller.tracing import export
 from flurm.controller.tracing.job_spans import JobStageTracker, job_trace_id
 from flurm.core.change_set import apply_tracked
-from protocol.auth import Signer
-from protocol.versions import Version
 from tests.support.controller.in_process import running_controller, wait_until, write_config
 from tests.support.core.world import World
-from tests.support.faults.daemons import RpcClient
-
-TIMEOUT_S = 100
+from tests.support.deploy.otlp_tracing_helpers import TIMEOUT_S, client_of
 
 
 class FakeCollector(ThreadingHTTPServer):
@@ -72,11 +68,6 @@ def collector(monkeypatch) -> Iterator[FakeCollector]:
 
 def attributes(record) -> dict:
     return {item.key: getattr(item.value, item.value.WhichOneof("value")) for item in record.attributes}
-
-
-def client_of(application: Application) -> RpcClient:
-    signer = Signer(application.system.env.authority.signer.key, os.getuid(), os.getgid())
-    return RpcClient(("127.0.0.1", application.config.slurmctld_port), signer, Version.V24_11)
 
 
 def test_job_is_one_trace_from_submission_to_end(collector, tmp_path, monkeypatch):

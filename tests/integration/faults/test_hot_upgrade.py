@@ -2,95 +2,19 @@
 
 from __future__ import annotations
 
-import shutil
-from pathlib import Path
-
 import pytest
 
 import flurm
-from flurm.otp.release import PACKAGES
 from tests.support.faults.daemons import Daemons
+from tests.support.faults.hot_upgrade_helpers import (
+    FAILING_EDITS,
+    UPGRADE_EDITS,
+    build_release,
+)
 from tests.support.faults.load import SubmitLoad
 from tests.thorough import thorough_only
 
-SOURCE_ROOT = Path(flurm.__file__).parent.parent
 INSTALLED_VERSION = flurm.__version__
-
-# These edits change the state layout of three actors, a scheduling policy and one message.
-UPGRADE_EDITS: dict[str, tuple[tuple[str, str], ...]] = {
-    "actors/job_manager.py": (
-        ("    collected_s: float = 0.0\n", "    collected_s: float = 0.0\n    generation: int = 0\n"),
-        ("    vsn = 1\n", "    vsn = 2\n"),
-        (
-            "    def handle_call(",
-            "    def code_change(self, old_vsn, state, extra):\n"
-            "        if isinstance(old_vsn, Down):\n"
-            "            return State(state.ended, state.submitted, state.collected_s)\n"
-            "        return State(state.ended, state.submitted, state.collected_s, 2)\n\n"
-            "    def handle_call(",
-        ),
-        (
-            "import msgspec\n",
-            "import msgspec\nfrom flurm.otp.upgrade import Down\n",
-        ),
-    ),
-    "actors/queue_manager.py": (
-        ("    order: tuple[int, ...] = ()\n", "    order: tuple[int, ...] = ()\n    sorted: int = 0\n"),
-        ("    vsn = 1\n", "    vsn = 2\n"),
-        ("return State()\n", "return State(state.cluster, state.now_s, state.order)\n"),
-        ("State(cluster, now_s, order,", "State(cluster, now_s, order, state.sorted + 1,"),
-    ),
-    "actors/partition_manager.py": (
-        ('return Ok({"changes": 0})', 'return Ok({"changed": 0})'),
-        ("    vsn = 1\n", "    vsn = 2\n"),
-        ('state["changes"] += 1', 'state["changed"] += 1'),
-        (
-            "    def handle_call(",
-            "    def code_change(self, old_vsn, state, extra):\n"
-            '        if "changes" in state:\n'
-            '            return {"changed": state["changes"]}\n'
-            '        return {"changes": state["changed"]}\n\n'
-            "    def handle_call(",
-        ),
-    ),
-    "flurm/sched/policies.py": (
-        (
-            "        return self._planner.plan(cluster, order, now_s, depth=depth)\n",
-            '        order = tuple(each for each in order if cluster.jobs[each].script.name != "later")\n'
-            "        return self._planner.plan(cluster, order, now_s, depth=depth)\n",
-        ),
-    ),
-    "flurm/sched/diagnostics/explain.py": (("There is no job {job_id}.", "No job has the number {job_id}."),),
-}
-FAILING_EDITS = {
-    "actors/queue_manager.py": (
-        ("return State(state.cluster,", "raise ValueError('not today')\n        return State(state.cluster,"),
-    )
-}
-
-
-def build_release(
-    directory: Path, cluster: Daemons, version: str, *edits: dict[str, tuple[tuple[str, str], ...]]
-) -> Path:
-    """Build a release in `directory` from the current source with `edits` applied."""
-    copy_source(directory, *edits)
-    result = cluster.run("release", "make", "--version", version, str(directory))
-    assert result.returncode == 0, result.stderr
-    return directory
-
-
-def copy_source(directory: Path, *edits: dict[str, tuple[tuple[str, str], ...]]) -> None:
-    """Copy the current source to `directory` and apply `edits`."""
-    for package in PACKAGES:
-        shutil.copytree(SOURCE_ROOT / package, directory / package, ignore=shutil.ignore_patterns("__pycache__"))
-    for changes in edits:
-        for name, pairs in changes.items():
-            path = directory / name
-            text = path.read_text()
-            for old, new in pairs:
-                assert old in text, f"{name}: {old!r}"
-                text = text.replace(old, new, 1)
-            path.write_text(text)
 
 
 def running_version(cluster: Daemons) -> str:

@@ -12,8 +12,8 @@ import pytest
 import flurm
 from flurm.core.versions import supported_range
 from flurm.otp.release import PACKAGES, build_release
-from tests.integration.faults.test_hot_upgrade import FAILING_EDITS, UPGRADE_EDITS, copy_source
 from tests.support.faults.ha_cluster import BIN_DIR, HaCluster, Submission, ha_skip_reason
+from tests.support.faults.hot_upgrade_helpers import FAILING_EDITS, UPGRADE_EDITS, copy_source
 from tests.thorough import thorough_only
 
 pytestmark = [

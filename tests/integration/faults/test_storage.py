@@ -10,7 +10,6 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ import pytest
 from flurm.net import rpc
 from protocol.constants import JobState
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient, RpcRejectedError, is_running
+from tests.support.faults.storage_helpers import last_segment, used_bytes
 from tests.thorough import thorough_only
 
 TMPFS_SIZE = "4m"
@@ -189,17 +189,6 @@ def test_startup_on_full_disk_reports_enospc():
 
 def job_state(client: RpcClient, job_id: int) -> int:
     return client.jobs()[job_id].job_state & BASE_STATE_MASK
-
-
-def last_segment(cluster: Daemons) -> Path:
-    return max((cluster.state_dir / "raft").glob("log-*.seg"))
-
-
-def used_bytes(segment: Path) -> int:
-    """Return the offset at which a segment's entries end and its preallocated space begins."""
-    with segment.open("rb") as file:
-        chunks = takewhile(lambda chunk: chunk.count(0) < len(chunk), iter(lambda: file.read(1 << 16), b""))
-        return len(b"".join(chunks).rstrip(b"\0"))
 
 
 @thorough_only

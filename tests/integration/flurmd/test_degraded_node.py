@@ -18,12 +18,12 @@ from flurm.util.os_errors import NO_THREAD_MESSAGE
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchComplete, ReturnCode, ReturnCodeText
-from tests.integration.flurmd.test_srun_launch import launch_tasks
-from tests.integration.flurmd.test_supervision import InProcessCluster
 from tests.support.bridge.request_helpers import make_request_context
 from tests.support.controller.in_process import wait_until
 from tests.support.core.world import World
 from tests.support.flurmd.fake_srun import FakeSrun, srun_step_id
+from tests.support.flurmd.srun_launch_helpers import launch_tasks
+from tests.support.flurmd.supervision_helpers import InProcessCluster
 
 REGISTRATION = MessageType.MESSAGE_NODE_REGISTRATION_STATUS
 

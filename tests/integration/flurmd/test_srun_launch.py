@@ -21,10 +21,10 @@ from protocol.stdio import OutputReceived, PacketType
 from tests.support.flurmd.fake_controller import NodeClient
 from tests.support.flurmd.fake_srun import FakeSrun, srun_step_id
 from tests.support.flurmd.fixtures import USER, FlurmdCluster
+from tests.support.flurmd.srun_launch_helpers import launch_tasks
 from tests.support.node.harness import wait_until
 from tests.thorough import thorough_only
 
-LAUNCH = MessageType.REQUEST_LAUNCH_TASKS
 INVALID, USER_ID_MISSING = Errno.ESLURMD_INVALID_JOB_CREDENTIAL, Errno.ESLURM_USER_ID_MISSING
 OTHER_UID = 4711
 JOB_IDS = count(1000, 10)
@@ -44,12 +44,6 @@ def srun(cluster):
     srun = FakeSrun(cluster.signer, srun_step_id(next(JOB_IDS)), tasks=2)
     yield srun
     srun.close()
-
-
-def launch_tasks(cluster, record, uid=USER.pw_uid):
-    """Send a task launch request as `uid` and return the daemon's return code."""
-    node = NodeClient(cluster.node.address, Signer(cluster.signer.key, uid, uid))
-    return node.call(LAUNCH, record).body.return_code
 
 
 def test_srun_receives_task_output_and_exit_status(cluster, srun):

@@ -13,53 +13,10 @@ from flurm.cli.daemons import serving
 from flurm.config import load
 from flurm.flurmd import messages as m
 from flurm.flurmd.controllers import retry_delay_s
-from flurm.net import rpc
 from flurm.node.launch.spec import StepKey
-from protocol.constants import MessageType
 from protocol.messages.nodes import PingResponse
 from tests.support.flurmd.fake_controller import TIMEOUT_S
-from tests.support.flurmd.fixtures import FlurmdCluster
-
-
-class InProcessCluster(FlurmdCluster):
-    """A cluster whose flurmd runs inside the test process instead of as a subprocess."""
-
-    def create_daemon(self):
-        overrides = {
-            "munge_key": str(self.key),
-            "slurmd.node_name": "n1",
-            "slurmd.slurmd_port": self.port,
-            "slurmd.spool_dir": str(self.directory / "spool"),
-            "slurmd.controllers": [f"{host}:{port}" for host, port in self.controllers],
-        }
-        self.daemon = NodeDaemon(lambda: load(self.config, overrides=overrides), bind="127.0.0.1")
-        return self.daemon
-
-    def start(self, *extra_args):
-        self.create_daemon().start()
-
-    def ping(self):
-        """Ping the daemon until it responds, and return the response body."""
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while True:
-            try:
-                return rpc.call(
-                    self.node.address, MessageType.REQUEST_PING, None, version=0x2A00, signer=self.signer, timeout_s=1
-                ).body
-            except rpc.UnreachableError:
-                assert time.monotonic() < deadline_s
-
-    def stop(self, signum=0):
-        self.daemon.stop()
-        return 0
-
-    def close(self):
-        self.process = self
-        super().close()
-
-    def poll(self):
-        """Return None, like `Popen.poll` for a running process, so that `close` starts no new daemon."""
-        return None
+from tests.support.flurmd.supervision_helpers import InProcessCluster
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from flurm.config.load import load
 from flurm.config.machine import Machine
 from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node.inventory import detect_hardware
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import FlurmCluster
 from tests.thorough import thorough_only
 

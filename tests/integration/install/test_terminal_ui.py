@@ -9,9 +9,9 @@ import sys
 import pytest
 
 from flurm.cli.tree_screen import render_screen
-from tests.integration.controller.test_lifecycle_commands import flurm
-from tests.integration.controller.test_observer import Terminal
 from tests.support.controller.in_process import wait_until, write_config
+from tests.support.controller.lifecycle_commands_helpers import flurm
+from tests.support.controller.observer_helpers import Terminal
 from tests.thorough import thorough_only
 
 needs_tmux = pytest.mark.skipif(shutil.which("tmux") is None, reason="needs tmux (`make slurm` installs it)")

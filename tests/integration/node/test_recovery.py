@@ -27,6 +27,7 @@ from flurm.node.launch.spec import (
 )
 from flurm.portable.machine import boot_id
 from tests.support.node.harness import TIMEOUT_S, LauncherHarness, batch_spec, make_node_directory, wait_until
+from tests.support.node.recovery_helpers import wait_for_exit
 
 ROOT = Path(flurm.__file__).parent.parent
 
@@ -338,14 +339,6 @@ def test_a_spool_entry_is_named_after_its_step(name):
 )
 def test_unrelated_spool_entries_are_not_parsed_as_steps(name):
     assert StepKey.parse(name) is None
-
-
-def wait_for_exit(pidfd: int) -> bool:
-    """Return whether the process exits before the timeout, and close `pidfd`."""
-    try:
-        return bool(wait_readable([pidfd], TIMEOUT_S))
-    finally:
-        os.close(pidfd)
 
 
 def test_stepd_exits_and_records_status_without_daemon(node):

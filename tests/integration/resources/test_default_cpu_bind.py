@@ -12,7 +12,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec
 from protocol import messages as wire
 from protocol.constants import CpuBind
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmCluster
 from tests.thorough import thorough_only
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import flurm
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import CommandResult, Sandbox
 from tests.thorough import thorough_only

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import CLUSTER_DIR, PATH, Sandbox
 from tests.support.spank.spank_cluster import CONF, PLUGSTACK_CONF, PROBE_LOG, SpankCluster, build_plugin

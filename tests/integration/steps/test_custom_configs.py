@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.cluster import RELEASES, RealCluster
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmCluster
 from tests.thorough import thorough_only

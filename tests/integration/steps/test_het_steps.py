@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.integration.steps.test_mpi import SUMS, build_mpi_program
+from tests.support.steps.mpi_helpers import SUMS, build_mpi_program
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]

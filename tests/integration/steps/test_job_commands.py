@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from tests.compat.slurm.test_clients import skip_reason
+from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmCluster
 from tests.support.slurm.sandbox import CommandResult
 from tests.support.steps.two_node_cluster import LOCAL_DIR

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.steps.mpi_helpers import SUMS, build_mpi_program
 from tests.thorough import thorough_only
 
 pytestmark = [
@@ -13,11 +14,6 @@ pytestmark = [
         not all(map(shutil.which, ("mpicc.openmpi", "mpicc.mpich"))), reason="`make slurm` installs MPI"
     ),
 ]
-SUMS = "0 n1 6\n1 n1 6\n2 n2 6\n3 n2 6\n"
-
-
-def build_mpi_program(site, library):
-    site.check_output(f"mpicc.{library} -o sum {(Path(__file__).parents[2] / 'support/steps/sum.c')}")
 
 
 def test_mpi_list_includes_pmi2_and_pmix(site, srun):

@@ -12,10 +12,10 @@ from playwright.sync_api import expect
 
 from flurm.core.records.tables import put_job
 from protocol.constants import JobState
-from tests.integration.web.test_pages import MARKUP
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
 from tests.support.web.browser import chromium, open_tab
 from tests.support.web.harness import make_busy_site, make_site, token_of
+from tests.support.web.pages_helpers import MARKUP
 from tests.thorough import thorough_only
 
 

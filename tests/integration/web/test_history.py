@@ -9,9 +9,9 @@ import sys
 
 import pytest
 
-from tests.integration.web.test_jobs import CURRENT_USER, await_page_text, log_in_as, submit_form
 from tests.support.faults.daemons import Daemons
 from tests.support.web.harness import WebClient
+from tests.support.web.jobs_helpers import CURRENT_USER, await_page_text, log_in_as, submit_form
 from tests.thorough import thorough_only
 
 

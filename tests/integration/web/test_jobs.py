@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-import pwd
 import re
 import sys
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -21,13 +19,12 @@ from protocol.auth import Signer
 from protocol.constants import JobState, MessageType
 from protocol.errno import Errno
 from protocol.job_output import JobOutputRequest
-from protocol.messages import ForwardData, NodeInfoRequest, TokenRequest
+from protocol.messages import ForwardData, NodeInfoRequest
 from tests.support.controller.in_process import running_controller
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient, RpcRejectedError
-from tests.support.web.harness import TIMEOUT_S, WebClient, token_of
+from tests.support.web.harness import WebClient, token_of
+from tests.support.web.jobs_helpers import CURRENT_USER, await_page_text, log_in_as, submit_form
 from tests.thorough import thorough_only
-
-CURRENT_USER = pwd.getpwuid(os.getuid())
 
 
 @pytest.fixture(scope="module")
@@ -41,36 +38,10 @@ def cluster():
         del os.environ["OF_THE_CONTROLLER"]
 
 
-def log_in_as(cluster, name: str) -> WebClient:
-    token = cluster.client.request(MessageType.REQUEST_AUTH_TOKEN, TokenRequest(3600, name)).token
-    return WebClient(cluster.http_port, token)
-
-
 @pytest.fixture(scope="module")
 def admin(cluster):
     """Return a client logged in as the user who runs the cluster."""
     return log_in_as(cluster, CURRENT_USER.pw_name)
-
-
-def submit_form(client: WebClient, directory: Path, script: str, **fields: str) -> int:
-    """Submit a script through the submit form and return the job ID."""
-    response = client.post("/submit", {"script": script, "chdir": str(directory), "mem": "200M", **fields})
-    assert response.status == 303, response.text
-    return int(response.headers["Location"].removeprefix("/jobs/"))
-
-
-def await_page_text(cluster, client: WebClient, path: str, pattern: str) -> str:
-    """Reload a page until its text matches `pattern`, and return that text."""
-
-    def matches():
-        latest[:] = [client.get(path).text]
-        return re.search(pattern, latest[0])
-
-    latest = []
-    with contextlib.suppress(AssertionError):
-        cluster.wait_until(pattern, matches, TIMEOUT_S)
-    assert re.search(pattern, latest[0]), latest[0]
-    return latest[0]
 
 
 def test_job_uses_directives_and_form_fields_but_not_controller_env(cluster, admin, tmp_path):

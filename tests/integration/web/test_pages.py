@@ -31,9 +31,9 @@ from tests.support.burst_buffer.virtual_cluster import BurstBufferSite
 from tests.support.controller.in_process import wait_until
 from tests.support.power.site import CloudSite
 from tests.support.web.harness import TIMEOUT_S, WebClient, make_busy_site, make_site, token_of, with_many_jobs
+from tests.support.web.pages_helpers import MARKUP
 
 NOBODY = pwd.getpwnam("nobody").pw_uid
-MARKUP = "<img src=x onerror='x'>\"\u202e\x1b"
 
 
 @pytest.fixture(scope="module")

@@ -19,11 +19,18 @@ from flurm.core.effects import LaunchBatch, PingNodes
 from flurm.core.records.enums import NodeState
 from flurm.core.records.tables import put_node
 from flurm.core.snapshot import dump
-from flurm.otp import GenServer, NoReply, Ok, Reply
+from flurm.otp import Reply
 from flurm.otp.runtime.sim import Simulation
 from flurm.raft.effects import TakeSnapshot
 from flurm.raft.records import Configuration, Entry, EntryKind
 from flurm.storage.errors import BlobsLostError
+from tests.support.cluster.regressions_helpers import (
+    RecordingActor,
+    RecordingAgents,
+    RecoveredConsensus,
+    ResponsiveAgents,
+    start_node_manager,
+)
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import World
 
@@ -60,29 +67,6 @@ def test_forwarding_error_says_whether_dead_leader_may_have_run_request(sent):
     with pytest.raises(NoLeaderError) as caught:
         forwarder_with_dying_leader(sent).forward(request, allow_relay=False)
     assert caught.value.maybe_executed is sent
-
-
-class RecordingActor(GenServer):
-    """A stand-in for consensus or another actor. It records casts and returns them on any call."""
-
-    def init(self, args):
-        return Ok([])
-
-    def handle_cast(self, message, messages):
-        return NoReply([*messages, message])
-
-    def handle_call(self, request, sender, messages):
-        return Reply(messages, messages)
-
-
-class ResponsiveAgents:
-    """Fake agents for which every request to a node succeeds."""
-
-    def start(self, task, attempt, cluster, on_done):
-        on_done(node_rpcs.TaskResult(task, attempt, reached=True, done=True))
-
-    def close(self):
-        pass
 
 
 def test_unresponsive_node_is_usable_as_soon_as_it_answers_new_leader():
@@ -182,17 +166,6 @@ def test_pending_launch_retry_is_dropped_when_job_moves_to_other_node():
     assert node_rpcs.is_task_needed(new_task, core.cluster)
 
 
-class RecordingAgents(ResponsiveAgents):
-    """Fake agents that record the kind of each task."""
-
-    def __init__(self):
-        self.kinds = []
-
-    def start(self, task, attempt, cluster, on_done):
-        self.kinds.append(task.kind)
-        super().start(task, attempt, cluster, on_done)
-
-
 def test_node_that_registers_too_soon_after_launch_is_asked_again():
     core = World(nodes=1)
     core.start()
@@ -242,18 +215,6 @@ class UnkillableJobAgents(RecordingAgents):
         )
 
 
-def start_node_manager(cluster, agents, **settings):
-    """Return a simulated system with a real node manager and stubs for consensus and the tracer."""
-    config = Config(heartbeat_interval=7001, **settings)
-    system = Simulation(
-        make_controller_env({"cluster": cluster}, config=config, agents=lambda env: agents, node_uids={})
-    )
-    for name in ("flurm_consensus", "flurm_tracer"):
-        system.spawn(RecordingActor, name=name)
-    system.spawn(NodeManager, name="flurm_node_manager")
-    return system
-
-
 def test_terminate_retries_for_unkillable_job_do_not_multiply():
     core, agents = World(nodes=1), UnkillableJobAgents()
     core.kill(core.start())
@@ -273,17 +234,6 @@ def test_state_of_deleted_node_is_dropped():
     system.sleep(8)
     assert [*env.published.loads, *env.node_uids] == ["n1", "n1"]
     assert system.call("flurm_node_manager", "status")["failures"] == {}
-
-
-class RecoveredConsensus(RecordingActor):
-    """A consensus stub that hands the state manager a snapshot at index 3.
-
-    It models a consensus that started before the previous state manager's snapshot was on disk, and so commits all
-    entries again.
-    """
-
-    def handle_call(self, request, sender, messages):
-        return Reply(Recovered(dump(World(nodes=1).cluster), 3), messages)
 
 
 def test_entries_covered_by_snapshot_are_not_reapplied():

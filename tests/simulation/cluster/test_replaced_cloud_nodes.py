@@ -7,8 +7,8 @@ from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.nodes import NodeFacts
-from tests.simulation.cluster.test_suspect_nodes import NodeManagerHarness
-from tests.unit.core.test_steps import RunningJob
+from tests.support.cluster.suspect_nodes_helpers import NodeManagerHarness
+from tests.support.core.steps_helpers import RunningJob
 
 OTHER_ADDRESS = ("10.0.0.9", "elsewhere")
 

@@ -8,8 +8,8 @@ from flurm.controller.agent import node_rpcs
 from flurm.controller.messages import ExecuteEffects
 from flurm.core import commands as c
 from flurm.core.effects import ExpireStep
-from tests.simulation.cluster.test_regressions import ResponsiveAgents, start_node_manager
-from tests.unit.core.test_steps import RunningJob
+from tests.support.cluster.regressions_helpers import ResponsiveAgents, start_node_manager
+from tests.support.core.steps_helpers import RunningJob
 
 STOP, CONT, KILL = 19, 18, 9
 

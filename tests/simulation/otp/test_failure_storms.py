@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from flurm.otp import OtpError
 from flurm.otp.runtime.sim import Simulation
-from tests.simulation.otp.test_against_model import random_tree
+from tests.support.otp.against_model_helpers import random_tree
 from tests.support.otp.generated_package import GeneratedPackage, make_env, start_reference
 from tests.support.otp.supervision_model import ChildSpec
 from tests.thorough import THOROUGH

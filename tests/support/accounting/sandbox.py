@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import flurm
-from tests.compat.slurm.test_clients import skip_reason as why_no_slurm
 from tests.support.slurm import chroots
+from tests.support.slurm.clients_helpers import skip_reason as why_no_slurm
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import start_real_slurmd
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, PATH, CommandResult, Sandbox

@@ -28,8 +28,8 @@ from protocol.constants import MessageType
 from protocol.messages import JobDescription, SubmitResponse
 from protocol.versions import Version
 from tests.support.client.busy_cluster import QUERIES, BusyCluster
+from tests.support.client.sbatch_helpers import RecordingController
 from tests.support.flurmd.fake_controller import FakeController, ReceivedRequest, Responder
-from tests.unit.client.test_sbatch import RecordingController
 
 __all__ = [
     "COMMAND_LINES_DIR",

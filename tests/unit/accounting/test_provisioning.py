@@ -1,40 +1,22 @@
 """Tests of the sacctmgr output and exit codes that provisioning scripts see on first and repeated runs."""
 
-import shlex
-from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
 
 from flurm.accounting import tres
 from flurm.accounting.periods import day_start
-from flurm.client.accounting.connection import AccountingClient
-from flurm.client.sacctmgr import command, fields
+from flurm.client.sacctmgr import fields
 from flurm.client.sacctmgr.changes import request_change
 from flurm.client.sreport.query import ReportQuery
-from flurm.config.records import Config
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import INFINITE64
 from protocol.constants import DbdMessageType as Dbd
-from protocol.versions import NEWEST
 from tests.support.accounting.harness import UIDS
+from tests.support.accounting.provisioning_helpers import sacctmgr
 
-
-@pytest.fixture
-def sacctmgr(harness, monkeypatch, capsys):
-    """Return a function that runs FLURM's sacctmgr in-process, with ann in `lab` and ben in `shop`."""
-
-    def run_sacctmgr(line, by=0):
-        """Run a command line as the UID `by`, and return (exit code, output lines)."""
-        client = AccountingClient(SimpleNamespace(ask=harness.client(by, full_reply=True), version=NEWEST), "cluster")
-        monkeypatch.setattr(command, "open_accounting", lambda *_: nullcontext(client))
-        status = command.run(["-inP", *shlex.split(line)], lambda: SimpleNamespace(config=Config()))
-        return status, capsys.readouterr().out.splitlines()
-
-    harness.add("lab", "ann")
-    harness.add("shop", "ben")
-    return run_sacctmgr
+__all__ = ["sacctmgr"]  # Fixtures.
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PurgeFlag
-from tests.unit.accounting.test_provisioning import sacctmgr
+from tests.support.accounting.provisioning_helpers import sacctmgr
 
 __all__ = ["sacctmgr"]
 

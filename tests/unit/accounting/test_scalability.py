@@ -29,7 +29,7 @@ from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.versions import NEWEST
 from tests.support.accounting.harness import user_filter
-from tests.unit.core.test_many_jobs import count_calls
+from tests.support.core.many_jobs_helpers import count_calls
 
 
 def add_accounts(harness, first, last):

@@ -25,27 +25,12 @@ from protocol.constants import INFINITE, NO_VAL, NodeStateFlag, SuspendOp
 from protocol.constants import MessageType as M
 from protocol.constants import NodeState as Wired
 from protocol.versions import NEWEST, Version
+from tests.support.bridge.admin_requests_helpers import drain, nodes_with_flag, partition_nodes, update
 from tests.support.core.world import ALICE, BOB
 from tests.support.resources.gpu_site import GpuSite
 from tests.support.scheduling.site import SchedulingSite, load_config
 
 NODE_SETS = ("NodeName=g[1-2] Feature=ib", "NodeSet=wired Feature=ib", "NodeSet=last Nodes=n2", "MaxNodeCount=9")
-
-
-def update(site, names="n1", **fields):
-    return site.send_rpc(M.REQUEST_UPDATE_NODE, wire.NodeUpdate(node_names=names, **fields), 0)
-
-
-def drain(site, names="n1", **fields):
-    return update(site, names, node_state=NodeStateFlag.DRAIN, reason="test", **fields)
-
-
-def nodes_with_flag(site, flag=NodeFlag.DRAIN):
-    return sorted(name for name, node in site.cluster.nodes.items() if node.flags & flag)
-
-
-def partition_nodes(site, name):
-    return site.cluster.names_in(site.cluster.partitions[name].node_mask)
 
 
 def advance_clock(site, seconds):

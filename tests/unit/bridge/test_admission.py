@@ -6,6 +6,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import PartitionState, Refusal
 from protocol import messages as wire
 from protocol.constants import MessageType
+from tests.support.bridge.admission_helpers import make_restricted_cluster
 from tests.support.bridge.request_helpers import (
     ALICE,
     NOW_S,
@@ -25,13 +26,6 @@ PARTITION_RESTRICTIONS = [
     ({"state": PartitionState.DRAIN}, Refusal.PARTITION_NOT_AVAIL),
     ({"state": PartitionState.INACTIVE}, Refusal.PARTITION_NOT_AVAIL),
 ]
-
-
-def make_restricted_cluster(restriction):
-    """Return a cluster whose partition `long` has the given restriction, and the ID of a pending job."""
-    state, job_id = add_pending_job(make_recorded_cluster())
-    partition = state.partitions["long"].with_(**restriction)
-    return state.with_(partitions=state.partitions.set("long", partition)), job_id
 
 
 def submit(state, partition, uid=ALICE):

@@ -25,7 +25,7 @@ from tests.support.bridge.request_helpers import (
     make_recorded_cluster,
     make_request_context,
 )
-from tests.unit.bridge.test_requests import dispatch
+from tests.support.bridge.requests_helpers import dispatch
 
 
 def notify_job(state: JobState, uid: int, **allocation_fields: object) -> object:

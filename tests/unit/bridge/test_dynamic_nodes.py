@@ -13,6 +13,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from protocol import messages as wire
 from protocol.constants import DynamicNode, MessageType
+from tests.support.bridge.dynamic_nodes_helpers import NODE_DEFINITION, dispatch, registration_command
 from tests.support.bridge.request_helpers import (
     ALICE,
     CONFIG,
@@ -21,11 +22,6 @@ from tests.support.bridge.request_helpers import (
     make_recorded_cluster,
     make_request_context,
 )
-
-NODE_DEFINITION = (
-    "NodeName=d1 CPUs=2 Boards=1 SocketsPerBoard=1 CoresPerSocket=2 RealMemory=500 Feature=x,y Weight=7 Gres=gpu:2"
-)
-
 
 SLURM_CONF = """SlurmctldHost=ctl
 NodeName=DEFAULT CPUs=8 Sockets=2 CoresPerSocket=4 RealMemory=1000 Feature=usual Weight=7
@@ -42,22 +38,9 @@ def site_config(tmp_path):
     return load(str(tmp_path / "flurm.toml"))
 
 
-def dispatch(message, record, uid=ROOT, **context_args):
-    return dispatch_request(MessageType[message], record, make_request_context(uid, **context_args))
-
-
 def joining_node(*args, **kwargs):
     """Return the node that a registration would add to the cluster, or None if it is not dynamic."""
     return registration_command(*args, **kwargs).dynamic_node
-
-
-def registration_command(line=NODE_DEFINITION, kind=DynamicNode.NORM, feature=None, **context_args):
-    """Return the core command for a registration of d1 with the node definition `line`."""
-    record = wire.NodeRegistration(
-        node_name="d1", hostname="host", cpus=4, boards=1, sockets=1, cores=4, threads=1, real_memory=9000,
-        dynamic_type=kind, dynamic_conf=line, dynamic_feature=feature,
-    )  # fmt: skip
-    return dispatch("MESSAGE_NODE_REGISTRATION_STATUS", record, **context_args).command
 
 
 def create_node(line, uid=ROOT, **context_args):

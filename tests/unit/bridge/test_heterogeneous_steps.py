@@ -19,8 +19,8 @@ from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, MessageType, StepFlag
 from protocol.versions import Version
-from tests.compat.bridge.test_steps import make_step_context, make_step_request, make_two_node_job
 from tests.support.bridge.request_helpers import dispatch_request
+from tests.support.bridge.steps_helpers import make_step_context, make_step_request, make_two_node_job
 from tests.support.core.world import ALICE, BOB
 
 

@@ -8,18 +8,10 @@ from __future__ import annotations
 import pytest
 
 from flurm.migrate.convert import job_state_file
-from tests.support.bridge.import_builders import pending_job_info, run_import, running_job_info
-from tests.support.bridge.recorded import DATA_DIR
+from tests.support.bridge.import_builders import run_import, running_job_info
+from tests.support.bridge.import_job_state_helpers import JOB_STATE, SAVED_JOBS, SUBMITTED_S, make_job_info
 
-JOB_STATE = (DATA_DIR / "job_state-24.11").read_bytes()
-SAVED_JOBS = job_state_file.parse_job_state_file(JOB_STATE)
-SUBMITTED_S = SAVED_JOBS[70000].job_details.details_submit_time
 SCRIPT = b"#!/bin/sh\n./run $1\n"
-
-
-def make_job_info(job_id, **fields):
-    defaults = {"command": "/mnt/alice/w.sh", "submit_time": SUBMITTED_S, "eligible_time": 0}
-    return pending_job_info(job_id, **(defaults | fields))
 
 
 def test_script_arguments_are_read_only_from_matching_records():

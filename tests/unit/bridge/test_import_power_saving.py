@@ -5,57 +5,18 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from flurm.bridge import configure
-from flurm.bridge.info.nodes import node_info
 from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.power import SuspendExclusions
 from flurm.core.recovery import outstanding_effects
-from flurm.migrate.convert.cluster import convert_cluster
-from flurm.migrate.convert.snapshot import SlurmSnapshot
 from protocol.constants import NO_VAL, NodeStateFlag
-from protocol.versions import Version
-from tests.support.bridge.import_builders import ENVIRONMENT, NOW_S, SCRIPT, running_job_info
-from tests.support.power.site import CloudSite
+from tests.support.bridge.import_builders import NOW_S, running_job_info
+from tests.support.bridge.import_power_saving_helpers import ImportedCloudCluster
 
 CLOUD_IDLE = NodeState.IDLE | NodeFlag.CLOUD
 PREEMPT_TYPE = "PreemptType=preempt/partition_prio"
-
-
-class ImportedCloudCluster(CloudSite):
-    """A power-saving test cluster whose state is imported from simulated slurmctld responses.
-
-    `node_overrides` maps node names to the NodeInfo fields that differ from a newly configured cluster.
-    """
-
-    def __init__(
-        self, *jobs, lines: tuple[str, ...] = (), exclusions: SuspendExclusions | None = None, **node_overrides: dict
-    ) -> None:
-        super().__init__("ResumeTimeout=300", "SuspendExcNodes=n[1-2]", *lines)
-        self.now_s = NOW_S
-        nodes = [node_info(node.with_(last_busy_s=NOW_S), None) for node in self.cluster.nodes.values()]
-        responses = SlurmSnapshot(
-            cluster_name="testc",
-            release="22.05.8",
-            version=Version.V22_05,
-            fetched_s=NOW_S,
-            next_job_id=100,
-            jobs=jobs,
-            nodes=tuple(replace(item, **node_overrides.get(item.name, {})) for item in nodes),
-            partitions=(),
-            scripts={7: SCRIPT},
-            environments={7: ENVIRONMENT},
-            suspend_exclusions=exclusions,
-        )
-        self.command = configure.build_configure_command(self.config, now_s=NOW_S, keep_changes=True)
-        imported = convert_cluster(responses, self.command, {1001: "alice"}.get)
-        self.cluster, self.notes = (
-            imported.cluster,
-            [item for item in imported.differences if "partition" not in item[0]],
-        )
-        self.do(self.command)
 
 
 def configuring_job_info(node: str):

@@ -30,16 +30,10 @@ from protocol.messages.stepmgr import AcctPolicyLimit
 from protocol.wire import Bits
 from tests.support.bridge import import_builders
 from tests.support.bridge.import_builders import NOW_S, make_step_info, pending_job_info, run_import, running_job_info
-from tests.unit.bridge.test_import_job_state import SAVED_JOBS
+from tests.support.bridge.import_special_cases_helpers import make_saved_jobs
 
 HET = {"het_job_id": 70000, "het_job_id_set": "70000-70001"}
 AFTERCORR = {"array_job_id": 70010, "dependency": "aftercorr:70000_*(unfulfilled)"}
-
-
-def make_saved_jobs(details=None, **fields):
-    """Return the contents of a `job_state` file that holds job 70000 with the given overrides."""
-    job_details = replace(SAVED_JOBS[70000].job_details, details_submit_time=NOW_S - 100, **details or {})
-    return {70000: replace(SAVED_JOBS[70000], job_details=job_details, **fields)}
 
 
 def test_hetjob_components_end_with_batch_script():

@@ -32,7 +32,7 @@ from tests.support.bridge.request_helpers import (
     make_recorded_cluster,
     make_request_context,
 )
-from tests.unit.bridge.test_will_run import make_registered_cluster
+from tests.support.bridge.will_run_helpers import make_registered_cluster
 
 NOBODY = 99
 SHADOW_GID = 42

@@ -12,8 +12,8 @@ from flurm.core.records.steps import StepSpec
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType
 from protocol.versions import Version
-from tests.compat.bridge.test_steps import make_step_context
 from tests.support.bridge.request_helpers import dispatch_request
+from tests.support.bridge.steps_helpers import make_step_context
 from tests.support.core.world import ALICE, ROOT, World
 
 ARRAY_ID = 1

@@ -17,12 +17,12 @@ from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST, Version
-from tests.compat.bridge.test_steps import AUTHORITY
 from tests.support.bridge import request_helpers
 from tests.support.bridge.request_helpers import make_job_description
+from tests.support.bridge.steps_helpers import AUTHORITY
 from tests.support.core.world import ALICE, World
+from tests.support.resources.gpu_site import GpuSite
 from tests.support.scheduling.site import SchedulingSite
-from tests.unit.resources.test_gres import GpuSite
 
 
 def get_job_info(site, job_id, version=NEWEST):

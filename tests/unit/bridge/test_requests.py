@@ -1,7 +1,6 @@
 """Tests that recorded requests map to the right core commands and that forbidden ones are rejected."""
 
 import errno
-from functools import cache
 
 import msgspec
 import pytest
@@ -37,22 +36,8 @@ from tests.support.bridge.request_helpers import (
     recorded_message,
     releases_with_message,
 )
+from tests.support.bridge.requests_helpers import dispatch
 from tests.support.core.world import World
-
-
-@cache
-def cluster_with_arrays():
-    """Return a cluster in which every job ID used by the recorded updates is an array."""
-    state = make_recorded_cluster()
-    for _ in range(12):
-        state, _ = add_pending_job(state, array_inx="0-1")
-    return state
-
-
-def dispatch(message, record, uid=ALICE, **kwargs):
-    if message == "REQUEST_UPDATE_JOB":
-        kwargs.setdefault("state", cluster_with_arrays())
-    return dispatch_request(MessageType[message], record, make_request_context(uid, **kwargs))
 
 
 def to_command(message, record, uid=ALICE, **kwargs):

@@ -12,8 +12,8 @@ from protocol.codec import pack, unpack
 from protocol.constants import MessageType
 from protocol.messages import StepComplete
 from protocol.versions import Version
-from tests.compat.bridge.test_steps import make_step_context
 from tests.support.bridge.request_helpers import dispatch_request
+from tests.support.bridge.steps_helpers import make_step_context
 from tests.support.core.world import ALICE, ROOT, World
 
 

@@ -16,10 +16,10 @@ from protocol.constants import MessageType
 from protocol.flurm_extensions import encode_run_marker
 from protocol.messages import JobAccounting, StepComplete, StepId
 from protocol.versions import Version
-from tests.compat.bridge.test_steps import make_step_context
 from tests.support.bridge.request_helpers import dispatch_request
+from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.core.steps_helpers import RunningJob
 from tests.support.core.world import ROOT
-from tests.unit.core.test_steps import RunningJob
 
 PARENTS = {
     6: "- - - - - -",

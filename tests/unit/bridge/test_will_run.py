@@ -3,10 +3,7 @@
 import pytest
 
 from flurm.bridge.replies import ResponseForm, to_wire
-from flurm.core.apply import apply
-from flurm.core.commands import RegisterNode
 from flurm.core.effects import Rejected
-from flurm.core.records.nodes import NodeFacts
 from protocol.codec import encode_body
 from protocol.constants import MessageType
 from protocol.messages import JobDescription
@@ -15,18 +12,9 @@ from tests.support.bridge.request_helpers import (
     NOW_S,
     dispatch_request,
     make_job_description,
-    make_recorded_cluster,
     make_request_context,
 )
-
-
-def make_registered_cluster():
-    """Return the recorded cluster with all nodes registered and idle."""
-    state = make_recorded_cluster()
-    facts = NodeFacts(cpus=4, real_memory_mib=4000, tmp_disk_mib=1000)
-    for name in state.node_order:
-        state = apply(state, RegisterNode(now_s=NOW_S, name=name, facts=facts)).cluster
-    return state
+from tests.support.bridge.will_run_helpers import make_registered_cluster
 
 
 def query_will_run(record: JobDescription, version: int = Version.V22_05):

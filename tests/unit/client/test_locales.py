@@ -15,8 +15,8 @@ from flurm.client.legacy_json import jobs_document, print_document
 from flurm.client.scontrol import show
 from flurm.util import utf8
 from protocol.messages import ConfigFile, ConfigResponse, JobInfo
+from tests.support.client.sbatch_helpers import RecordingController
 from tests.thorough import thorough_only
-from tests.unit.client.test_sbatch import RecordingController
 
 NOT_UTF8 = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 """Simulates a locale such as de_DE.ISO-8859-1, which is rarely installed."""

@@ -2,7 +2,6 @@
 
 import os
 import time
-from types import SimpleNamespace
 
 import pytest
 
@@ -13,7 +12,6 @@ from flurm.client.sacct import command as sacct
 from flurm.client.sacct.fields import COLUMNS, SacctRow
 from flurm.client.salloc.command import OPTIONS as SALLOC
 from flurm.client.sbatch.options import options_from_env, resolve_options
-from flurm.client.scontrol import command as scontrol
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import parse_reservation
 from flurm.client.sinfo import command as sinfo
@@ -21,7 +19,6 @@ from flurm.client.squeue import command as squeue
 from flurm.client.srun.launch import build_launch_request
 from flurm.client.version_negotiation import _adapt_request, _min_version_for
 from flurm.config.option_codes import DEBUG_FLAGS
-from flurm.config.records import Config
 from protocol.constants import (
     NO_VAL,
     NO_VAL16,
@@ -46,7 +43,8 @@ from protocol.messages import (
     StepLayout,
 )
 from protocol.versions import Version
-from tests.unit.client.test_script_compatibility import run_sbatch
+from tests.support.client.newer_options_helpers import sent_by_scontrol
+from tests.support.client.script_compatibility_helpers import run_sbatch
 
 
 @pytest.mark.parametrize(("arg", "value"), [("--oom-kill-step", 1), ("--oom-kill-step=0", 0)])
@@ -231,14 +229,6 @@ def test_sacct_shows_no_exit_code_for_step_without_reported_end():
     (column,) = (item for item in COLUMNS if item.title == "ExitCode")
     steps = (None, DbStep(exitcode=NO_VAL), DbStep(exitcode=9))
     assert [column.value(SacctRow(DbJob(exitcode=NO_VAL), item, None)) for item in steps] == ["0:0", "", "0:9"]
-
-
-def sent_by_scontrol(line):
-    """Run an scontrol command line against a fake controller and return the first request."""
-    sent = []
-    controller = SimpleNamespace(config=Config(), request=lambda msg_type, record: sent.append(record))
-    assert scontrol.run(line.split(), lambda: controller) == 0
-    return sent[0]
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from flurm.client.squeue import command as squeue
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, MessageType, NodeState
 from protocol.errno import Errno
+from tests.support.client.sbatch_helpers import RecordingController
 from tests.support.scheduling.site import SchedulingSite
-from tests.unit.client.test_sbatch import RecordingController
 
 NODES = [
     wire.NodeInfo(name=name, node_hostname=host, node_state=NodeState.IDLE, cpus=1)

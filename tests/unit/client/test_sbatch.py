@@ -9,13 +9,11 @@ from pathlib import Path
 import pytest
 
 from flurm.client.batch_submit import build_submission
-from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_time
 from flurm.client.sbatch import command as sbatch
 from flurm.client.sbatch.request import Script, build_job_description
 from flurm.client.scancel import command as scancel
-from protocol.auth import MungeKey, Signer
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL, JobFlag, MessageType
 from protocol.errno import Errno
 from protocol.messages import (
@@ -31,36 +29,12 @@ from protocol.messages import (
     ReturnCode,
     SelectedStep,
     StepId,
-    SubmitResponse,
     UserJobsRequest,
     WillRunResponse,
 )
-from protocol.schema import Record
+from tests.support.client.sbatch_helpers import RecordingController
 
 SCRIPT = Script("#!/bin/sh\ntrue\n", "job.sh", ["/x/job.sh"])
-
-
-class RecordingController(ControllerClient):
-    """A fake controller that accepts and records every request, or raises `refusal` if that is set."""
-
-    def __init__(self, refusal: RpcError | None = None) -> None:
-        super().__init__([("localhost", 1)], Signer(MungeKey(bytes(32)), 0, 0))
-        self.requests: list[Record | None] = []
-        self.refusal = refusal
-
-    def request(
-        self,
-        msg_type: MessageType,
-        record: Record | None = None,
-        *,
-        address: tuple[str, int] | None = None,
-        version=None,
-    ) -> Record:
-        """Record the request and return a success response."""
-        if self.refusal is not None:
-            raise self.refusal
-        self.requests.append(record)
-        return SubmitResponse(job_id=7) if isinstance(record, JobDescription) else ReturnCode()
 
 
 def test_task_and_node_counts_match_slurm():

@@ -9,7 +9,7 @@ from flurm.client.sbatch import command as sbatch
 from protocol.constants import JobState
 from protocol.errno import Errno
 from protocol.messages import JobInfo
-from tests.unit.api.test_cancelled_array_tasks import FakeController
+from tests.support.api.cancelled_array_tasks_helpers import FakeController
 
 
 @pytest.fixture

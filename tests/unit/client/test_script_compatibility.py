@@ -24,16 +24,10 @@ from flurm.node.launch.filenames import expand_filename, srun_filename_spec
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, ShowFlag, StepFlag
 from protocol.errno import Errno
+from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.scancel_selection_helpers import ArrayJobController
+from tests.support.client.script_compatibility_helpers import run_sbatch
 from tests.thorough import thorough_only
-from tests.unit.client.test_sbatch import RecordingController
-from tests.unit.client.test_scancel_selection import ArrayJobController
-
-
-def run_sbatch(*args):
-    """Run sbatch against a fake controller and return the submitted job description."""
-    controller = RecordingController()
-    assert sbatch.run(["-Q", *args], lambda: controller) == 0
-    return controller.requests[0]
 
 
 def test_a_comma_in_quotes_is_part_of_an_exported_value():

@@ -13,14 +13,7 @@ from click.testing import CliRunner
 from flurm.bridge import configure
 from flurm.cli.check_config import command
 from flurm.config import Config, ConfigError
-
-
-def run_check(directory, file, text):
-    """Write `text` to one configuration file and return the non-empty sections of the JSON report."""
-    (directory / "slurm.conf").write_text("")
-    (directory / file).write_text(f"{text}\n")
-    sections = json.loads(CliRunner().invoke(command, ["--json", str(directory / "slurm.conf")]).output)
-    return {name: rows for name, rows in sections.items() if rows}
+from tests.support.config.check_config_helpers import run_check
 
 
 @pytest.mark.parametrize(

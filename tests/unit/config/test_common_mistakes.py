@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.unit.config.test_check_config import run_check
-from tests.unit.config.test_flurm_toml import load_error, load_toml
+from tests.support.config.check_config_helpers import run_check
+from tests.support.config.flurm_toml_helpers import load_error, load_toml
 
 NODE, PARTITION = '[[flurm.nodes]]\nname = "n"\n', '[[flurm.partitions]]\nname = "p"\n'
 

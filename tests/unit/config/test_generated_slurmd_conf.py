@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.config import render_slurm_conf
-from tests.unit.config.test_auth import load_config
+from tests.support.config.auth_helpers import load_config
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from flurm.config import ConfigError, render_slurm_conf
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.parser import parse_text
 from flurm.config.slurmdbd import SLURMDBD_CONF
-from tests.unit.config.test_auth import load_config
+from tests.support.config.auth_helpers import load_config
 
 SHORT = [
     ("AuthType", "munge", "auth/munge"),

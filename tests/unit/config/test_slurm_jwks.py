@@ -1,7 +1,6 @@
 """Tests of slurm.jwks: which key signs, which keys verify, and the errors for an invalid file."""
 
 import base64
-import json
 
 import pytest
 
@@ -10,18 +9,10 @@ from flurm.config.auth import reload_keys
 from protocol.auth import Authenticator, TokenKey
 from protocol.auth.munge import ExpiredCredential, ForgedCredential, MalformedCredential
 from protocol.auth.tokens import read_unverified_header, sign_jwt, verify_jwt
-from tests.unit.config.test_auth import load_config, write_key
+from tests.support.config.auth_helpers import load_config, write_key
+from tests.support.config.slurm_jwks_helpers import make_jwk, make_jwks
 
 CLAIMS = {"exp": 2000}
-
-
-def make_jwk(name, **extra):
-    """Return a JWK entry whose secret is derived from its key ID."""
-    return {"alg": "HS256", "kty": "oct", "kid": name, "k": base64.b64encode(name.encode() * 32).decode()} | extra
-
-
-def make_jwks(*entries):
-    return json.dumps({"keys": entries})
 
 
 def signer_with(tmp_path, *entries):

@@ -22,11 +22,11 @@ from flurm.net import rpc
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.versions import NEWEST
+from tests.support.bridge.admission_helpers import make_restricted_cluster
 from tests.support.bridge.request_helpers import ALICE, dispatch_request, make_job_description, make_request_context
 from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import KEY
 from tests.support.controller_environment import make_controller_env
-from tests.unit.bridge.test_admission import make_restricted_cluster
 
 SEPARATE_HOSTS = ("192.0.2.1", "192.0.2.2")
 

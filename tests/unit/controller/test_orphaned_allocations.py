@@ -12,7 +12,7 @@ from flurm.core.jobs.interactive import RELEASE_GRACE_S
 from flurm.core.records.steps import StepSpec
 from flurm.core.steps.lifecycle import LOST_AFTER_S
 from flurm.net import rpc
-from tests.simulation.cluster.test_regressions import RecordingAgents, start_node_manager
+from tests.support.cluster.regressions_helpers import RecordingAgents, start_node_manager
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import ALICE, World
 

@@ -5,8 +5,8 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.effects import ScheduleSoon, TerminateJob
 from flurm.core.records.cluster import Settings
+from tests.support.core.steps_helpers import RunningJob
 from tests.support.core.world import World
-from tests.unit.core.test_steps import RunningJob
 
 
 def complete_fast(world, job_id, status=0):

@@ -9,13 +9,13 @@ from flurm.core.effects import Done, SignalJob
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.tables import put_node
-from tests.support.core.world import ROOT, World, rejection_code
-from tests.unit.core.test_slurmctld_prolog_epilog import (
+from tests.support.core.slurmctld_prolog_epilog_helpers import (
     PROLOG,
     finish_script,
     start_configuring_job,
     world_with_scripts,
 )
+from tests.support.core.world import ROOT, World, rejection_code
 
 
 def test_killing_the_batch_shell_cancels_a_job_that_is_configuring():

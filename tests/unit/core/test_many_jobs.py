@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import gc
 import random
 import subprocess
 import sys
 from functools import reduce
-from itertools import count, product
+from itertools import product
 
 import pytest
 from immutables import Map
@@ -25,6 +24,7 @@ from flurm.sched import results
 from flurm.sched.plan import plan
 from flurm.sched.priority import decay
 from flurm.sched.queue import queue_order
+from tests.support.core.many_jobs_helpers import count_calls
 from tests.support.core.world import World
 
 MIN_JOB_AGE_S = Settings().min_job_age_s
@@ -113,22 +113,6 @@ def test_array_index_matches_job_records(seed, monkeypatch):
             expected = {dependencies._state_for_target(cluster, job, condition, world.now_s) for job in targeted}
             actual = dependencies.DependencyEvaluator(cluster, world.now_s).target_states(condition)
             assert actual == expected or (kind == "after" and dependencies.UNFULFILLED in actual & expected)
-
-
-def count_calls(work):
-    """Run `work` and count its profiler events (Python and C calls and returns) as a measure of cost.
-
-    Garbage collection is disabled, because finalizers of other tests' objects would add to the count.
-    """
-    calls, previous_profiler = count(), sys.getprofile()
-    gc.disable()
-    sys.setprofile(lambda *_: next(calls))
-    try:
-        work()
-    finally:
-        sys.setprofile(previous_profiler)
-        gc.enable()
-    return next(calls)
 
 
 @pytest.mark.parametrize("kind", ["afterok:{}", "afterany:{}_199", "aftercorr:{}", "after:{}"])

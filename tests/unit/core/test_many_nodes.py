@@ -7,8 +7,8 @@ from flurm.core.records.gres import Device
 from flurm.core.records.nodes import Node, NodeFacts
 from protocol.constants import DbdMessageType as Dbd
 from tests.support.core.configured_site import ConfiguredSite
+from tests.support.core.many_jobs_helpers import count_calls
 from tests.support.core.world import ROOT, World
-from tests.unit.core.test_many_jobs import count_calls
 
 
 def test_node_deletion_cost_is_independent_of_pending_jobs():

@@ -6,33 +6,14 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import Done, RebootNode
-from flurm.core.nodes import reboots
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
-from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding_effects
 from flurm.core.snapshot import dump, load
+from tests.support.core.reboots_helpers import reboot, reboot_tick, register
 from tests.support.core.world import ALICE, ROOT, World, rejection_code
 
 DRAIN, REQUESTED, ISSUED = NodeFlag.DRAIN, NodeFlag.REBOOT_REQUESTED, NodeFlag.REBOOT_ISSUED
-
-
-def reboot(world, names="n1", user=ROOT, **options):
-    return world.do(c.RebootNodes(now_s=world.now_s, user_id=user, names=names, **options))
-
-
-def reboot_tick(world):
-    """Advance the clock by one second and return the nodes that are sent a reboot request."""
-    world.now_s += 1
-    if not reboots.is_tick_due(world.cluster, world.now_s):
-        return []
-    world.do(c.RebootTick(now_s=world.now_s))
-    return [effect.name for effect in world.effects if isinstance(effect, RebootNode)]
-
-
-def register(world, name="n1", booted_s=0):
-    facts = NodeFacts(cpus=2, real_memory_mib=1000, boot_s=booted_s)
-    world.do(c.RegisterNode(now_s=world.now_s, name=name, facts=facts))
 
 
 def node_status(world, name="n1"):

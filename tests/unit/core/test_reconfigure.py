@@ -2,7 +2,6 @@
 
 import pytest
 
-from flurm.bridge import configure
 from flurm.bridge.info.cores import iter_job_nodes
 from flurm.bridge.info.nodes import node_info
 from flurm.bridge.info.resources import job_resources
@@ -13,17 +12,13 @@ from flurm.core.records.resources import NO_RESOURCES
 from flurm.core.records.steps import StepSpec
 from protocol.codec import decode_body, encode_body
 from protocol.versions import NEWEST, Version
+from tests.support.core.reconfigure_helpers import reconfigure
 from tests.support.core.world import ALICE
-from tests.support.scheduling.site import SchedulingSite, load_config
+from tests.support.scheduling.site import SchedulingSite
 
 NODE_WITHOUT_SMT = "NodeName=x CPUs=4 RealMemory=1000"
 NODE_WITH_SMT = "NodeName=x CPUs=4 Sockets=1 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=1000"
 PARTITION = "PartitionName=p Nodes=x"
-
-
-def reconfigure(site, *lines, at_start=False):
-    site.execute(configure.build_configure_command(load_config(*lines), now_s=site.now_s, keep_changes=at_start))
-    site.wait()
 
 
 @pytest.mark.parametrize("at_start", [False, True])

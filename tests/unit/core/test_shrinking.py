@@ -9,8 +9,8 @@ from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.steps import Srun
 from protocol.versions import NEWEST
+from tests.support.core.steps_helpers import RunningJob
 from tests.support.core.world import BOB, ROOT, World, rejection_code
-from tests.unit.core.test_steps import RunningJob
 
 
 def test_released_node_is_reused_after_epilog():

@@ -7,41 +7,21 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import LaunchBatch, ProgramsChanged
-from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.snapshot import dump, load
-from tests.support.core.world import EMPTY_CLUSTER, World
-
-PROLOG, EPILOG = ("/etc/before",), ("/etc/after",)
-
-
-def world_with_scripts(prolog=(), epilog=(), **settings):
-    return World(
-        settings=Settings(
-            default_memory_per_cpu_mib=100,
-            requeue_delay_s=0,
-            prolog_slurmctld=prolog,
-            epilog_slurmctld=epilog,
-            **settings,
-        )
-    )
-
-
-def start_configuring_job(world, **options):
-    """Submit and schedule a job without finishing its prolog, and return its ID."""
-    job_id = world.submit(**options)
-    assert world.schedule() == [job_id]
-    return job_id
+from tests.support.core.slurmctld_prolog_epilog_helpers import (
+    EPILOG,
+    PROLOG,
+    finish_script,
+    start_configuring_job,
+    world_with_scripts,
+)
+from tests.support.core.world import EMPTY_CLUSTER
 
 
 def pending_scripts(world):
     """Return (kind, job ID) for each unfinished script, oldest first."""
     return [(run.kind, run.job.id) for _, run in sorted(world.cluster.programs.items())]
-
-
-def finish_script(world, status=0, error=None):
-    """Report the end of the oldest unfinished script."""
-    world.do(c.ProgramDone(now_s=world.now_s, id=min(world.cluster.programs), status=status, error=error))
 
 
 def test_a_job_is_configuring_until_the_prolog_is_done():

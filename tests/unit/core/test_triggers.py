@@ -13,8 +13,8 @@ from flurm.core.records.triggers import TriggerKind as K
 from flurm.core.records.triggers import TriggerResource as R
 from flurm.core.scripts import triggers
 from flurm.core.snapshot import dump, load
+from tests.support.core.many_jobs_helpers import count_calls
 from tests.support.core.world import ALICE, BOB, ROOT, World, rejection_code
-from tests.unit.core.test_many_jobs import count_calls
 
 
 def make_trigger(kind, resource=R.NODE, resource_id="*", **fields):

@@ -9,7 +9,7 @@ from protocol.constants import INFINITE, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from tests.support.core.world import ALICE, EMPTY_CLUSTER
 from tests.support.federation.harness import BLOBS, SCRIPT, FederationHarness, MemberCluster
-from tests.unit.federation.test_jobs import start_remote_job
+from tests.support.federation.jobs_helpers import start_remote_job
 
 
 def replay_events(member: MemberCluster, kind: int) -> list:

@@ -11,30 +11,13 @@ from flurm.core.jobs.targets import Target
 from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.burst_buffer import BufferPools, BurstBufferSettings
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
-from flurm.core.records.federation import FederationPhase
 from flurm.core.records.record import UNLIMITED
 from flurm.sched.diagnostics.explain import explain_job
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.versions import Version
 from tests.support.core.world import ALICE, BOB, ROOT, World, rejection_code
 from tests.support.federation.harness import ACTIVE, DRAIN, INACTIVE, FederationHarness
-
-
-def start_remote_job(fed: FederationHarness, **spec) -> int:
-    """Submit a job to cluster a, start it on cluster b and return its ID."""
-    job = fed.a.submit(**spec)
-    assert fed.start_on(fed.b) == [job]
-    return job
-
-
-def submit_locked_job(fed: FederationHarness) -> int:
-    """Submit a job to cluster a, let cluster b lock it without starting it, and return its ID."""
-    job = fed.a.submit()
-    fed.deliver_all()
-    fed.b.schedule()
-    fed.deliver_all()
-    assert fed.a.job(job).federation.phase is FederationPhase.LENT
-    return job
+from tests.support.federation.jobs_helpers import start_remote_job, submit_locked_job
 
 
 def test_unfederated_cluster_has_plain_ids_and_no_federation_state():

@@ -19,7 +19,7 @@ from protocol.frame import Frame
 from protocol.versions import NEWEST, Version
 from tests.support.core.world import ALICE, ROOT
 from tests.support.federation.harness import FederationHarness
-from tests.unit.federation.test_jobs import start_remote_job
+from tests.support.federation.jobs_helpers import start_remote_job
 
 
 @pytest.fixture(scope="module")

@@ -17,23 +17,11 @@ from flurm.core.records.steps import StepSpec
 from flurm.sched.plan import plan
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import JobDescription, JobDescriptionList, KillStep, StepId
-from tests.compat.bridge.test_steps import make_step_context
 from tests.support.bridge.request_helpers import dispatch_request
+from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.resources.hetjobs_helpers import run_hetjob, submit_hetjob
+from tests.support.scheduling.properties_helpers import arrivals, assert_node_usage, deterministic_settings
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
-from tests.unit.scheduling.test_properties import arrivals, assert_node_usage, deterministic_settings
-
-
-def submit_hetjob(site, *specs):
-    """Submit a heterogeneous job and return the job IDs of its components."""
-    first, *others = (c.SubmitJob(spec, now_s=site.now_s) for spec in specs)
-    return site.job(site.execute(c.decode(c.encode(first.with_(other_components=tuple(others))))).job_id).het_components
-
-
-def run_hetjob(site, *specs):
-    """Submit a heterogeneous job, run the scheduler and return the job IDs of its components."""
-    components = submit_hetjob(site, *specs)
-    site.wait()
-    return components
 
 
 def test_component_does_not_take_node_required_by_another():

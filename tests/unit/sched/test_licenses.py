@@ -2,7 +2,7 @@
 
 from flurm.sched.queue import queue_order
 from tests.support.sched.builders import ClusterBuilder, cluster_of
-from tests.unit.sched.test_plan import pending_reasons, plan_cycle, started_ids
+from tests.support.sched.plan_helpers import pending_reasons, plan_cycle, started_ids
 
 
 def cluster_with_licenses(text: str, nodes: int = 4) -> ClusterBuilder:

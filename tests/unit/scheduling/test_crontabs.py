@@ -16,13 +16,8 @@ from protocol import messages as wire
 from protocol.constants import KillFlag, MessageType
 from protocol.errno import Errno
 from protocol.wire import Bits
+from tests.support.scheduling.crontabs_helpers import SCRON_ENABLED, UPDATE_CRONTAB, crontab_request
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite
-
-SCRON_ENABLED, UPDATE_CRONTAB = "ScronParameters=enable", MessageType.REQUEST_UPDATE_CRONTAB
-
-
-def crontab_request(text, owner=ALICE):
-    return wire.CrontabUpdateRequest(text, wire.JobDescriptionList([*parse_crontab(text, "/tmp")]), owner, owner)
 
 
 @pytest.mark.parametrize(

@@ -17,11 +17,8 @@ from flurm.sched.plan import plan
 from protocol import messages as wire
 from protocol.constants import MessageType
 from tests.support.bridge.request_helpers import make_job_description
+from tests.support.scheduling.reservations_helpers import list_reservations
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, load_config, make_spec
-
-
-def list_reservations(site, uid):
-    return site.send_rpc(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest(), uid)[1].reservation_array
 
 
 @pytest.mark.keys("ResvOverRun", "ResvProlog", "ResvEpilog", "PartitionName.ReqResv")

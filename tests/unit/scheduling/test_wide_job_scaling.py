@@ -4,8 +4,8 @@ import pytest
 
 from flurm.core.jobs.targets import parse_array
 from flurm.core.select.exponential_search import first_sufficient
+from tests.support.core.many_jobs_helpers import count_calls
 from tests.support.scheduling.site import SchedulingSite
-from tests.unit.core.test_many_jobs import count_calls
 
 URGENT_PARTITION = "PartitionName=urgent Nodes=ALL PriorityTier=2"
 

@@ -19,10 +19,9 @@ import pytest
 from flurm.cli.main import main as flurm
 from flurm.core import commands as c
 from flurm.core import snapshot
-from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster, JoinToken
 from flurm.core.restore import prepare_restored_state
-from flurm.raft.records import Entry, EntryKind, HardState
+from flurm.raft.records import HardState
 from flurm.storage import backup, install_state
 from flurm.storage.blobs import BlobStore
 from flurm.storage.errors import StateDirLockedError, StorageError
@@ -32,8 +31,7 @@ from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state
 from tests.support.core.world import World, spec_and_script
-
-SCRIPTS = [b"#!/bin/sh\necho %d\n" % number for number in range(5)] + [b"#" * 200_000]
+from tests.support.storage.backup_helpers import SCRIPTS, write_state_directory
 
 
 @pytest.fixture
@@ -43,22 +41,6 @@ def world():
     for script in SCRIPTS:
         world.submit(hold=True, digest=hashlib.sha256(script).hexdigest())
     return world
-
-
-def write_state_directory(directory, world, snapshot_at=None):
-    """Write the state directory of a controller that applied `world`'s commands in term 3."""
-    store = Store(directory)
-    store.blobs.put_many(SCRIPTS)
-    log = [Entry(index, 3, EntryKind.COMMAND, c.encode(command)) for index, command in enumerate(world.log, 1)]
-    store.segments.append(log)
-    if snapshot_at is not None:
-        snapshot_state = Cluster()
-        for command in world.log[:snapshot_at]:
-            snapshot_state = apply(snapshot_state, command).cluster
-        store.snapshots.write(snapshot_at, 3, [snapshot.dump(snapshot_state)])
-    store.hard_state.save(HardState(5, "a"))
-    store.close()
-    return directory
 
 
 @pytest.fixture

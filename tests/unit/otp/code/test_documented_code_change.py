@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from flurm.otp import debug
-from tests.unit.otp.code.test_upgrade import UpgradableApp
+from tests.support.otp.upgrade_helpers import UpgradableApp
 
 PAGE = Path(__file__).parents[4] / "docs/administration/upgrading.md"
 

@@ -3,41 +3,16 @@
 from __future__ import annotations
 
 import importlib
-import itertools
-import sys
-import textwrap
 import threading
-from pathlib import Path
 
 import pytest
 
-from flurm.otp import Behaviour, Child, Downgrade, Supervisor, System, debug, upgrade
-from flurm.otp.code import CodeError, Loader
+from flurm.otp import Child, Downgrade, debug, upgrade
+from flurm.otp.code import CodeError
 from flurm.otp.release import Instruction, Relup, build_release, diff_modules, format_relup, read_release
-from flurm.otp.upgrade import UpgradeError, Upgrader
+from flurm.otp.upgrade import UpgradeError
+from tests.support.otp.upgrade_helpers import COUNTER, UpgradableApp
 
-COUNTER = '''
-"""Counts."""
-import msgspec
-from flurm.otp import GenServer, NoReply, Ok, Reply
-
-class State(msgspec.Struct):
-    count: int = 0
-
-class Counter(GenServer):
-    vsn = 1
-
-    def init(self, args):
-        return Ok(State())
-
-    def handle_call(self, request, sender, state):
-        if request == "count":
-            return Reply(state.count, state)
-        if callable(request):
-            request()
-        state.count += 1
-        return Reply(state.count, state)
-'''
 COUNTER_2 = '''
 """Counts, and knows by how much."""
 import msgspec
@@ -89,7 +64,6 @@ DOOR_2 = (
         return state, data // 100 if not isinstance(old_vsn, int) else data * 100
 """
 )
-HELPER = "def greet(): return 'hello'\n"
 KITCHEN = """
 from flurm.otp import Environment, GenServer, Ok, Reply
 
@@ -103,49 +77,6 @@ class Cook(GenServer[Kitchen]):
     def handle_call(self, request, sender, state):
         return Reply(self.system.env.dish, state)
 """
-_package_ids = itertools.count()
-
-
-class UpgradableApp:
-    """A temporary package with a counter actor, a system that runs two counters, and an upgrader."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory, self.name = directory, f"upgraded_{next(_package_ids)}"
-        self.installed = directory / "installed"
-        self.write(self.installed, counter=COUNTER, helper=HELPER)
-        sys.path.insert(0, str(self.installed))
-        self.counter = importlib.import_module(f"{self.name}.counter")
-        self.helper = importlib.import_module(f"{self.name}.helper")
-        self.system = System()
-        children = tuple(Child(child_id, f"{self.name}.counter:Counter") for child_id in ("a", "b"))
-        self.system.start(Supervisor(children=children), name="sup")
-        self.accept = lambda: None
-        loader = Loader((self.name,), lambda cls: issubclass(cls, Behaviour))
-        self.upgrader = Upgrader(self.system, loader, "1", accept=lambda: self.accept())
-
-    def write(self, directory: Path, **modules: str) -> None:
-        """Write the package with the given module sources under `directory`."""
-        package = directory / self.name
-        package.mkdir(parents=True, exist_ok=True)
-        (package / "__init__.py").write_text("")
-        for name, source in modules.items():
-            (package / f"{name}.py").write_text(textwrap.dedent(source))
-
-    def release(self, version: str, **modules: str) -> Path:
-        """Write a release that adds or overrides `modules`, and return its directory."""
-        release_dir = self.directory / version
-        self.write(release_dir, **{"counter": COUNTER, "helper": HELPER, **modules})
-        build_release(release_dir, "test", version, (self.name,))
-        return release_dir
-
-    def call(self, name: str, request: object = "add") -> object:
-        return self.system.call(name, request)
-
-    def close(self) -> None:
-        self.system.stop()
-        sys.path.remove(str(self.installed))
-        for module_name in [module_name for module_name in sys.modules if module_name.partition(".")[0] == self.name]:
-            del sys.modules[module_name]
 
 
 @pytest.fixture

@@ -1,0 +1,18 @@
+"""Helpers that `integration/deploy/test_kubernetes.py` shares with other test modules."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.deploy import images
+from tests.thorough import thorough_only
+
+pytestmark = [
+    thorough_only,
+    pytest.mark.skipif(images.skip_reason() is not None, reason=images.skip_reason() or ""),
+    pytest.mark.timeout(1800),
+]
+
+OLDEST_KUBERNETES = "1.31"
+SECRETS = {"cluster-key": "cluster", "controller-keys": "controllers", "database-key": "database"}
+"""The flurm-keys directory from which each secret is created."""
