@@ -1,5 +1,5 @@
-/* Load over the public libslurm API: the same client for whatever answers the Slurm protocol at the controller that
- * $SLURM_CONF names. bench/load.py compiles and runs it:
+/* Load generator that uses the public libslurm API, so the same client measures Slurm and FLURM. It connects to the
+ * controller in $SLURM_CONF. bench/load.py compiles and runs it:
  *
  *   load ping COUNT THREADS           controller pings
  *   load submit COUNT THREADS         batch jobs, held: they are never scheduled
@@ -7,7 +7,7 @@
  *   load jobs COUNT                   all job records, COUNT times
  *   load cancel FIRST COUNT THREADS   cancel jobs by id
  *
- * Prints one line of JSON; errors go to stderr, exit status 1 when there was one. */
+ * Prints one line of JSON. Errors go to stderr and make the exit status 1. */
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
@@ -19,7 +19,7 @@
 #include "submit.h"
 
 #define MAX_THREADS 256
-#define SHOWN_ERRORS 3
+#define MAX_ERRORS_SHOWN 3
 #define POLL_NS 20000000L
 #define END_TIMEOUT_S 600.0
 
@@ -29,7 +29,7 @@ static atomic_int next_index, errors;
 static atomic_uint records, last_job;
 static int count, first_job;
 static request_fn request;
-static double *took_ms;
+static double *latency_ms;
 
 static double now_s(void)
 {
@@ -55,12 +55,12 @@ static int do_cancel(int index) { return slurm_kill_job(first_job + index, SIGKI
 static int do_jobs(int index)
 {
 	(void) index;
-	job_info_msg_t *all = NULL;
-	int failed = slurm_load_jobs(0, &all, SHOW_ALL | SHOW_DETAIL);
+	job_info_msg_t *response = NULL;
+	int failed = slurm_load_jobs(0, &response, SHOW_ALL | SHOW_DETAIL);
 	if (!failed)
-		records = all->record_count;
-	if (all)
-		slurm_free_job_info_msg(all);
+		records = response->record_count;
+	if (response)
+		slurm_free_job_info_msg(response);
 	return failed;
 }
 
@@ -69,8 +69,8 @@ static void *worker(void *unused)
 	for (int index; (index = next_index++) < count;) {
 		double start_s = now_s();
 		int failed = request(index);
-		took_ms[index] = (now_s() - start_s) * 1e3;
-		if (failed && errors++ < SHOWN_ERRORS)
+		latency_ms[index] = (now_s() - start_s) * 1e3;
+		if (failed && errors++ < MAX_ERRORS_SHOWN)
 			fprintf(stderr, "%s\n", slurm_strerror(slurm_get_errno()));
 	}
 	return unused;
@@ -92,44 +92,44 @@ static int has_ended(const job_info_t *job)
 	return (job->job_state & JOB_STATE_BASE) >= JOB_COMPLETE && !(job->job_state & JOB_COMPLETING);
 }
 
-/* Counts the jobs that are still to end: of all, or of the one that was submitted last. -1 where nobody could tell. */
-static int count_unended(int of_all)
+/* Count unfinished jobs, among all jobs or only the last one submitted. Return -1 if the query fails. */
+static int count_unfinished(int all_jobs)
 {
-	job_info_msg_t *found = NULL;
-	if (of_all ? slurm_load_jobs(0, &found, SHOW_ALL) : slurm_load_job(&found, last_job, SHOW_ALL)) {
+	job_info_msg_t *response = NULL;
+	if (all_jobs ? slurm_load_jobs(0, &response, SHOW_ALL) : slurm_load_job(&response, last_job, SHOW_ALL)) {
 		errors++;
 		fprintf(stderr, "%s\n", slurm_strerror(slurm_get_errno()));
 		return -1;
 	}
-	int unended = 0;
-	for (uint32_t i = 0; i < found->record_count; i++)
-		unended += !has_ended(&found->job_array[i]);
-	records = found->record_count;
-	slurm_free_job_info_msg(found);
-	return unended;
+	int unfinished = 0;
+	for (uint32_t i = 0; i < response->record_count; i++)
+		unfinished += !has_ended(&response->job_array[i]);
+	records = response->record_count;
+	slurm_free_job_info_msg(response);
+	return unfinished;
 }
 
-/* Waits until no job is left to run. Asks for the last one alone until it has ended: that costs the controller little. */
-static void await_end(void)
+/* Wait until all jobs have ended. Poll only the last job until it ends, which is cheap for the controller. */
+static void wait_for_jobs(void)
 {
-	double give_up_s = now_s() + END_TIMEOUT_S;
+	double deadline_s = now_s() + END_TIMEOUT_S;
 	struct timespec pause = {0, POLL_NS};
-	int of_all = 0, unended;
-	while ((unended = count_unended(of_all)) > 0 || !of_all) {
-		if (unended < 0)
+	int all_jobs = 0, unfinished;
+	while ((unfinished = count_unfinished(all_jobs)) > 0 || !all_jobs) {
+		if (unfinished < 0)
 			return;
-		if (now_s() > give_up_s) {
+		if (now_s() > deadline_s) {
 			errors++;
 			fprintf(stderr, "jobs were still to end after %.0f s\n", END_TIMEOUT_S);
 			return;
 		}
-		of_all |= !unended;
-		if (unended)
+		all_jobs |= !unfinished;
+		if (unfinished)
 			nanosleep(&pause, NULL);
 	}
 }
 
-static int by_size(const void *a, const void *b)
+static int compare_doubles(const void *a, const void *b)
 {
 	double x = *(const double *) a, y = *(const double *) b;
 	return (x > y) - (x < y);
@@ -139,9 +139,9 @@ static void print_result(const char *verb, int threads, double seconds, double l
 {
 	printf("{\"verb\": \"%s\", \"count\": %d, \"threads\": %d, \"errors\": %d, \"records\": %u, \"seconds\": %.6f, "
 	       "\"last_end_s\": %.6f, ", verb, count, threads, (int) errors, (unsigned) records, seconds, last_end_s);
-	printf("\"first_ms\": %.3f, ", took_ms[0]);
-	qsort(took_ms, count, sizeof(double), by_size);
-	printf("\"p50_ms\": %.3f, \"p99_ms\": %.3f}\n", took_ms[count / 2], took_ms[(int) (count * 0.99)]);
+	printf("\"first_ms\": %.3f, ", latency_ms[0]);
+	qsort(latency_ms, count, sizeof(double), compare_doubles);
+	printf("\"p50_ms\": %.3f, \"p99_ms\": %.3f}\n", latency_ms[count / 2], latency_ms[(int) (count * 0.99)]);
 }
 
 int main(int argc, char **argv)
@@ -161,12 +161,12 @@ int main(int argc, char **argv)
 		fprintf(stderr, "usage: load ping|submit|short|jobs|cancel [FIRST] COUNT [THREADS]\n");
 		return 2;
 	}
-	took_ms = calloc(count, sizeof(double));
+	latency_ms = calloc(count, sizeof(double));
 	slurm_init(NULL);
 	double start_s = now_s();
 	double seconds = run(threads);
 	if (request == do_short && !errors)
-		await_end();
+		wait_for_jobs();
 	print_result(argv[1], threads, seconds, now_s() - start_s);
 	return errors != 0;
 }

@@ -1,15 +1,15 @@
-/* One small batch job over the public libslurm API, for the load generator and for the tests that kill controllers. */
+/* Batch job submission through the public libslurm API, shared by the load generator and the failover tests. */
 #include <stdint.h>
 #include <unistd.h>
 #include <slurm/slurm.h>
 #include <slurm/slurm_errno.h>
 
-/* Submits `/bin/true`, held where asked for. Returns the job's id, or 0 with errno set. */
+/* Submit a job that runs `true`, optionally held. Return the job ID, or 0 with errno set. */
 static uint32_t submit_job(char *name, int held)
 {
 	char *environment[] = {"PATH=/usr/bin:/bin", NULL};
 	job_desc_msg_t job;
-	submit_response_msg_t *answer = NULL;
+	submit_response_msg_t *response = NULL;
 	uint32_t id = 0;
 	slurm_init_job_desc_msg(&job);
 	job.name = name;
@@ -24,9 +24,9 @@ static uint32_t submit_job(char *name, int held)
 	job.time_limit = 5;
 	if (held)
 		job.priority = 0;
-	if (slurm_submit_batch_job(&job, &answer) == SLURM_SUCCESS && answer)
-		id = answer->job_id;
-	if (answer)
-		slurm_free_submit_response_response_msg(answer);
+	if (slurm_submit_batch_job(&job, &response) == SLURM_SUCCESS && response)
+		id = response->job_id;
+	if (response)
+		slurm_free_submit_response_response_msg(response);
 	return id;
 }

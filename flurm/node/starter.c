@@ -1,8 +1,9 @@
-/* The starter: takes a plain batch script from root's step manager to its first line, without a copy of that Python.
+/* Launches a simple batch script for stepd, which runs as root, without forking the Python process.
  *
- * It decides nothing and explains nothing. `starter.py` gives it words, each ended by a zero byte, as its input, and
- * they are used up in the order of `main`. It tells its manager what a task tells (`task.py`), on file 3. At whatever
- * goes wrong it declines, having done nothing that cannot be done again, and the task is started in Python.
+ * This program makes no decisions and prints no diagnostics. Its stdin holds NUL-terminated arguments, which it
+ * consumes in the order that `main` shows. On file descriptor 3 it sends stepd the same messages as a task launched
+ * from Python. On any failure it asks stepd to launch the task from Python instead; everything that it has done by
+ * then is safe to repeat.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -22,94 +23,95 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum { MANAGER = 3, FIRST_OF_LIBC = 32 };
+enum { STEPD_FD = 3, FIRST_LIBC_SIGNAL = 32 };
 
-static char *next, *end;
+static char *cursor, *input_end;
 
-/* Stays until the manager has heard it, to whom the end of this process would be the end of the job. */
-static _Noreturn void decline(void)
+/* Ask stepd to launch the task from Python, then exit. Wait until stepd has received the request, because it would
+ * otherwise treat the exit as the end of the job. */
+static _Noreturn void fall_back(void)
 {
-    static const char said[] = "{\"declines\": true}";
-    char heard[16];
-    if (send(MANAGER, said, sizeof said - 1, MSG_NOSIGNAL) > 0)
-        while (read(MANAGER, heard, sizeof heard) > 0) {}
+    static const char message[] = "{\"declines\": true}";
+    char discarded[16];
+    if (send(STEPD_FD, message, sizeof message - 1, MSG_NOSIGNAL) > 0)
+        while (read(STEPD_FD, discarded, sizeof discarded) > 0) {}
     _exit(1);
 }
 
-static void must(int holds)
+static void require(int condition)
 {
-    if (!holds)
-        decline();
+    if (!condition)
+        fall_back();
 }
 
-static void take_words(void)
+static void read_input(void)
 {
     struct stat input;
-    must(fstat(0, &input) == 0 && input.st_size > 0);
-    next = malloc(input.st_size);
-    must(next != NULL && pread(0, next, input.st_size, 0) == input.st_size);
-    end = next + input.st_size;
-    must(end[-1] == 0);
+    require(fstat(0, &input) == 0 && input.st_size > 0);
+    cursor = malloc(input.st_size);
+    require(cursor != NULL && pread(0, cursor, input.st_size, 0) == input.st_size);
+    input_end = cursor + input.st_size;
+    require(input_end[-1] == 0);
 }
 
-static char *word(void)
+static char *next_string(void)
 {
-    must(next < end);
-    char *found = next;
-    next += strlen(found) + 1;
-    return found;
+    require(cursor < input_end);
+    char *arg = cursor;
+    cursor += strlen(arg) + 1;
+    return arg;
 }
 
-/* -1 is all ones, as RLIM_INFINITY is. */
-static unsigned long long number(void) { return strtoull(word(), NULL, 10); }
+/* Read a decimal argument. "-1" yields all ones, which equals RLIM_INFINITY. */
+static unsigned long long next_number(void) { return strtoull(next_string(), NULL, 10); }
 
-/* A count and so many words; `first` stands before them unless it is NULL, and NULL behind. */
-static char **words(char *first)
+/* Read a count and that many strings into a NULL-terminated array. Prepend `first` unless it is NULL. */
+static char **next_list(char *first)
 {
-    size_t count = number();
-    char **found = calloc(count + 2, sizeof *found), **place = found;
-    must(found != NULL);
+    size_t count = next_number();
+    char **list = calloc(count + 2, sizeof *list), **slot = list;
+    require(list != NULL);
     if (first)
-        *place++ = first;
+        *slot++ = first;
     while (count--)
-        *place++ = word();
-    return found;
+        *slot++ = next_string();
+    return list;
 }
 
-/* Output and error output are /dev/null from the beginning. */
-static void let_go(void)
+/* Close inherited descriptors, redirect stdin and reset signals. stdout and stderr are already /dev/null. */
+static void reset_inherited_state(void)
 {
-    for (int handle = number(); handle > MANAGER; handle--)
-        close(handle);
-    must(dup2(1, 0) == 0 && fcntl(MANAGER, F_SETFD, FD_CLOEXEC) == 0);
-    /* posix_spawn leaves libc's own signals ignored, and sigaction will not touch them. */
-    static const long usual[8];
-    for (int signum = FIRST_OF_LIBC; signum < SIGRTMIN; signum++)
-        syscall(SYS_rt_sigaction, signum, usual, NULL, (NSIG - 1) / 8);
+    for (int fd = next_number(); fd > STEPD_FD; fd--)
+        close(fd);
+    require(dup2(1, 0) == 0 && fcntl(STEPD_FD, F_SETFD, FD_CLOEXEC) == 0);
+    /* posix_spawn leaves libc's internal signals ignored, and sigaction refuses to change them. */
+    static const long default_action[8];
+    for (int signum = FIRST_LIBC_SIGNAL; signum < SIGRTMIN; signum++)
+        syscall(SYS_rt_sigaction, signum, default_action, NULL, (NSIG - 1) / 8);
 }
 
 static int write_zero(const char *path)
 {
-    int file = open(path, O_WRONLY);
-    if (file < 0)
+    int fd = open(path, O_WRONLY);
+    if (fd < 0)
         return 0;
-    int is_written = write(file, "0", 1) == 1;
-    close(file);
+    int is_written = write(fd, "0", 1) == 1;
+    close(fd);
     return is_written;
 }
 
 static void bind_cpus(void)
 {
-    cpu_set_t usable, wanted;
-    CPU_ZERO(&wanted);
-    for (size_t count = number(); count; count--) {
-        size_t cpu = number();
-        must(cpu < CPU_SETSIZE);
-        CPU_SET(cpu, &wanted);
+    cpu_set_t usable, requested;
+    CPU_ZERO(&requested);
+    for (size_t count = next_number(); count; count--) {
+        size_t cpu = next_number();
+        require(cpu < CPU_SETSIZE);
+        CPU_SET(cpu, &requested);
     }
-    must(sched_getaffinity(0, sizeof usable, &usable) == 0);
-    CPU_AND(&usable, &usable, &wanted);
-    must(!CPU_COUNT(&usable) || sched_setaffinity(0, sizeof usable, &usable) == 0);
+    require(sched_getaffinity(0, sizeof usable, &usable) == 0);
+    CPU_AND(&usable, &usable, &requested);
+    require(!CPU_COUNT(&usable) || sched_setaffinity(0, sizeof usable, &usable) == 0);
 }
 
 static void enter_job(void)
@@ -117,83 +119,84 @@ static void enter_job(void)
     write_zero("/proc/self/oom_score_adj");
     if (getuid() == 0)
         syscall(SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, NULL);
-    const char *members = word();
-    must(!*members || write_zero(members));
+    const char *cgroup_procs = next_string();
+    require(!*cgroup_procs || write_zero(cgroup_procs));
     bind_cpus();
-    for (size_t count = number(); count; count--) {
-        int kind = number();
+    for (size_t count = next_number(); count; count--) {
+        int resource = next_number();
         struct rlimit limit;
-        limit.rlim_cur = number();
-        limit.rlim_max = number();
-        setrlimit(kind, &limit);
+        limit.rlim_cur = next_number();
+        limit.rlim_max = next_number();
+        setrlimit(resource, &limit);
     }
 }
 
 static void become_user(void)
 {
     static gid_t gids[1 << 16];
-    size_t count = number();
-    must(count <= sizeof gids / sizeof *gids);
-    for (size_t each = 0; each < count; each++)
-        gids[each] = number();
-    gid_t gid = number();
-    uid_t uid = number();
+    size_t count = next_number();
+    require(count <= sizeof gids / sizeof *gids);
+    for (size_t i = 0; i < count; i++)
+        gids[i] = next_number();
+    gid_t gid = next_number();
+    uid_t uid = next_number();
     if (getuid() == 0)
-        must(setgroups(count, gids) == 0 && setgid(gid) == 0 && setuid(uid) == 0);
-    must(prctl(PR_SET_DUMPABLE, 0, 0, 0, 0) == 0);
-    umask(number());
+        require(setgroups(count, gids) == 0 && setgid(gid) == 0 && setuid(uid) == 0);
+    require(prctl(PR_SET_DUMPABLE, 0, 0, 0, 0) == 0);
+    umask(next_number());
 }
 
-/* Whoever is at the other end of a pipe or a line would notice that it is opened twice. */
-static int opened(const char *path, int flags)
+/* Open a regular file or /dev/null. Anything else is left to Python, because the peer of a FIFO or a terminal would
+ * notice a second open after a later fallback. */
+static int open_stdio_file(const char *path, int flags)
 {
-    struct stat found;
-    must(strcmp(path, "/dev/null") == 0 || stat(path, &found) < 0 || S_ISREG(found.st_mode));
-    int file = open(path, flags | O_CLOEXEC | O_NOCTTY, 0666);
-    must(file >= 0);
-    return file;
+    struct stat status;
+    require(strcmp(path, "/dev/null") == 0 || stat(path, &status) < 0 || S_ISREG(status.st_mode));
+    int fd = open(path, flags | O_CLOEXEC | O_NOCTTY, 0666);
+    require(fd >= 0);
+    return fd;
 }
 
 static void open_files(void)
 {
-    must(chdir(word()) == 0);
-    int writing = number();
-    int input = opened(word(), O_RDONLY);
-    const char *output_path = word(), *errors_path = word();
-    int output = opened(output_path, writing);
-    int errors = strcmp(errors_path, output_path) ? opened(errors_path, writing) : output;
-    must(dup2(input, 0) == 0 && dup2(output, 1) == 1 && dup2(errors, 2) == 2);
-    const char *tmpdir = word();
-    struct stat found;
-    must(mkdir(tmpdir, 0700) == 0 ||
-         (stat(tmpdir, &found) == 0 && S_ISDIR(found.st_mode) && access(tmpdir, W_OK | X_OK) == 0));
+    require(chdir(next_string()) == 0);
+    int write_flags = next_number();
+    int input = open_stdio_file(next_string(), O_RDONLY);
+    const char *output_path = next_string(), *errors_path = next_string();
+    int output = open_stdio_file(output_path, write_flags);
+    int errors = strcmp(errors_path, output_path) ? open_stdio_file(errors_path, write_flags) : output;
+    require(dup2(input, 0) == 0 && dup2(output, 1) == 1 && dup2(errors, 2) == 2);
+    const char *tmpdir = next_string();
+    struct stat status;
+    require(mkdir(tmpdir, 0700) == 0 ||
+         (stat(tmpdir, &status) == 0 && S_ISDIR(status.st_mode) && access(tmpdir, W_OK | X_OK) == 0));
 }
 
-/* With an open file, unless that is -1. */
-static void tell(char *text, int handle)
+/* Send a message to stepd, passing `fd` with it unless that is -1. */
+static void send_to_stepd(char *text, int fd)
 {
     union {
         struct cmsghdr head;
-        char room[CMSG_SPACE(sizeof handle)];
-    } rights = {.head = {.cmsg_len = CMSG_LEN(sizeof handle), .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS}};
+        char buffer[CMSG_SPACE(sizeof fd)];
+    } rights = {.head = {.cmsg_len = CMSG_LEN(sizeof fd), .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS}};
     struct iovec body = {text, strlen(text)};
     struct msghdr message = {.msg_iov = &body, .msg_iovlen = 1};
-    if (handle >= 0) {
-        memcpy(CMSG_DATA(&rights.head), &handle, sizeof handle);
+    if (fd >= 0) {
+        memcpy(CMSG_DATA(&rights.head), &fd, sizeof fd);
         message.msg_control = &rights;
         message.msg_controllen = sizeof rights;
     }
-    must(sendmsg(MANAGER, &message, MSG_NOSIGNAL) > 0);
+    require(sendmsg(STEPD_FD, &message, MSG_NOSIGNAL) > 0);
 }
 
-/* Formats the same list as `output_file.describe`. */
-static void describe(int file, char *text, size_t size)
+/* Format a file's size and identity as JSON. The list must match the one that a task launched from Python reports. */
+static void describe_file(int fd, char *text, size_t size)
 {
     struct stat status;
     unsigned generation[2] = {0};
-    must(fstat(file, &status) == 0);
+    require(fstat(fd, &status) == 0);
     if (S_ISREG(status.st_mode))
-        ioctl(file, FS_IOC_GETVERSION, generation);
+        ioctl(fd, FS_IOC_GETVERSION, generation);
     snprintf(text, size, "[%lld, %llu, %u, %u, %u]", (long long)status.st_size, (unsigned long long)status.st_ino,
              generation[0], (unsigned)status.st_uid, (unsigned)status.st_mode);
 }
@@ -201,28 +204,28 @@ static void describe(int file, char *text, size_t size)
 static void report_output_files(void)
 {
     char output[96], errors[96], message[256];
-    describe(1, output, sizeof output);
-    describe(2, errors, sizeof errors);
+    describe_file(1, output, sizeof output);
+    describe_file(2, errors, sizeof errors);
     snprintf(message, sizeof message, "{\"output_files\": {\"stdout\": %s, \"stderr\": %s}}", output, errors);
-    tell(message, -1);
+    send_to_stepd(message, -1);
 }
 
 int main(void)
 {
-    char own_pid[32], go[16];
-    take_words();
-    must(strcmp(word(), SOURCES) == 0); /* the digest of this file, given by `build.py` */
-    snprintf(own_pid, sizeof own_pid, "SLURM_TASK_PID=%d", (int)getpid());
-    char **argv = words(NULL), **environment = words(own_pid);
-    let_go();
+    char pid_variable[32], go_ahead[16];
+    read_input();
+    require(strcmp(next_string(), SOURCES) == 0); /* the digest of this file, defined by `build.py` */
+    snprintf(pid_variable, sizeof pid_variable, "SLURM_TASK_PID=%d", (int)getpid());
+    char **argv = next_list(NULL), **environment = next_list(pid_variable);
+    reset_inherited_state();
     enter_job();
     become_user();
-    if (read(MANAGER, go, sizeof go) <= 0) /* the spool knows of this process by then */
+    if (read(STEPD_FD, go_ahead, sizeof go_ahead) <= 0) /* wait until stepd has spooled this PID */
         return 1;
     open_files();
     report_output_files();
-    tell(word(), 2);
-    tell(word(), -1);
+    send_to_stepd(next_string(), 2);
+    send_to_stepd(next_string(), -1);
     execve(argv[0], argv, environment);
-    decline();
+    fall_back();
 }

@@ -22,7 +22,7 @@ from flurm.portable.sockets import message_pair
 __all__ = ["PROGRAM", "SOURCES", "is_available", "spawn"]
 
 PROGRAM = str(Path(__file__).with_name("_starter"))
-SOURCES = "344c651d3d867d72"
+SOURCES = "706a8573ef8b3a47"
 """The digest of the matching C source, updated by `make native`.
 
 A binary built from other source declines every task.

@@ -58,4 +58,4 @@ def _libcrypto_candidates() -> list[str]:
     return paths + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])
 
 
-core, _status = _load(sources="7b8b9716869717d4")
+core, _status = _load(sources="71c49a80cc17728c")

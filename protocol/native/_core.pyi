@@ -1,4 +1,8 @@
-"""What the C beside this file offers. None always means "declined": Python does that work, and raises what is due."""
+"""Interface of the C extension.
+
+A result of None means that the extension did not handle the input. The caller then falls back to the Python
+implementation, which raises the appropriate exception if the input is invalid.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -6,7 +10,7 @@ from typing import Any
 SOURCES: str
 
 class Program:
-    """The table of a record in one version (`protocol.native_compiler`). Raises ValueError for steps that make no sense."""
+    """The compiled codec of one record type in one protocol version. Raises ValueError if the steps are invalid."""
 
     def __new__(
         cls,
@@ -17,27 +21,33 @@ class Program:
         /,
     ) -> Program: ...
     def unpack(self, data: bytes, offset: int, /) -> tuple[Any, int] | None:
-        """The record at `offset`, and the offset behind it."""
+        """Decode the record at `offset`, and return it with the offset of the next byte."""
 
     def pack(self, record: Any, /) -> bytes | None:
-        """The record's bytes."""
+        """Encode a record."""
 
 def is_plain(record: object, records: type, /) -> bool:
-    """Whether every text in it, its lists and its `records` is ASCII without a zero; False too where they are many."""
+    """Return whether all strings in a record are ASCII without NUL bytes.
+
+    Descends into lists and instances of `records`. Also returns False if the record is too large or deep to check.
+    """
 
 def k12(msg_type: int, body: bytes, /) -> bytes | None:
-    """The digest of a body."""
+    """Return the KangarooTwelve digest of a message body."""
 
 def use_libcrypto(library: bytes, /) -> bool:
-    """Take libcrypto from this library or one that it needs, unless there is one already; whether there is one now."""
+    """Load libcrypto from `library` or its dependencies, unless already loaded. Return whether it is available."""
 
 def munge_open(cipher_key: bytes, mac_key: bytes, text: str | None, /) -> tuple[Any, ...] | None:
-    """The fields of the `Credential`, where it is genuine."""
+    """Decrypt and authenticate a MUNGE credential, and return its fields."""
 
 def munge_serial(text: str | None, /) -> str | None:
-    """As `munge.serial_of`."""
+    """Return a credential's identifier (the first 16 bytes of its MAC, in base64) without authenticating it."""
 
 def munge_seal(
-    cipher_key: bytes, mac_key: bytes, payload: bytes, addr: bytes, noise: bytes | None, /, *numbers: int
+    cipher_key: bytes, mac_key: bytes, payload: bytes, addr: bytes, iv_and_salt: bytes | None, /, *numbers: int
 ) -> str | None:
-    """A credential. `noise` is IV and salt, None for fresh ones; the numbers are time, ttl, uid, gid, restrictions."""
+    """Create a MUNGE credential.
+
+    If `iv_and_salt` is None, both are random. `numbers` are the time, TTL, UID, GID and the two restrictions.
+    """

@@ -1,8 +1,9 @@
-/* What the files of the native core share. `_core.pyi` says what Python sees of them.
+/* Shared declarations of the C extension. `_core.pyi` describes its Python interface.
  *
- * One rule holds everywhere: the core does what is plainly in order and declines the rest, by giving None. It has no
- * error of its own to tell; Python then does the same work and finds the words. Inside, NULL or false means "declined",
- * with or without an exception set, and `declined` at the border sorts that out.
+ * The extension handles only ordinary, valid input. For anything else it returns None instead of raising an error;
+ * the pure Python implementation then repeats the work and raises the appropriate exception. Internal functions
+ * signal this with NULL or false, with or without an exception set, and the entry points convert that with
+ * `fall_back`.
  */
 #ifndef FLURM_CORE_H
 #define FLURM_CORE_H
@@ -23,8 +24,9 @@ FUNCTION(k12);
 FUNCTION(is_plain);
 extern PyTypeObject ProgramType;
 
-/* None, for Python to try; what is no Exception, such as KeyboardInterrupt, goes on. */
-static inline PyObject *declined(void)
+/* Return None so that the caller falls back to Python. Exceptions outside the Exception hierarchy, such as
+ * KeyboardInterrupt, propagate. */
+static inline PyObject *fall_back(void)
 {
     if (PyErr_Occurred() && !PyErr_ExceptionMatches(PyExc_Exception))
         return NULL;
@@ -32,7 +34,7 @@ static inline PyObject *declined(void)
     Py_RETURN_NONE;
 }
 
-static inline uint64_t load_big(const uint8_t *from, size_t width)
+static inline uint64_t load_be(const uint8_t *from, size_t width)
 {
     uint64_t number = 0;
     for (size_t i = 0; i < width; i++)
@@ -40,27 +42,27 @@ static inline uint64_t load_big(const uint8_t *from, size_t width)
     return number;
 }
 
-static inline void store_big(uint8_t *to, size_t width, uint64_t number)
+static inline void store_be(uint8_t *to, size_t width, uint64_t number)
 {
     for (size_t i = 0; i < width; i++)
         to[i] = (uint8_t)(number >> 8 * (width - 1 - i));
 }
 
-/* Whether `value` is an integer that fits into `width` bytes without a sign. */
+/* Convert `value` to an unsigned integer of `width` bytes. Return false if it is not an int or is out of range. */
 static inline bool as_unsigned(PyObject *value, size_t width, uint64_t *number)
 {
     if (!PyLong_Check(value))
         return false;
-    unsigned long found = PyLong_AsUnsignedLong(value);
-    if (found == (unsigned long)-1 && PyErr_Occurred())
+    unsigned long converted = PyLong_AsUnsignedLong(value);
+    if (converted == (unsigned long)-1 && PyErr_Occurred())
         return false;
-    *number = found;
+    *number = converted;
     return width == 8 || *number >> 8 * width == 0;
 }
 
-/* Bytes that somebody else owns. */
+/* A borrowed range of bytes. */
 typedef struct {
-    const uint8_t *at;
+    const uint8_t *ptr;
     size_t size;
 } Span;
 
@@ -80,23 +82,23 @@ static inline bool as_ascii(PyObject *value, Span *span)
     return true;
 }
 
-/* The next `size` bytes, cut off the span; NULL where it has fewer. All input is read through this. */
+/* Consume and return the next `size` bytes, or NULL if fewer remain. All input is read through this bounds check. */
 static inline const uint8_t *take(Span *span, uint64_t size)
 {
     if (size > span->size)
         return NULL;
-    const uint8_t *taken = span->at;
-    span->at += size;
+    const uint8_t *start = span->ptr;
+    span->ptr += size;
     span->size -= size;
-    return taken;
+    return start;
 }
 
 static inline bool take_number(Span *span, size_t width, uint64_t *number)
 {
-    const uint8_t *taken = take(span, width);
-    if (taken)
-        *number = load_big(taken, width);
-    return taken != NULL;
+    const uint8_t *start = take(span, width);
+    if (start)
+        *number = load_be(start, width);
+    return start != NULL;
 }
 
 #endif

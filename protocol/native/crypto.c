@@ -1,7 +1,8 @@
-/* libcrypto, found while the program runs: building needs no header of OpenSSL's, and a wheel carries no copy of it.
+/* Run-time binding to libcrypto, so that the build needs no OpenSSL headers and the wheel does not bundle it.
  *
- * Only functions are used whose arguments are opaque and the same from OpenSSL 1.1 on. There is one context of each
- * kind, since making one costs more than a credential; the interpreter's lock, never released here, guards them.
+ * Only functions with opaque arguments that are stable since OpenSSL 1.1 are used. One digest context and one cipher
+ * context are reused, because creating a context costs more than processing a credential. The GIL, which this file
+ * never releases, protects them.
  */
 #include "crypto.h"
 
@@ -18,22 +19,22 @@ static struct {
     int (*EVP_CipherInit_ex)(void *context, const void *kind, void *engine, const uint8_t *key, const uint8_t *iv, int);
     int (*EVP_CIPHER_CTX_set_padding)(void *context, int padded);
     int (*EVP_CipherUpdate)(void *context, uint8_t *out, int *written, const uint8_t *in, int size);
-    int (*CRYPTO_memcmp)(const void *one, const void *other, size_t size);
+    int (*CRYPTO_memcmp)(const void *a, const void *b, size_t size);
 } lib;
 static void *hasher, *cipher;
 static bool is_ready;
 
-#define FOUND(name) (*(void **)&lib.name = dlsym(library, #name))
+#define RESOLVE(name) (*(void **)&lib.name = dlsym(library, #name))
 
-static bool find_functions(void *library)
+static bool resolve_functions(void *library)
 {
-    return FOUND(EVP_MD_CTX_new) && FOUND(EVP_sha256) && FOUND(EVP_DigestInit_ex) && FOUND(EVP_DigestUpdate) &&
-           FOUND(EVP_DigestFinal_ex) && FOUND(EVP_CIPHER_CTX_new) && FOUND(EVP_aes_128_cbc) &&
-           FOUND(EVP_CipherInit_ex) && FOUND(EVP_CIPHER_CTX_set_padding) && FOUND(EVP_CipherUpdate) &&
-           FOUND(CRYPTO_memcmp);
+    return RESOLVE(EVP_MD_CTX_new) && RESOLVE(EVP_sha256) && RESOLVE(EVP_DigestInit_ex) && RESOLVE(EVP_DigestUpdate) &&
+           RESOLVE(EVP_DigestFinal_ex) && RESOLVE(EVP_CIPHER_CTX_new) && RESOLVE(EVP_aes_128_cbc) &&
+           RESOLVE(EVP_CipherInit_ex) && RESOLVE(EVP_CIPHER_CTX_set_padding) && RESOLVE(EVP_CipherUpdate) &&
+           RESOLVE(CRYPTO_memcmp);
 }
 
-static bool make_contexts(void)
+static bool create_contexts(void)
 {
     return (hasher = lib.EVP_MD_CTX_new()) && lib.EVP_DigestInit_ex(hasher, lib.EVP_sha256(), NULL) == 1 &&
            (cipher = lib.EVP_CIPHER_CTX_new()) &&
@@ -44,12 +45,12 @@ FUNCTION(use_libcrypto)
 {
     if (!is_ready && count == 1 && PyBytes_Check(args[0])) {
         void *library = dlopen(PyBytes_AS_STRING(args[0]), RTLD_NOW | RTLD_LOCAL);
-        is_ready = library && find_functions(library) && make_contexts();
+        is_ready = library && resolve_functions(library) && create_contexts();
     }
     return PyBool_FromLong(is_ready);
 }
 
-/* One of the two hashes of an HMAC (RFC 2104). */
+/* Compute the inner or the outer hash of an HMAC (RFC 2104), depending on `pad`. */
 static bool keyed_hash(Span key, uint8_t pad, Span first, Span second, uint8_t digest[MAC_SIZE])
 {
     uint8_t block[64];
@@ -57,10 +58,10 @@ static bool keyed_hash(Span key, uint8_t pad, Span first, Span second, uint8_t d
         return false;
     memset(block, pad, sizeof block);
     for (size_t i = 0; i < key.size; i++)
-        block[i] ^= key.at[i];
+        block[i] ^= key.ptr[i];
     return lib.EVP_DigestInit_ex(hasher, NULL, NULL) == 1 && lib.EVP_DigestUpdate(hasher, block, sizeof block) == 1 &&
-           lib.EVP_DigestUpdate(hasher, first.at, first.size) == 1 &&
-           lib.EVP_DigestUpdate(hasher, second.at, second.size) == 1 &&
+           lib.EVP_DigestUpdate(hasher, first.ptr, first.size) == 1 &&
+           lib.EVP_DigestUpdate(hasher, second.ptr, second.size) == 1 &&
            lib.EVP_DigestFinal_ex(hasher, digest, NULL) == 1;
 }
 
@@ -79,7 +80,7 @@ bool aes_cbc(bool encrypt, const uint8_t key[AES_BLOCK], const uint8_t iv[AES_BL
            lib.EVP_CipherUpdate(cipher, blocks, &written, blocks, (int)size) == 1 && (size_t)written == size;
 }
 
-bool same_mac(const uint8_t one[MAC_SIZE], const uint8_t other[MAC_SIZE])
+bool macs_equal(const uint8_t a[MAC_SIZE], const uint8_t b[MAC_SIZE])
 {
-    return is_ready && lib.CRYPTO_memcmp(one, other, MAC_SIZE) == 0;
+    return is_ready && lib.CRYPTO_memcmp(a, b, MAC_SIZE) == 0;
 }

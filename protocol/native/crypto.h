@@ -1,4 +1,4 @@
-/* HMAC-SHA-256 and AES-128-CBC, by libcrypto. Both are false where it fails, or where none was found. */
+/* HMAC-SHA-256 and AES-128-CBC using libcrypto. The functions return false if libcrypto fails or is not loaded. */
 #ifndef FLURM_CRYPTO_H
 #define FLURM_CRYPTO_H
 
@@ -6,11 +6,11 @@
 
 enum { AES_BLOCK = 16, MAC_SIZE = 32 };
 
-/* Of `first` and `second` one after the other; the key has at most 64 bytes. */
+/* Compute the HMAC of `first` concatenated with `second`. The key must be at most 64 bytes long. */
 bool hmac_sha256(Span key, Span first, Span second, uint8_t mac[MAC_SIZE]);
-/* Whole blocks, in place. */
+/* Encrypt or decrypt in place. `size` must be a multiple of the block size. */
 bool aes_cbc(bool encrypt, const uint8_t key[AES_BLOCK], const uint8_t iv[AES_BLOCK], uint8_t *blocks, size_t size);
-/* In a time that does not tell where they differ. */
-bool same_mac(const uint8_t one[MAC_SIZE], const uint8_t other[MAC_SIZE]);
+/* Compare two MACs in constant time. */
+bool macs_equal(const uint8_t a[MAC_SIZE], const uint8_t b[MAC_SIZE]);
 
 #endif

@@ -1,12 +1,12 @@
-/* KangarooTwelve (KT128 of RFC 9861) as frames need it: 32 bytes over a body, customized by the message's number.
+/* KangarooTwelve (KT128, RFC 9861): a 32-byte digest of a message body, customized with the message type.
  *
- * Input of more than one chunk is a tree: every further chunk is hashed alone, and those hashes follow the first chunk.
- * Where the processor has AVX2, four chunks are hashed side by side.
+ * Input longer than one chunk is hashed as a tree: each further chunk is hashed separately, and those digests are
+ * appended to the first chunk. With AVX2, four chunks are hashed in parallel.
  */
 #include "core.h"
 
-enum { RATE = 168, CHUNK = 8192, DIGEST = 32, SUFFIX = 4, LONG_BODY = 1 << 18 };
-enum { ONLY_NODE = 0x07, LEAF = 0x0b, FINAL_NODE = 0x06 };
+enum { RATE = 168, CHUNK = 8192, DIGEST = 32, SUFFIX = 4, RELEASE_GIL_SIZE = 1 << 18 };
+enum { SINGLE_NODE = 0x07, LEAF = 0x0b, FINAL_NODE = 0x06 };
 
 static const uint64_t ROUND_CONSTANTS[12] = {
     0x000000008000808b, 0x800000000000008b, 0x8000000000008089, 0x8000000000008003,
@@ -17,30 +17,30 @@ static const int ROTATIONS[25] = {
     0, 1, 62, 28, 27, 36, 44, 6, 55, 20, 3, 10, 43, 25, 39, 41, 45, 15, 21, 8, 18, 2, 61, 56, 14,
 };
 
-#define ROTATED(lane, by) ((lane) << (by) | (lane) >> (-(by) & 63))
-#define FIVE(i) _Pragma("GCC unroll 5") for (int i = 0; i < 5; i++)
+#define ROTATE(lane, bits) ((lane) << (bits) | (lane) >> (-(bits) & 63))
+#define FOR_5(i) _Pragma("GCC unroll 5") for (int i = 0; i < 5; i++)
 
-/* One round of Keccak-p[1600] from the lanes `a` to the lanes `to`, row by row; lanes are numbers or vectors. */
-#define ROUND(Lane, a, to, constant)                                                 \
-    do {                                                                             \
-        Lane column[5], theta[5], row[5];                                            \
-        FIVE(x) column[x] = a[x] ^ a[x + 5] ^ a[x + 10] ^ a[x + 15] ^ a[x + 20];     \
-        FIVE(x) theta[x] = column[(x + 4) % 5] ^ ROTATED(column[(x + 1) % 5], 1);    \
-        FIVE(y) {                                                                    \
-            FIVE(x) {                                                                \
-                int from = (x + 3 * y) % 5 + 5 * x;                                  \
-                row[x] = ROTATED(a[from] ^ theta[from % 5], ROTATIONS[from]);        \
-            }                                                                        \
-            FIVE(x) to[x + 5 * y] = row[x] ^ (~row[(x + 1) % 5] & row[(x + 2) % 5]); \
-        }                                                                            \
-        to[0] ^= constant;                                                           \
+/* Apply one round of Keccak-p[1600] to the lanes `a`, writing `to` row by row. A lane is an integer or a vector. */
+#define ROUND(Lane, a, to, constant)                                                  \
+    do {                                                                              \
+        Lane column[5], theta[5], row[5];                                             \
+        FOR_5(x) column[x] = a[x] ^ a[x + 5] ^ a[x + 10] ^ a[x + 15] ^ a[x + 20];     \
+        FOR_5(x) theta[x] = column[(x + 4) % 5] ^ ROTATE(column[(x + 1) % 5], 1);     \
+        FOR_5(y) {                                                                    \
+            FOR_5(x) {                                                                \
+                int from = (x + 3 * y) % 5 + 5 * x;                                   \
+                row[x] = ROTATE(a[from] ^ theta[from % 5], ROTATIONS[from]);          \
+            }                                                                         \
+            FOR_5(x) to[x + 5 * y] = row[x] ^ (~row[(x + 1) % 5] & row[(x + 2) % 5]); \
+        }                                                                             \
+        to[0] ^= constant;                                                            \
     } while (0)
 
-#define PERMUTE(Lane, lanes)                                   \
-    for (int done = 0; done < 12; done += 2) {                 \
-        Lane other[25];                                        \
-        ROUND(Lane, lanes, other, ROUND_CONSTANTS[done]);      \
-        ROUND(Lane, other, lanes, ROUND_CONSTANTS[done + 1]);  \
+#define PERMUTE(Lane, lanes)                                     \
+    for (int round = 0; round < 12; round += 2) {                \
+        Lane scratch[25];                                        \
+        ROUND(Lane, lanes, scratch, ROUND_CONSTANTS[round]);     \
+        ROUND(Lane, scratch, lanes, ROUND_CONSTANTS[round + 1]); \
     }
 
 typedef struct {
@@ -83,30 +83,30 @@ static void finish(Sponge *sponge, uint8_t domain, uint8_t digest[DIGEST])
         digest[i] = (uint8_t)(sponge->lanes[i / 8] >> 8 * (i % 8));
 }
 
-/* The next chunk of the body and the suffix behind it. */
+/* Absorb the next chunk of the concatenation of `body` and `suffix`. */
 static void absorb_chunk(Sponge *sponge, Span *body, Span *suffix)
 {
-    size_t of_body = Py_MIN(body->size, (size_t)CHUNK), of_suffix = Py_MIN(suffix->size, CHUNK - of_body);
-    absorb(sponge, take(body, of_body), of_body);
-    absorb(sponge, take(suffix, of_suffix), of_suffix);
+    size_t body_size = Py_MIN(body->size, (size_t)CHUNK), suffix_size = Py_MIN(suffix->size, CHUNK - body_size);
+    absorb(sponge, take(body, body_size), body_size);
+    absorb(sponge, take(suffix, suffix_size), suffix_size);
 }
 
 #ifdef __x86_64__
-typedef uint64_t Four __attribute__((vector_size(32)));
+typedef uint64_t Vec4 __attribute__((vector_size(32)));
 
 __attribute__((target("avx2"))) static void absorb_four_leaves(Sponge *final, const uint8_t *chunks)
 {
-    Four lanes[25] = {{0}};
-    for (size_t at = 0; at < CHUNK;) {
+    Vec4 lanes[25] = {{0}};
+    for (size_t pos = 0; pos < CHUNK;) {
         size_t lane = 0;
-        for (; lane < RATE / 8 && at < CHUNK; lane++, at += 8)
-            lanes[lane] ^= (Four){load_lane(chunks + at), load_lane(chunks + CHUNK + at),
-                                  load_lane(chunks + 2 * CHUNK + at), load_lane(chunks + 3 * CHUNK + at)};
-        if (at == CHUNK) { /* a chunk ends inside a block */
+        for (; lane < RATE / 8 && pos < CHUNK; lane++, pos += 8)
+            lanes[lane] ^= (Vec4){load_lane(chunks + pos), load_lane(chunks + CHUNK + pos),
+                                  load_lane(chunks + 2 * CHUNK + pos), load_lane(chunks + 3 * CHUNK + pos)};
+        if (pos == CHUNK) { /* a chunk ends inside a block */
             lanes[lane] ^= (uint64_t)LEAF;
             lanes[RATE / 8 - 1] ^= (uint64_t)1 << 63;
         }
-        PERMUTE(Four, lanes)
+        PERMUTE(Vec4, lanes)
     }
     for (int leaf = 0; leaf < 4; leaf++) {
         uint64_t digest[] = {lanes[0][leaf], lanes[1][leaf], lanes[2][leaf], lanes[3][leaf]};
@@ -135,11 +135,11 @@ static void hash(Span body, Span suffix, uint8_t digest[DIGEST])
         uint8_t number[8], width = 1;
         while (width < 8 && leaves >> 8 * width)
             width++;
-        store_big(number, width, leaves);
+        store_be(number, width, leaves);
         absorb(&final, number, width);
         absorb(&final, (const uint8_t[]){width, 0xff, 0xff}, 3);
     }
-    finish(&final, leaves ? FINAL_NODE : ONLY_NODE, digest);
+    finish(&final, leaves ? FINAL_NODE : SINGLE_NODE, digest);
 }
 
 FUNCTION(k12)
@@ -147,12 +147,12 @@ FUNCTION(k12)
     uint64_t number;
     Span body;
     if (count != 2 || !as_unsigned(args[0], 2, &number) || !as_bytes(args[1], &body))
-        return declined();
-    uint8_t suffix[SUFFIX] = {0, 0, 2, 1}, digest[DIGEST]; /* the number, its length, the length of that */
-    store_big(suffix, 2, number);
-    PyThreadState *released = body.size >= LONG_BODY ? PyEval_SaveThread() : NULL;
+        return fall_back();
+    uint8_t suffix[SUFFIX] = {0, 0, 2, 1}, digest[DIGEST]; /* message type, then length_encode(2) */
+    store_be(suffix, 2, number);
+    PyThreadState *thread_state = body.size >= RELEASE_GIL_SIZE ? PyEval_SaveThread() : NULL;
     hash(body, (Span){suffix, SUFFIX}, digest);
-    if (released)
-        PyEval_RestoreThread(released);
+    if (thread_state)
+        PyEval_RestoreThread(thread_state);
     return PyBytes_FromStringAndSize((const char *)digest, DIGEST);
 }

@@ -1,11 +1,11 @@
-/* The extension `_core`. SOURCES, the digest of what it is built from, is given by `build.py`. */
+/* Definition of the `_core` extension module. `build.py` defines SOURCES, the digest of the C sources. */
 #include "core.h"
 
-#define OFFERED(name) {#name, (PyCFunction)(void (*)(void))name, METH_FASTCALL, NULL}
+#define METHOD(name) {#name, (PyCFunction)(void (*)(void))name, METH_FASTCALL, NULL}
 
 static PyMethodDef FUNCTIONS[] = {
-    OFFERED(use_libcrypto), OFFERED(munge_open), OFFERED(munge_seal), OFFERED(munge_serial),
-    OFFERED(k12),           OFFERED(is_plain),   {0},
+    METHOD(use_libcrypto), METHOD(munge_open), METHOD(munge_seal), METHOD(munge_serial),
+    METHOD(k12),           METHOD(is_plain),   {0},
 };
 
 static PyModuleDef MODULE = {PyModuleDef_HEAD_INIT, .m_name = "_core", .m_size = -1, .m_methods = FUNCTIONS};

@@ -1,34 +1,37 @@
-/* From a record to bytes, by its program. Python code may run in between, in this thread and in others, and change the
- * record: so whatever is being written is held by a reference, and a list's length is asked anew for each element. */
+/* Encoder: runs a codec program to serialize a record.
+ *
+ * Python code may run during encoding, in this thread or another, and modify the record. The encoder therefore holds
+ * a reference to each value that it writes and rechecks a list's length before each element.
+ */
 #include "program.h"
 
 typedef struct {
     uint8_t *start;
     size_t size, capacity, work;
-    PyObject *large; /* the bytes that `start` points into, once the room on the stack is used up */
+    PyObject *heap; /* the bytes object that `start` points into once the stack buffer is full */
 } Writer;
 
 static bool write_record(Writer *writer, const Program *program, PyObject *record);
 static bool write_list(Writer *writer, const Scope *scope, const Step *step, PyObject *list);
 
-static bool grow(Writer *writer, size_t more)
+static bool grow(Writer *writer, size_t extra)
 {
-    if (more > PY_SSIZE_T_MAX / 4 || writer->size > PY_SSIZE_T_MAX / 4)
+    if (extra > PY_SSIZE_T_MAX / 4 || writer->size > PY_SSIZE_T_MAX / 4)
         return false;
-    size_t capacity = 2 * writer->size + more;
-    if (writer->large)
-        _PyBytes_Resize(&writer->large, (Py_ssize_t)capacity);
-    else if ((writer->large = PyBytes_FromStringAndSize(NULL, (Py_ssize_t)capacity)))
-        memcpy(PyBytes_AS_STRING(writer->large), writer->start, writer->size);
-    if (!writer->large)
+    size_t capacity = 2 * writer->size + extra;
+    if (writer->heap)
+        _PyBytes_Resize(&writer->heap, (Py_ssize_t)capacity);
+    else if ((writer->heap = PyBytes_FromStringAndSize(NULL, (Py_ssize_t)capacity)))
+        memcpy(PyBytes_AS_STRING(writer->heap), writer->start, writer->size);
+    if (!writer->heap)
         return false;
-    writer->start = (uint8_t *)PyBytes_AS_STRING(writer->large);
+    writer->start = (uint8_t *)PyBytes_AS_STRING(writer->heap);
     writer->capacity = capacity;
     return true;
 }
 
-/* Where the next `size` bytes go. All output is written through this. */
-static inline uint8_t *room(Writer *writer, size_t size)
+/* Reserve `size` bytes of output and return their address, or NULL on failure. All output is written through this. */
+static inline uint8_t *reserve(Writer *writer, size_t size)
 {
     if (size > writer->capacity - writer->size && !grow(writer, size))
         return NULL;
@@ -38,17 +41,17 @@ static inline uint8_t *room(Writer *writer, size_t size)
 
 static inline bool put_number(Writer *writer, size_t width, uint64_t number)
 {
-    uint8_t *to = width == 8 || number >> 8 * width == 0 ? room(writer, width) : NULL;
+    uint8_t *to = width == 8 || number >> 8 * width == 0 ? reserve(writer, width) : NULL;
     if (to)
-        store_big(to, width, number);
+        store_be(to, width, number);
     return to != NULL;
 }
 
 static bool put_span(Writer *writer, Span span)
 {
-    uint8_t *to = room(writer, span.size);
+    uint8_t *to = reserve(writer, span.size);
     if (to)
-        memcpy(to, span.at, span.size);
+        memcpy(to, span.ptr, span.size);
     writer->work += span.size / 64;
     return to != NULL;
 }
@@ -111,12 +114,12 @@ static bool write_memory(Writer *writer, PyObject *value)
 
 static bool write_by_call(Writer *writer, const Scope *scope, const Step *step, PyObject *value)
 {
-    PyObject *none = PyTuple_GET_ITEM(step->with, 2);
-    if (value == Py_None && none != Py_None)
-        return write_bytes(writer, none);
-    PyObject *form = call(scope, step, PyTuple_GET_ITEM(step->with, 1), value, NULL);
-    bool written = form && write_bytes(writer, form);
-    Py_XDECREF(form);
+    PyObject *encoded_none = PyTuple_GET_ITEM(step->operand, 2);
+    if (value == Py_None && encoded_none != Py_None)
+        return write_bytes(writer, encoded_none);
+    PyObject *encoded = invoke(scope, step, PyTuple_GET_ITEM(step->operand, 1), value, NULL);
+    bool written = encoded && write_bytes(writer, encoded);
+    Py_XDECREF(encoded);
     return written;
 }
 
@@ -134,25 +137,25 @@ static inline bool write_value(Writer *writer, const Scope *scope, const Step *s
     case TEXT: return write_text(writer, value);
     case MEMORY: return write_memory(writer, value);
     case REST: return write_bytes(writer, value);
-    case RECORD: return write_record(writer, (const Program *)step->with, value);
+    case RECORD: return write_record(writer, (const Program *)step->operand, value);
     case CALL: return write_by_call(writer, scope, step, value);
     default: return write_list(writer, scope, step, value);
     }
 }
 
-/* A record among them may be there as bytes already. */
-static bool write_elements(Writer *writer, const Scope *scope, const Step *of, PyObject *list, uint64_t count,
+/* Write the elements of a list. An element of record type may be given as pre-encoded bytes. */
+static bool write_elements(Writer *writer, const Scope *scope, const Step *item_step, PyObject *list, uint64_t count,
                            Span absent)
 {
     bool written = true;
     for (uint64_t i = 0; written && i < count; i++) {
-        if (!worked(scope->program, &writer->work, 1) || (uint64_t)PySequence_Fast_GET_SIZE(list) != count)
+        if (!maybe_yield(scope->program, &writer->work, 1) || (uint64_t)PySequence_Fast_GET_SIZE(list) != count)
             return false;
         if (is_absent(absent, i))
             continue;
         PyObject *element = Py_NewRef(PySequence_Fast_GET_ITEM(list, (Py_ssize_t)i));
-        bool is_packed = of->operation == RECORD && PyBytes_CheckExact(element);
-        written = is_packed ? write_bytes(writer, element) : write_value(writer, scope, of, element);
+        bool is_packed = item_step->operation == RECORD && PyBytes_CheckExact(element);
+        written = is_packed ? write_bytes(writer, element) : write_value(writer, scope, item_step, element);
         Py_DECREF(element);
     }
     return written;
@@ -169,9 +172,9 @@ static bool write_list(Writer *writer, const Scope *scope, const Step *step, PyO
     Span absent = {NULL, 0};
     if (step->operation != REPEAT)
         return put_number(writer, width, count) && write_elements(writer, scope, step + 1, list, count, absent);
-    PyObject *held = repeats(scope, step, &expected, &absent);
-    bool written = held && expected == count && write_elements(writer, scope, step + 1, list, count, absent);
-    Py_XDECREF(held);
+    PyObject *mask_owner = eval_repeat(scope, step, &expected, &absent);
+    bool written = mask_owner && expected == count && write_elements(writer, scope, step + 1, list, count, absent);
+    Py_XDECREF(mask_owner);
     return written;
 }
 
@@ -184,11 +187,11 @@ static bool write_record(Writer *writer, const Program *program, PyObject *recor
     writer->work += (size_t)program->step_count;
     while (step != end) {
         if (step->operation >= IF) {
-            if (!(step = behind(&scope, step)))
+            if (!(step = eval_branch(&scope, step)))
                 return false;
             continue;
         }
-        PyObject *value = Py_XNewRef(slot_of(record, &program->fields[step->field]));
+        PyObject *value = Py_XNewRef(get_slot(record, &program->fields[step->field]));
         bool written = value && write_value(writer, &scope, step, value);
         Py_XDECREF(value);
         if (!written)
@@ -200,14 +203,14 @@ static bool write_record(Writer *writer, const Program *program, PyObject *recor
 
 PyObject *program_pack(PyObject *self, PyObject *record)
 {
-    uint8_t small[4096];
-    Writer writer = {.start = small, .capacity = sizeof small};
+    uint8_t stack_buffer[4096];
+    Writer writer = {.start = stack_buffer, .capacity = sizeof stack_buffer};
     if (!write_record(&writer, (const Program *)self, record)) {
-        Py_XDECREF(writer.large);
-        return declined();
+        Py_XDECREF(writer.heap);
+        return fall_back();
     }
-    if (!writer.large)
-        return PyBytes_FromStringAndSize((const char *)small, (Py_ssize_t)writer.size);
-    _PyBytes_Resize(&writer.large, (Py_ssize_t)writer.size);
-    return writer.large;
+    if (!writer.heap)
+        return PyBytes_FromStringAndSize((const char *)stack_buffer, (Py_ssize_t)writer.size);
+    _PyBytes_Resize(&writer.heap, (Py_ssize_t)writer.size);
+    return writer.heap;
 }

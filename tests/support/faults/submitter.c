@@ -1,9 +1,10 @@
-/* Submits held batch jobs over the public libslurm API, one after the other, until its time is up or it is told to end.
+/* Submits held batch jobs one at a time through the public libslurm API, for SECONDS or until SIGTERM.
  *
  *   submitter NAME SECONDS
  *
- * Prints a line per request: when it began and ended (milliseconds of CLOCK_MONOTONIC), the job's id or 0, Slurm's error
- * number or 0. The jobs are named NAME-1, NAME-2, ... */
+ * Prints one line per request: start and end time (CLOCK_MONOTONIC, in milliseconds), the job ID or 0, and Slurm's
+ * error number or 0. The jobs are named NAME-1, NAME-2 and so on.
+ */
 #include <errno.h>
 #include <signal.h>
 #include <stdio.h>
@@ -13,12 +14,12 @@
 #include <unistd.h>
 #include "submit.h"
 
-static volatile sig_atomic_t told_to_end;
+static volatile sig_atomic_t stop_requested;
 
-static void end(int signal)
+static void request_stop(int signal)
 {
 	(void) signal;
-	told_to_end = 1;
+	stop_requested = 1;
 }
 
 static double now_ms(void)
@@ -34,16 +35,16 @@ int main(int argc, char **argv)
 		fprintf(stderr, "usage: submitter NAME SECONDS\n");
 		return 2;
 	}
-	struct sigaction action = {.sa_handler = end};
+	struct sigaction action = {.sa_handler = request_stop};
 	sigaction(SIGTERM, &action, NULL);
 	signal(SIGPIPE, SIG_IGN);
-	double last_ms = now_ms() + atof(argv[2]) * 1e3;
-	for (int number = 1; !told_to_end && now_ms() < last_ms; number++) {
+	double deadline_ms = now_ms() + atof(argv[2]) * 1e3;
+	for (int number = 1; !stop_requested && now_ms() < deadline_ms; number++) {
 		char name[256];
 		snprintf(name, sizeof(name), "%s-%d", argv[1], number);
-		double began_ms = now_ms();
+		double start_ms = now_ms();
 		unsigned id = submit_job(name, 1);
-		printf("%.1f %.1f %u %d\n", began_ms, now_ms(), id, id ? 0 : errno);
+		printf("%.1f %.1f %u %d\n", start_ms, now_ms(), id, id ? 0 : errno);
 		fflush(stdout);
 	}
 	return 0;

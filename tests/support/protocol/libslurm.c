@@ -1,13 +1,14 @@
-/* The decoder of a Slurm library, one message at a time.
+/* Runs messages through the decoder of a real Slurm library, one at a time.
  *
- * argv: the library, a slurm.conf. stdin: records `u8 kind, u16 number, u16 version, u32 length, bytes` (big-endian);
- * stdout: for each `i32 return code, u32 bytes consumed, u32 length, bytes`. Kind 0 is an ordinary body, 1 an accounting
- * message, 2 an ordinary body that is packed again, which gives the bytes.
+ * Arguments: the library and a slurm.conf. Input and output are big-endian records:
+ *   stdin:  u8 kind, u16 message type, u16 version, u32 length, bytes
+ *   stdout: i32 return code, u32 bytes consumed, u32 length, bytes
+ * Kind 0 is an ordinary message body and kind 1 an accounting message. Kind 2 is an ordinary body that is also
+ * packed again; the reply holds the resulting bytes.
  *
- * Nothing of the library's headers is used: where its structures keep what is needed is found by asking it. A message
- * that it has just initialised has the number and the version side by side, both "no value"; a buffer counts what has
- * been taken from it, so the word that grows by four when a u32 is taken is the count. What a message allocates is never
- * freed: the process does not live long.
+ * Slurm's headers are not used, so structure offsets are found by probing. In a newly initialised message, the type
+ * and the version are adjacent and both NO_VAL16. A buffer's count of consumed bytes is the word that grows by four
+ * when a u32 is unpacked. Decoded messages are never freed, because the process is short-lived.
  */
 #include <arpa/inet.h>
 #include <dlfcn.h>
@@ -18,11 +19,11 @@
 #include <string.h>
 #include <unistd.h>
 
-enum { AMPLE = 8192, ROOM = 1 << 20, NO_VALUE = 0xfffe, WORDS_OF_A_BUFFER = 12 };
+enum { MESSAGE_SIZE = 8192, OUTPUT_SIZE = 1 << 20, NO_VAL16 = 0xfffe, BUFFER_WORDS = 12 };
 
 static void *library;
 
-/* The library and its plugins log by this name, which the C library has too and would answer to first. */
+/* Slurm and its plugins log through `error`. Without this definition the name would resolve to libc's error(3). */
 void error(const char *format, ...)
 {
 	va_list values;
@@ -32,23 +33,23 @@ void error(const char *format, ...)
 	va_end(values);
 }
 
-static void *symbol(const char *name)
+static void *require_symbol(const char *name)
 {
-	void *found = dlsym(library, name);
-	if (!found) {
+	void *address = dlsym(library, name);
+	if (!address) {
 		fprintf(stderr, "no %s: %s\n", name, dlerror());
 		exit(3);
 	}
-	return found;
+	return address;
 }
 
-static void take(void *to, size_t size)
+static void read_exactly(void *to, size_t size)
 {
 	if (size && fread(to, size, 1, stdin) != 1)
 		exit(0);
 }
 
-/* Decoders call plugins without looking whether they are loaded. Not every release has all of these. */
+/* Decoders call plugins without checking that they are loaded. Some releases lack some of these functions. */
 static void load_plugins(void)
 {
 	static const char *const names[] = {"select_g_init", "cred_g_init", "slurm_cred_init", "switch_g_init", "switch_init",
@@ -60,20 +61,20 @@ static void load_plugins(void)
 	}
 }
 
-static size_t number_within(void (*init)(void *))
+static size_t find_type_offset(void (*init)(void *))
 {
-	static uint16_t message[AMPLE / 2];
+	static uint16_t message[MESSAGE_SIZE / 2];
 	init(message);
-	for (size_t i = 0; i + 1 < AMPLE / 2; i++)
-		if (message[i] == NO_VALUE && message[i + 1] == NO_VALUE)
+	for (size_t i = 0; i + 1 < MESSAGE_SIZE / 2; i++)
+		if (message[i] == NO_VAL16 && message[i + 1] == NO_VAL16)
 			return 2 * i;
 	fputs("a fresh message has no number\n", stderr);
 	exit(3);
 }
 
-static size_t count_within(void *(*create)(char *, uint32_t), int (*unpack32)(uint32_t *, void *))
+static size_t find_count_index(void *(*create)(char *, uint32_t), int (*unpack32)(uint32_t *, void *))
 {
-	uint32_t value, before[WORDS_OF_A_BUFFER], *buffer = create(calloc(1, 64), 64);
+	uint32_t value, before[BUFFER_WORDS], *buffer = create(calloc(1, 64), 64);
 	memcpy(before, buffer, 32);
 	unpack32(&value, buffer);
 	for (size_t i = 0; i < 8; i++)
@@ -87,56 +88,56 @@ int main(int argc, char **argv)
 {
 	if (argc != 3)
 		return 2;
-	FILE *answers = fdopen(dup(1), "wb");
+	FILE *replies = fdopen(dup(1), "wb");
 	dup2(2, 1);
 	library = dlopen(argv[1], RTLD_NOW | RTLD_GLOBAL);
 	if (!library) {
 		fprintf(stderr, "%s\n", dlerror());
 		return 3;
 	}
-	void *(*create)(char *, uint32_t) = symbol("create_buf");
-	int (*unpack32)(uint32_t *, void *) = symbol("slurm_unpack32");
-	void (*init)(void *) = symbol("slurm_msg_t_init");
-	int (*unpack)(void *, void *) = symbol("unpack_msg");
-	int (*pack)(void *, void *) = symbol("pack_msg");
-	int (*unpack_accounting)(void *, uint16_t, void *) = symbol("unpack_slurmdbd_msg");
-	((void (*)(const char *))symbol("slurm_init"))(argv[2]);
+	void *(*create)(char *, uint32_t) = require_symbol("create_buf");
+	int (*unpack32)(uint32_t *, void *) = require_symbol("slurm_unpack32");
+	void (*init)(void *) = require_symbol("slurm_msg_t_init");
+	int (*unpack)(void *, void *) = require_symbol("unpack_msg");
+	int (*pack)(void *, void *) = require_symbol("pack_msg");
+	int (*unpack_accounting)(void *, uint16_t, void *) = require_symbol("unpack_slurmdbd_msg");
+	((void (*)(const char *))require_symbol("slurm_init"))(argv[2]);
 	load_plugins();
-	size_t number_at = number_within(init), count_at = count_within(create, unpack32), head_at = 0;
-	char *known = calloc(1, 64);
-	for (void **buffer = create(known, 64); buffer[head_at] != known; head_at++)
+	size_t type_offset = find_type_offset(init), count_index = find_count_index(create, unpack32), head_index = 0;
+	char *marker = calloc(1, 64);
+	for (void **buffer = create(marker, 64); buffer[head_index] != marker; head_index++)
 		;
-	static char message[AMPLE];
+	static char message[MESSAGE_SIZE];
 	for (;;) {
 		uint8_t kind;
-		uint16_t number, version;
-		uint32_t length, answer[3];
-		take(&kind, 1), take(&number, 2), take(&version, 2), take(&length, 4);
-		number = ntohs(number), version = ntohs(version), length = ntohl(length);
+		uint16_t msg_type, version;
+		uint32_t length, reply[3];
+		read_exactly(&kind, 1), read_exactly(&msg_type, 2), read_exactly(&version, 2), read_exactly(&length, 4);
+		msg_type = ntohs(msg_type), version = ntohs(version), length = ntohl(length);
 		char *data = malloc(length + 1);
-		take(data, length);
+		read_exactly(data, length);
 		uint32_t *buffer = create(data, length);
 		memset(message, 0, sizeof message);
 		if (kind != 1) {
 			init(message);
-			memcpy(message + number_at, &number, 2);
-			memcpy(message + number_at + 2, &version, 2);
-			answer[0] = unpack(message, buffer);
+			memcpy(message + type_offset, &msg_type, 2);
+			memcpy(message + type_offset + 2, &version, 2);
+			reply[0] = unpack(message, buffer);
 		} else {
-			answer[0] = unpack_accounting(message, version, buffer);
+			reply[0] = unpack_accounting(message, version, buffer);
 		}
-		uint32_t taken = buffer[count_at], written = 0;
+		uint32_t consumed = buffer[count_index], written = 0;
 		void **head = NULL;
-		if (kind == 2 && answer[0] == 0) {
-			uint32_t *room = create(calloc(1, ROOM), ROOM);
-			head = (void **)room + head_at;
-			if (pack(message, room) == 0)
-				written = room[count_at];
+		if (kind == 2 && reply[0] == 0) {
+			uint32_t *output = create(calloc(1, OUTPUT_SIZE), OUTPUT_SIZE);
+			head = (void **)output + head_index;
+			if (pack(message, output) == 0)
+				written = output[count_index];
 		}
-		answer[0] = htonl(answer[0]), answer[1] = htonl(taken), answer[2] = htonl(written);
-		fwrite(answer, sizeof answer, 1, answers);
+		reply[0] = htonl(reply[0]), reply[1] = htonl(consumed), reply[2] = htonl(written);
+		fwrite(reply, sizeof reply, 1, replies);
 		if (written)
-			fwrite(*head, written, 1, answers);
-		fflush(answers);
+			fwrite(*head, written, 1, replies);
+		fflush(replies);
 	}
 }

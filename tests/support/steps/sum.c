@@ -1,4 +1,5 @@
-/* Each rank prints where it is and the sum of all ranks; with an argument, the last one does what that says first. */
+/* MPI test program: each rank prints its rank, its host and the sum of all ranks. With an argument ("abort",
+ * "publish" or "exit CODE"), the last rank first performs that action. */
 #include <mpi.h>
 #include <stdio.h>
 #include <stdlib.h>
