@@ -1,47 +1,46 @@
 ---------------------------- MODULE JobLifeCycle ----------------------------
 (***************************************************************************)
-(* One job after another from its submission to its end, as flurm/core     *)
-(* decides it: lifecycle.py, control.py, nodes.py.                         *)
+(* The life cycle of a job from submission to completion, as implemented   *)
+(* in flurm/core.                                                          *)
 (*                                                                         *)
-(* Two halves.  What the cluster believes: each job's record, and for each *)
-(* node whose cores are taken there.  What is true on the nodes: processes *)
-(* that run, and ends that no controller has acknowledged yet.  Every      *)
-(* command of the log that matters to a job is one step here, and so is    *)
-(* everything that a node does by itself.  A process is <<job, restarts,   *)
-(* node>>, so that a job meeting its former self would be seen.            *)
+(* The state has two parts. The controller's view is each job's record and *)
+(* the jobs allocated to each node. The actual state of the nodes is the   *)
+(* running processes and the exits that no controller has acknowledged     *)
+(* yet. Each log command that affects a job is one action, as is each      *)
+(* spontaneous event on a node. A process is <<job, restarts, node>>, so   *)
+(* an overlap between two runs of a job is detectable.                     *)
 (*                                                                         *)
-(* A node holds one job at a time: how many fit is the matter of           *)
-(* Scheduling.                                                             *)
+(* A node holds one job at a time. Scheduling.tla covers node capacity.    *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets, TLC
 
 CONSTANTS
     Jobs, Nodes,
     Wide,           \* jobs that need two nodes; the others need one
-    Requeueable,    \* jobs that go back to the queue when they lose a node
+    Requeueable,    \* jobs that are requeued when a node fails
     MaxRestarts,
-    MaxFaults,      \* how often nodes may fail
+    MaxFaults,      \* maximum number of node failures
     Bug
 
 VARIABLES
     job,        \* Jobs -> record: state, completing, alloc, host, launch, restarts, held, exit
-    used,       \* Nodes -> jobs that hold it
-    up,         \* Nodes -> TRUE while the cluster counts on it: in service, and clean of what it lost
-    flying,     \* launches on their way to a node: <<job, restarts, node>>
-    procs,      \* processes that run: <<job, restarts, node>>
-    ends,       \* ended, not yet acknowledged: <<job, restarts, node, exit>>
-    seen,       \* launches that a node has taken or refused for ever: <<job, restarts>>
-    misjudged,  \* TRUE once a job has been given the exit status of an earlier run
+    used,       \* Nodes -> jobs allocated to the node
+    up,         \* Nodes -> TRUE while in service and cleaned of the jobs that it lost
+    inFlight,   \* launch requests in transit: <<job, restarts, node>>
+    procs,      \* running processes: <<job, restarts, node>>
+    ends,       \* unacknowledged exits: <<job, restarts, node, exit>>
+    seen,       \* launches that a node has accepted or permanently rejected: <<job, restarts>>
+    staleExit,  \* TRUE once a job has been given the exit status of an earlier run
     faults
-vars == <<job, used, up, flying, procs, ends, seen, misjudged, faults>>
+vars == <<job, used, up, inFlight, procs, ends, seen, staleExit, faults>>
 
 Finished == {"COMPLETED", "CANCELLED", "FAILED", "TIMEOUT", "NODE_FAIL", "PREEMPTED", "BOOT_FAIL", "DEADLINE",
              "OUT_OF_MEMORY"}
 Holding == {"RUNNING", "SUSPENDED"}
 States == {"PENDING"} \cup Holding \cup Finished
-Outside == {"CANCELLED", "TIMEOUT", "DEADLINE", "PREEMPTED"}   \* the script's exit status comes after the end
+Killed == {"CANCELLED", "TIMEOUT", "DEADLINE", "PREEMPTED"}   \* the exit status arrives after the state change
 
-(* flurm.core.jobs.lifecycle.TRANSITIONS; tests/specs holds the two together.    *)
+(* The implementation's TRANSITIONS table. A test checks that they match. *)
 Transitions == {
     <<"PENDING", "start", "RUNNING">>,
     <<"PENDING", "cancel", "CANCELLED">>,
@@ -70,26 +69,26 @@ Transitions == {
 } \cup {<<state, "requeue", "PENDING">> : state \in Finished}
 
 Knows(state, event) == \E t \in Transitions : t[1] = state /\ t[2] = event
-After(state, event) == (CHOOSE t \in Transitions : t[1] = state /\ t[2] = event)[3]
+NextState(state, event) == (CHOOSE t \in Transitions : t[1] = state /\ t[2] = event)[3]
 
 IsPending(j) == job[j].state = "PENDING" /\ job[j].completing = {}
-Width(j) == IF j \in Wide THEN 2 ELSE 1
+NodeCount(j) == IF j \in Wide THEN 2 ELSE 1
 
 Init ==
     /\ job = [j \in Jobs |-> [state |-> "PENDING", completing |-> {}, alloc |-> {}, host |-> "none",
                               launch |-> "none", restarts |-> 0, held |-> FALSE, exit |-> "none"]]
     /\ used = [n \in Nodes |-> {}]
     /\ up = [n \in Nodes |-> TRUE]
-    /\ flying = {} /\ procs = {} /\ ends = {} /\ seen = {} /\ misjudged = FALSE /\ faults = 0
+    /\ inFlight = {} /\ procs = {} /\ ends = {} /\ seen = {} /\ staleExit = FALSE /\ faults = 0
 
-Record(j, r) == job' = [job EXCEPT ![j] = r]
+SetJob(j, r) == job' = [job EXCEPT ![j] = r]
 
-(* lifecycle.finish: the job has ended, its nodes have not said so.         *)
+(* The job has ended, but its nodes have not yet confirmed cleanup. *)
 Ended(r, event) ==
-    [r EXCEPT !.state = After(@, event), !.launch = "none", !.completing = r.alloc]
-(* lifecycle.requeue: back in the queue, to start when its nodes are clean. *)
-Again(r, hold) ==
-    [r EXCEPT !.state = After(@, "requeue"), !.launch = "none", !.restarts = @ + 1, !.held = @ \/ hold,
+    [r EXCEPT !.state = NextState(@, event), !.launch = "none", !.completing = r.alloc]
+(* The job is pending again and may start once its nodes are cleaned up. *)
+Requeued(r, hold) ==
+    [r EXCEPT !.state = NextState(@, "requeue"), !.launch = "none", !.restarts = @ + 1, !.held = @ \/ hold,
               !.completing = IF r.state \in Finished \/ Bug = "requeue skips COMPLETING" THEN {} ELSE r.alloc,
               !.alloc = IF r.state \in Finished THEN {} ELSE @]
 MayRestart(j) == job[j].restarts < MaxRestarts
@@ -102,58 +101,58 @@ Start(j, S) ==
     LET host == CHOOSE n \in S : TRUE IN
     /\ IsPending(j) \/ (Bug = "start while completing" /\ job[j].state = "PENDING")
     /\ ~job[j].held
-    /\ Cardinality(S) = Width(j)
+    /\ Cardinality(S) = NodeCount(j)
     /\ \A n \in S : up[n] /\ used[n] = {}
-    /\ Record(j, [job[j] EXCEPT !.state = After(@, "start"), !.alloc = S, !.host = host, !.launch = "wanted",
+    /\ SetJob(j, [job[j] EXCEPT !.state = NextState(@, "start"), !.alloc = S, !.host = host, !.launch = "wanted",
                                 !.exit = "none"])
     /\ used' = [n \in Nodes |-> IF n \in S THEN used[n] \cup {j} ELSE used[n]]
-    /\ UNCHANGED <<up, flying, procs, ends, seen, misjudged, faults>>
+    /\ UNCHANGED <<up, inFlight, procs, ends, seen, staleExit, faults>>
 
-(* KillJob, ExpireJobs and what an administrator does to a job.             *)
-Order(j, event) ==
+(* KillJob, ExpireJobs and administrative actions on a job. *)
+ApplyEvent(j, event) ==
     /\ Knows(job[j].state, event)
     /\ IF job[j].state \in Holding /\ event \notin {"suspend", "resume"}
-       THEN Record(j, Ended(job[j], event))
-       ELSE Record(j, [job[j] EXCEPT !.state = After(@, event)])
-    /\ UNCHANGED <<used, up, flying, procs, ends, seen, misjudged, faults>>
+       THEN SetJob(j, Ended(job[j], event))
+       ELSE SetJob(j, [job[j] EXCEPT !.state = NextState(@, event)])
+    /\ UNCHANGED <<used, up, inFlight, procs, ends, seen, staleExit, faults>>
 
 Requeue(j, hold) ==
     /\ MayRestart(j)
     /\ job[j].completing = {} /\ job[j].state # "PENDING"
-    /\ Record(j, Again(job[j], hold))
-    /\ UNCHANGED <<used, up, flying, procs, ends, seen, misjudged, faults>>
+    /\ SetJob(j, Requeued(job[j], hold))
+    /\ UNCHANGED <<used, up, inFlight, procs, ends, seen, staleExit, faults>>
 
 Release(j) ==
     /\ job[j].held
-    /\ Record(j, [job[j] EXCEPT !.held = FALSE])
-    /\ UNCHANGED <<used, up, flying, procs, ends, seen, misjudged, faults>>
+    /\ SetJob(j, [job[j] EXCEPT !.held = FALSE])
+    /\ UNCHANGED <<used, up, inFlight, procs, ends, seen, staleExit, faults>>
 
-(* LaunchBatch is sent to the batch host, as often as it may; ...           *)
+(* LaunchBatch is sent to the batch host, possibly more than once. *)
 Launch(j) ==
     LET launch == <<j, job[j].restarts, job[j].host>> IN
     /\ job[j].launch = "wanted" /\ job[j].state = "RUNNING"
     /\ up[job[j].host]
-    /\ <<j, job[j].restarts>> \notin seen /\ launch \notin flying
-    /\ flying' = flying \cup {launch}
-    /\ UNCHANGED <<job, used, up, procs, ends, seen, misjudged, faults>>
+    /\ <<j, job[j].restarts>> \notin seen /\ launch \notin inFlight
+    /\ inFlight' = inFlight \cup {launch}
+    /\ UNCHANGED <<job, used, up, procs, ends, seen, staleExit, faults>>
 
-(* ... and reaches it at any later time, whatever the cluster thinks of the *)
-(* node by then.                                                           *)
-Arrive(l) ==
+(* The launch request arrives at any later time, even if the controller    *)
+(* has marked the node down by then.                                       *)
+DeliverLaunch(l) ==
     LET run == <<l[1], l[2]>> IN
-    /\ flying' = flying \ {l}
+    /\ inFlight' = inFlight \ {l}
     /\ seen' = seen \cup {run}
     /\ procs' = IF run \in seen THEN procs ELSE procs \cup {l}
-    /\ UNCHANGED <<job, used, up, ends, misjudged, faults>>
+    /\ UNCHANGED <<job, used, up, ends, staleExit, faults>>
 
-(* LaunchDone: the host has the script, ...                                *)
+(* LaunchDone: the batch host accepted the script. *)
 LaunchDone(j) ==
     /\ job[j].launch = "wanted" /\ job[j].state = "RUNNING"
     /\ <<j, job[j].restarts>> \in seen
-    /\ Record(j, [job[j] EXCEPT !.launch = "sent"])
-    /\ UNCHANGED <<used, up, flying, procs, ends, seen, misjudged, faults>>
+    /\ SetJob(j, [job[j] EXCEPT !.launch = "sent"])
+    /\ UNCHANGED <<used, up, inFlight, procs, ends, seen, staleExit, faults>>
 
-(* ... or would not take it.                                               *)
+(* LaunchDone: the batch host rejected the script. *)
 LaunchRefused(j) ==
     LET r == job[j].restarts IN
     /\ MayRestart(j)
@@ -161,118 +160,118 @@ LaunchRefused(j) ==
     /\ up[job[j].host]
     /\ <<j, r>> \notin seen
     /\ seen' = seen \cup {<<j, r>>}
-    /\ Record(j, Again(job[j], FALSE))
-    /\ UNCHANGED <<used, up, flying, procs, ends, misjudged, faults>>
+    /\ SetJob(j, Requeued(job[j], FALSE))
+    /\ UNCHANGED <<used, up, inFlight, procs, ends, staleExit, faults>>
 
 (* On the node: the script ends by itself.                                 *)
 ScriptEnds(p, exit) ==
     /\ procs' = procs \ {p}
     /\ ends' = ends \cup {<<p[1], p[2], p[3], exit>>}
-    /\ UNCHANGED <<job, used, up, flying, seen, misjudged, faults>>
+    /\ UNCHANGED <<job, used, up, inFlight, seen, staleExit, faults>>
 
-(* BatchEnded: the report says no more than job and node.                  *)
-Verdict(exit) == CASE exit = "zero" -> "succeed" [] exit = "oom" -> "run out of memory" [] OTHER -> "fail"
+(* BatchEnded: the report identifies the job and node, but not the run. *)
+ExitEvent(exit) == CASE exit = "zero" -> "succeed" [] exit = "oom" -> "run out of memory" [] OTHER -> "fail"
 BatchEnded(e) ==
     LET j == e[1] r == job[j] IN
     /\ up[e[3]]
     /\ ends' = ends \ {e}
     /\ IF r.state \in Holding /\ r.completing = {} /\ r.host = e[3]
-       THEN /\ misjudged' = (misjudged \/ e[2] # r.restarts)
-            /\ IF Knows(r.state, Verdict(e[4]))
-               THEN Record(j, [Ended(r, Verdict(e[4])) EXCEPT !.exit = e[4]])
+       THEN /\ staleExit' = (staleExit \/ e[2] # r.restarts)
+            /\ IF Knows(r.state, ExitEvent(e[4]))
+               THEN SetJob(j, [Ended(r, ExitEvent(e[4])) EXCEPT !.exit = e[4]])
                ELSE UNCHANGED job
-       ELSE /\ UNCHANGED misjudged
-            /\ IF r.completing # {} /\ r.state \in Outside /\ r.exit = "none" /\ r.host = e[3]
-               THEN Record(j, [r EXCEPT !.exit = e[4]])
+       ELSE /\ UNCHANGED staleExit
+            /\ IF r.completing # {} /\ r.state \in Killed /\ r.exit = "none" /\ r.host = e[3]
+               THEN SetJob(j, [r EXCEPT !.exit = e[4]])
                ELSE UNCHANGED job
-    /\ UNCHANGED <<used, up, flying, procs, seen, faults>>
+    /\ UNCHANGED <<used, up, inFlight, procs, seen, faults>>
 
-(* TerminateJob reaches a node of a job that is ending, which then takes no *)
-(* older launch of the job.                                                *)
-Here(j, n) == {p \in procs : p[1] = j /\ p[3] = n}
-Over(j) == {<<j, r>> : r \in 0..job[j].restarts - (IF job[j].state = "PENDING" THEN 1 ELSE 0)}
+(* TerminateJob reaches a node of a completing job. From then on the node  *)
+(* rejects earlier launch requests for that job.                           *)
+ProcsOn(j, n) == {p \in procs : p[1] = j /\ p[3] = n}
+PastRuns(j) == {<<j, r>> : r \in 0..job[j].restarts - (IF job[j].state = "PENDING" THEN 1 ELSE 0)}
 Terminate(j, n) ==
     /\ n \in job[j].completing /\ up[n]
-    /\ Here(j, n) # {} \/ ~(Over(j) \subseteq seen)
-    /\ procs' = procs \ Here(j, n)
-    /\ ends' = ends \cup {<<j, p[2], n, "signal">> : p \in Here(j, n)}
-    /\ seen' = seen \cup Over(j)
-    /\ UNCHANGED <<job, used, up, flying, misjudged, faults>>
+    /\ ProcsOn(j, n) # {} \/ ~(PastRuns(j) \subseteq seen)
+    /\ procs' = procs \ ProcsOn(j, n)
+    /\ ends' = ends \cup {<<j, p[2], n, "signal">> : p \in ProcsOn(j, n)}
+    /\ seen' = seen \cup PastRuns(j)
+    /\ UNCHANGED <<job, used, up, inFlight, staleExit, faults>>
 
-(* vacate: the node is the job's no more.                                  *)
-Left(j, n) ==
-    LET left == job[j].completing \ {n} IN
-    /\ used' = [used EXCEPT ![n] = @ \ {j}]
-    /\ Record(j, [job[j] EXCEPT !.completing = left, !.alloc = IF left = {} /\ job[j].state = "PENDING" THEN {} ELSE @])
+(* Release one node from the job's allocation. *)
+FreeNode(j, n) ==
+        LET remaining == job[j].completing \ {n} IN
+        /\ used' = [used EXCEPT ![n] = @ \ {j}]
+        /\ SetJob(j, [job[j] EXCEPT !.completing = remaining, !.alloc = IF remaining = {} /\ job[j].state = "PENDING" THEN {} ELSE @])
 
 Unreported(j, n) == {e \in ends : e[1] = j /\ e[3] = n}
-(* EpilogDone: the node is clean.  It says so after all its other reports  *)
-(* of the job (actors/flurmd/reporter.py keeps them in order).        *)
+(* EpilogDone: cleanup is complete. The node daemon sends reports in       *)
+(* order, so this follows all its other reports about the job.             *)
 EpilogDone(j, n) ==
     /\ n \in job[j].completing /\ up[n]
-    /\ (Here(j, n) = {} /\ Over(j) \subseteq seen) \/ Bug = "node freed while the job runs"
+    /\ (ProcsOn(j, n) = {} /\ PastRuns(j) \subseteq seen) \/ Bug = "node freed while the job runs"
     /\ Unreported(j, n) = {} \/ Bug = "epilog reported before the job's end"
-    /\ Left(j, n)
-    /\ UNCHANGED <<up, flying, procs, ends, seen, misjudged, faults>>
+    /\ FreeNode(j, n)
+    /\ UNCHANGED <<up, inFlight, procs, ends, seen, staleExit, faults>>
 
-(* NodesMissing(down): the cluster gives the node up, with all it held.     *)
+(* NodesMissing(down): the node is marked down and its jobs lose it. *)
 Lost(j, n) ==
     LET r == job[j]
         after == IF r.state \notin Holding THEN r
-                 ELSE IF j \in Requeueable /\ MayRestart(j) THEN Again(r, FALSE) ELSE Ended(r, "lose node")
-        left == after.completing \ {n}
-    IN [after EXCEPT !.completing = left, !.alloc = IF left = {} /\ after.state = "PENDING" THEN {} ELSE @]
+                 ELSE IF j \in Requeueable /\ MayRestart(j) THEN Requeued(r, FALSE) ELSE Ended(r, "lose node")
+        remaining == after.completing \ {n}
+    IN [after EXCEPT !.completing = remaining, !.alloc = IF remaining = {} /\ after.state = "PENDING" THEN {} ELSE @]
 NodeDown(n) ==
     /\ up[n] /\ faults < MaxFaults
     /\ faults' = faults + 1
     /\ up' = [up EXCEPT ![n] = FALSE]
     /\ job' = [j \in Jobs |-> IF j \in used[n] THEN Lost(j, n) ELSE job[j]]
     /\ used' = [used EXCEPT ![n] = {}]
-    /\ UNCHANGED <<flying, procs, ends, seen, misjudged>>
+    /\ UNCHANGED <<inFlight, procs, ends, seen, staleExit>>
 
-(* A node that is down loses its processes, or is told to end them.        *)
+(* The processes on a down node die or are killed on request. *)
 ProcessesGone(n) ==
     /\ ~up[n]
     /\ \E p \in procs : p[3] = n
     /\ procs' = {p \in procs : p[3] # n}
-    /\ UNCHANGED <<job, used, up, flying, ends, seen, misjudged, faults>>
+    /\ UNCHANGED <<job, used, up, inFlight, ends, seen, staleExit, faults>>
 
-(* RegisterNode, and EpilogDone of each job it lost: a node that was down   *)
-(* is back once it is clean, and takes no launch that is still under way;  *)
-(* what it still would report is of jobs that it no longer has.            *)
+(* RegisterNode, plus EpilogDone for each lost job. A down node returns    *)
+(* after cleanup and rejects launch requests that are still in transit.    *)
+(* Its unsent reports concern jobs that it no longer has.                  *)
 NodeBack(n) ==
     /\ ~up[n]
     /\ (\A p \in procs : p[3] # n) \/ Bug = "node returns with stale processes"
     /\ up' = [up EXCEPT ![n] = TRUE]
     /\ ends' = {e \in ends : e[3] # n}
     /\ seen' = IF Bug = "returned node accepts a stale launch" THEN seen
-                ELSE seen \cup {<<l[1], l[2]>> : l \in {l \in flying : l[3] = n}}
-    /\ UNCHANGED <<job, used, flying, procs, misjudged, faults>>
+                ELSE seen \cup {<<l[1], l[2]>> : l \in {l \in inFlight : l[3] = n}}
+    /\ UNCHANGED <<job, used, inFlight, procs, staleExit, faults>>
 
 -----------------------------------------------------------------------------
-Carried(j) == Launch(j) \/ LaunchDone(j) \/ (\E l \in flying : l[1] = j /\ Arrive(l)) \/ \E n \in Nodes : Terminate(j, n) \/ EpilogDone(j, n)
+DaemonAction(j) == Launch(j) \/ LaunchDone(j) \/ (\E l \in inFlight : l[1] = j /\ DeliverLaunch(l)) \/ \E n \in Nodes : Terminate(j, n) \/ EpilogDone(j, n)
 Reported == \E e \in ends : BatchEnded(e)
-ByNodes(n) == ProcessesGone(n) \/ NodeBack(n)
-ByScript(p) == \E exit \in {"zero", "one", "oom"} : ScriptEnds(p, exit)
-Due(j) == job[j].state \in Holding /\ Order(j, "time out")
+NodeAction(n) == ProcessesGone(n) \/ NodeBack(n)
+ScriptAction(p) == \E exit \in {"zero", "one", "oom"} : ScriptEnds(p, exit)
+TimeOut(j) == job[j].state \in Holding /\ ApplyEvent(j, "time out")
 Starts(j) == \E S \in SUBSET Nodes : Start(j, S)
-ByPeople(j) ==
-    \/ \E event \in {"cancel", "deadline", "suspend", "resume"} : Order(j, event)
+UserAction(j) ==
+    \/ \E event \in {"cancel", "deadline", "suspend", "resume"} : ApplyEvent(j, event)
     \/ \E hold \in BOOLEAN : Requeue(j, hold)
     \/ Release(j) \/ LaunchRefused(j)
 
 Next ==
-    \/ \E j \in Jobs : Carried(j) \/ Due(j) \/ Starts(j) \/ ByPeople(j)
+    \/ \E j \in Jobs : DaemonAction(j) \/ TimeOut(j) \/ Starts(j) \/ UserAction(j)
     \/ Reported
-    \/ \E n \in Nodes : ByNodes(n) \/ NodeDown(n)
-    \/ \E p \in procs : ByScript(p)
+    \/ \E n \in Nodes : NodeAction(n) \/ NodeDown(n)
+    \/ \E p \in procs : ScriptAction(p)
 
 Spec == Init /\ [][Next]_vars
 LiveSpec ==
     /\ Spec
-    /\ \A j \in Jobs : WF_vars(Carried(j)) /\ SF_vars(Due(j)) /\ SF_vars(Starts(j))
+    /\ \A j \in Jobs : WF_vars(DaemonAction(j)) /\ SF_vars(TimeOut(j)) /\ SF_vars(Starts(j))
     /\ WF_vars(Reported)
-    /\ \A n \in Nodes : WF_vars(ByNodes(n))
+    /\ \A n \in Nodes : WF_vars(NodeAction(n))
 
 -----------------------------------------------------------------------------
 TypeOK ==
@@ -280,26 +279,26 @@ TypeOK ==
                        /\ job[j].launch \in {"none", "wanted", "sent"} /\ job[j].restarts <= MaxRestarts
     /\ \A p \in procs : p[1] \in Jobs /\ p[3] \in Nodes
 
-(* A node is a job's exactly while the job runs or is not yet gone there.   *)
+(* A job holds a node exactly while it is running or completing there. *)
 HeldExactly ==
     \A j \in Jobs : \A n \in Nodes :
         j \in used[n] <=> \/ job[j].state \in Holding /\ n \in job[j].alloc /\ up[n]
                           \/ n \in job[j].completing
 OneJobPerNode == \A n \in Nodes : Cardinality(used[n]) <= 1
 
-(* No job runs twice at once on nodes that the cluster counts on.          *)
+(* No job runs twice at the same time on nodes that are in service. *)
 RunsOnce == \A p, q \in procs : p[1] = q[1] /\ up[p[3]] /\ up[q[3]] => p = q
-(* What runs there holds its node.                                         *)
+(* A process on a node in service belongs to a job allocated to it. *)
 NothingRunsUnknown == \A p \in procs : up[p[3]] => p[1] \in used[p[3]]
 
 ExitFits ==
     \A j \in Jobs : /\ job[j].state = "COMPLETED" => job[j].exit = "zero"
                     /\ job[j].state = "FAILED" => job[j].exit \in {"one", "signal"}
                     /\ job[j].state = "OUT_OF_MEMORY" => job[j].exit = "oom"
-JudgedByItsOwnEnd == ~misjudged
+JudgedByItsOwnEnd == ~staleExit
 
-(* Every change is one of the table's; what has ended stays so, but for a  *)
-(* requeue, which counts as one.                                           *)
+(* Every state change is in Transitions. A finished job changes state only *)
+(* through a requeue, which increments its restart count.                  *)
 OnlyKnownTransitions ==
     [][\A j \in Jobs : job'[j].state # job[j].state =>
           \E t \in Transitions : t[1] = job[j].state /\ t[3] = job'[j].state]_vars

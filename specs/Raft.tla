@@ -1,85 +1,84 @@
 -------------------------------- MODULE Raft --------------------------------
 (***************************************************************************)
-(* Agreement between controllers, as flurm/raft does it: Raft with         *)
-(* pre-vote, leadership transfer, joint membership changes and a disk that *)
-(* answers later.                                                          *)
+(* Consensus between controllers as implemented in flurm/raft: Raft with   *)
+(* pre-vote, leadership transfer, joint consensus and asynchronous disk    *)
+(* writes.                                                                 *)
 (*                                                                         *)
-(* What makes the model small is how it sees the network.  Messages may be *)
-(* lost, delayed, doubled and overtaken, so all that matters is what has   *)
-(* ever been said.  Four variables hold that, and they only grow:          *)
-(* requests for votes, grants, for each term its leader's log and commit   *)
-(* index (an AppendEntries is any piece of it) and what each member        *)
-(* acknowledged to that leader.  Receiving a message is a step that looks  *)
-(* there, at any later time or never.                                      *)
+(* The network abstraction keeps the model small. Messages may be lost,    *)
+(* delayed, duplicated and reordered, so only the set of messages ever     *)
+(* sent matters. Four monotonic variables record it: vote requests,        *)
+(* granted votes, the log and commit index of each term's leader (an       *)
+(* AppendEntries is any part of that log), and each member's               *)
+(* acknowledgements to that leader. Receiving a message is an action that  *)
+(* reads these variables, at any later time or never.                      *)
 (*                                                                         *)
-(* A member has what it knows (term, vote, log) and what its disk knows    *)
-(* (dterm, dvote, dlog).  Sync makes the disk catch up and only then says  *)
-(* what the member may say: its request for votes, its vote, its           *)
-(* acknowledgement.  A crash goes back to the disk.  Only members in Lossy *)
-(* crash with something unwritten.  For the others a late disk is the same *)
-(* as a late message and a crash the same as silence, so their steps       *)
-(* include Sync and they need not crash.                                   *)
+(* A member has volatile state (term, vote, log) and durable state (dterm, *)
+(* dvote, dlog). Sync persists the volatile state and only then sends the  *)
+(* member's vote request, vote or acknowledgement. A crash restores the    *)
+(* durable state. Only members in Lossy crash with unwritten state. For    *)
+(* the others, a slow disk is equivalent to a delayed message and a crash  *)
+(* to message loss, so their actions include Sync and they need not crash. *)
 (*                                                                         *)
-(* Bug is "" or the name of a rule to break; specs/models.py lists them.   *)
+(* Bug is "" or the name of a bug to inject; specs/models.py lists them.   *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets, TLC
 
 CONSTANTS
-    Members,      \* everybody who may ever belong to the cluster
-    Voters,       \* who decides at first
-    Targets,      \* sets of voters that an administrator may ask for
+    Members,      \* all potential members of the cluster
+    Voters,       \* the initial voters
+    Targets,      \* voter sets that an administrator may request
     MaxTerm, MaxLog, MaxCrashes,
-    Lossy,        \* who may crash and lose what was not written
-    Wipeable,     \* who may lose its whole disk; that counts as a crash
-    Appliers,     \* followers whose commit index is followed too; it decides nothing, so one is as good as all
-    PreVote,      \* TRUE: pre-votes and transfers are steps; FALSE: anybody campaigns at any time, which allows more
-    OldTerms,     \* TRUE: begin where two leaders have come and gone, each with an entry that nobody else has
-    Cut,          \* members whose messages get nowhere
-    Calm,         \* TRUE: elections do not collide and crashes end, which is what liveness assumes
+    Lossy,        \* members that may crash and lose unwritten state
+    Wipeable,     \* members that may lose their whole disk; this counts as a crash
+    Appliers,     \* followers whose commit index is modelled; it affects no decision, so one is enough
+    PreVote,      \* TRUE: model pre-votes and transfers; FALSE: any member may campaign at any time (more general)
+    OldTerms,     \* TRUE: start after two former leaders, each with an unreplicated entry
+    Cut,          \* members that are partitioned from all others
+    Calm,         \* TRUE: elections do not collide and crashes stop, as liveness assumes
     Bug
 
 VARIABLES
-    role, term, vote, log, commit,   \* what a member knows
-    dterm, dvote, dlog,              \* what its disk holds
-    pre,                             \* who has answered a member's pre-vote
-    requests, grants, led, acks,     \* what has been said
-    handed,                          \* transfers: whom the leader of a term told to campaign
+    role, term, vote, log, commit,  \* volatile state of each member
+    dterm, dvote, dlog,             \* durable state of each member
+    pre,                            \* the pre-votes that each member has received
+    requests, grants, led, acks,    \* all messages ever sent
+    transfers,                      \* leadership transfers: <<term, target>>
     crashes,
-    joining                          \* what a member that lost its disk has learned since
+    joining                         \* recovery progress of a member that lost its disk
 
 memory == <<role, term, vote, log, commit>>
 disk == <<dterm, dvote, dlog>>
-said == <<requests, grants, led, acks, handed>>
-vars == <<memory, disk, pre, said, crashes, joining>>
+sent == <<requests, grants, led, acks, transfers>>
+vars == <<memory, disk, pre, sent, crashes, joining>>
 
 Terms == 1..MaxTerm
 Nobody == "nobody"
 Special == {Voters, Lossy, Wipeable, Appliers, Cut} \cup Targets
 Symmetry == {p \in Permutations(Members) : \A S \in Special : {p[m] : m \in S} = S}
 
-Noop(t) == [term |-> t, holds |-> <<>>]
-Command(t) == [term |-> t, holds |-> <<"command">>]
-Change(t, new, old) == [term |-> t, holds |-> <<new, old>>]
+Noop(t) == [term |-> t, value |-> <<>>]
+Command(t) == [term |-> t, value |-> <<"command">>]
+Change(t, new, old) == [term |-> t, value |-> <<new, old>>]
 
 Min(a, b) == IF a < b THEN a ELSE b
 Max(S) == CHOOSE x \in S : \A y \in S : y <= x
 LastTerm(l) == IF l = <<>> THEN 0 ELSE l[Len(l)].term
 Prefix(l, n) == SubSeq(l, 1, n)
-Common(a, b) ==   \* how many entries two logs share from the beginning
-    LET most == Min(Len(a), Len(b)) IN
-    CHOOSE n \in 0..most : (\A i \in 1..n : a[i] = b[i]) /\ (n = most \/ a[n + 1] # b[n + 1])
+MatchLen(a, b) ==   \* length of the common prefix of two logs
+    LET limit == Min(Len(a), Len(b)) IN
+    CHOOSE n \in 0..limit : (\A i \in 1..n : a[i] = b[i]) /\ (n = limit \/ a[n + 1] # b[n + 1])
 Reachable(m) == m \notin Cut
 
-(* Configurations: the newest entry of the log counts, committed or not.    *)
-Changes(l) == {i \in 1..Len(l) : Len(l[i].holds) = 2}
+(* The latest configuration in the log applies, committed or not. *)
+Changes(l) == {i \in 1..Len(l) : Len(l[i].value) = 2}
 LastChange(l) == IF Changes(l) = {} THEN 0 ELSE Max(Changes(l))
 Config(l) == IF LastChange(l) = 0 THEN [voters |-> Voters, outgoing |-> {}]
-             ELSE [voters |-> l[LastChange(l)].holds[1], outgoing |-> l[LastChange(l)].holds[2]]
+             ELSE [voters |-> l[LastChange(l)].value[1], outgoing |-> l[LastChange(l)].value[2]]
 Majority(S, voters) == 2 * Cardinality(S \cap voters) > Cardinality(voters)
-Decides(S, config) ==
+IsQuorum(S, config) ==
     /\ Majority(S, config.voters)
     /\ config.outgoing = {} \/ Majority(S, config.outgoing) \/ Bug = "joint consensus ignores the old voters"
-Deciders(config) == config.voters \cup config.outgoing
+AllVoters(config) == config.voters \cup config.outgoing
 
 UpToDate(lastTerm, lastIndex, l) ==
     \/ lastTerm > LastTerm(l)
@@ -98,8 +97,8 @@ Empty ==
     /\ led = [t \in Terms |-> NotLed]
     /\ acks = [t \in Terms |-> [m \in Members |-> 0]]
 
-(* First a led in term 1, then b in term 2, without a's vote: the Raft      *)
-(* paper's figure 8, four steps in.                                        *)
+(* Member a led term 1, then b led term 2 without a's vote. This is figure *)
+(* 8 of the Raft paper after four steps.                                   *)
 AfterTwoLeaders(a, b) ==
     LET leader == <<a, b>>
         voters == <<Members \ {b}, Members \ {a}>>
@@ -118,62 +117,61 @@ Init ==
     /\ commit = [m \in Members |-> 0]
     /\ dterm = term /\ dvote = vote /\ dlog = log
     /\ pre = [m \in Members |-> {}]
-    /\ handed = {}
+    /\ transfers = {}
     /\ crashes = 0
     /\ joining = [m \in Members |-> NotJoining]
 
 -----------------------------------------------------------------------------
-(* The disk, and what is said once it has answered.  These speak of the    *)
-(* next state, so that a step of a member that is not lossy includes them. *)
+(* Disk writes and the messages sent after them. These operators refer to  *)
+(* the next state, so that actions of non-lossy members can include them.  *)
 
-SaysRequest(m) ==
+SentRequest(m) ==
     IF role'[m] = "candidate" /\ (m \notin Lossy \/ dterm'[m] = term'[m] \/ Bug = "request votes before the term is durable")
     THEN {[term |-> term'[m], from |-> m, lastTerm |-> LastTerm(log'[m]), lastIndex |-> Len(log'[m])]} ELSE {}
-SaysGrant(m) == IF vote'[m] # Nobody THEN {[term |-> term'[m], from |-> m, to |-> vote'[m]]} ELSE {}
-Holds(m) ==   \* how much of the log of its term's leader
-    IF term'[m] # 0 /\ role'[m] \in {"follower", "leader"} THEN Common(log'[m], led'[term'[m]].log) ELSE 0
-SaysAck(m) == IF Holds(m) = 0 THEN acks ELSE [acks EXCEPT ![term'[m]][m] = IF Holds(m) > @ THEN Holds(m) ELSE @]
+SentGrant(m) == IF vote'[m] # Nobody THEN {[term |-> term'[m], from |-> m, to |-> vote'[m]]} ELSE {}
+MatchIndex(m) ==   \* how many entries match the log of the current term's leader
+    IF term'[m] # 0 /\ role'[m] \in {"follower", "leader"} THEN MatchLen(log'[m], led'[term'[m]].log) ELSE 0
+SentAck(m) == IF MatchIndex(m) = 0 THEN acks ELSE [acks EXCEPT ![term'[m]][m] = IF MatchIndex(m) > @ THEN MatchIndex(m) ELSE @]
 
-Written(m) ==
+Persist(m) ==
     /\ dterm' = [dterm EXCEPT ![m] = term'[m]]
     /\ dvote' = [dvote EXCEPT ![m] = vote'[m]]
     /\ dlog' = [dlog EXCEPT ![m] = log'[m]]
-    /\ requests' = requests \cup SaysRequest(m)
-    /\ grants' = grants \cup SaysGrant(m)
-    /\ acks' = SaysAck(m)
+    /\ requests' = requests \cup SentRequest(m)
+    /\ grants' = grants \cup SentGrant(m)
+    /\ acks' = SentAck(m)
 
-Settle(m) ==   \* the end of every step that changes what a member knows
+FinishStep(m) ==   \* concludes every action that changes volatile state
     IF m \in Lossy
     THEN /\ UNCHANGED disk
-         /\ requests' = IF Bug = "request votes before the term is durable" THEN requests \cup SaysRequest(m) ELSE requests
-         /\ grants' = IF Bug = "vote before durable" THEN grants \cup SaysGrant(m) ELSE grants
-         /\ acks' = IF Bug = "acknowledge before durable" THEN SaysAck(m) ELSE acks
-    ELSE Written(m)
+         /\ requests' = IF Bug = "request votes before the term is durable" THEN requests \cup SentRequest(m) ELSE requests
+         /\ grants' = IF Bug = "vote before durable" THEN grants \cup SentGrant(m) ELSE grants
+         /\ acks' = IF Bug = "acknowledge before durable" THEN SentAck(m) ELSE acks
+    ELSE Persist(m)
 
-(* Appended: everything is durable.                                        *)
+(* The disk write completes: all of the member's state is durable. *)
 Sync(m) ==
     /\ m \in Lossy
-    /\ UNCHANGED <<memory, pre, led, handed, crashes>>
-    /\ Written(m)
+    /\ UNCHANGED <<memory, pre, led, transfers, crashes>>
+    /\ Persist(m)
     /\ <<disk, requests, grants, acks>>' # <<disk, requests, grants, acks>>
 
 -----------------------------------------------------------------------------
 (* Elections                                                               *)
 
-Elects(m) == m \in Deciders(Config(log[m]))
+IsVoter(m) == m \in AllVoters(Config(log[m]))
 
-(* RaftServer, a tick after the election timeout: would anybody vote for   *)
-(* me?  The term stays as it is.                                           *)
+(* After the election timeout, start a pre-vote. The term is unchanged. *)
 AskBefore(m) ==
     /\ PreVote
     /\ role[m] \in {"follower", "candidate"}
     /\ term[m] < MaxTerm
-    /\ Elects(m)
+    /\ IsVoter(m)
     /\ role' = [role EXCEPT ![m] = "precandidate"]
     /\ pre' = [pre EXCEPT ![m] = {m}]
-    /\ UNCHANGED <<term, vote, log, commit, disk, said, crashes>>
+    /\ UNCHANGED <<term, vote, log, commit, disk, sent, crashes>>
 
-(* Answering a pre-vote changes nothing at the member that answers.        *)
+(* Granting a pre-vote does not change the granting member's state. *)
 GrantBefore(m, other) ==
     /\ role[m] = "precandidate"
     /\ other \notin pre[m] /\ ~joining[other].active
@@ -181,38 +179,38 @@ GrantBefore(m, other) ==
     /\ term[other] <= term[m] + 1
     /\ UpToDate(LastTerm(log[m]), Len(log[m]), log[other])
     /\ pre' = [pre EXCEPT ![m] = @ \cup {other}]
-    /\ UNCHANGED <<memory, disk, said, crashes>>
+    /\ UNCHANGED <<memory, disk, sent, crashes>>
 
-(* Calm elections: nobody campaigns while somebody leads or can still win. *)
-CanWin(m) == Decides({v \in Members : term[v] < term[m] \/ (term[v] = term[m] /\ vote[v] \in {m, Nobody})}, Config(log[m]))
+(* With Calm, no member campaigns while another leads or can still win. *)
+CanWin(m) == IsQuorum({v \in Members : term[v] < term[m] \/ (term[v] = term[m] /\ vote[v] \in {m, Nobody})}, Config(log[m]))
 Busy(m) ==
     \/ role[m] = "leader" /\ \A v \in Members : term[v] <= term[m]
     \/ role[m] = "candidate" /\ CanWin(m)
 Quiet == \A m \in Members : ~Busy(m)
-WillingFor(m) == {v \in Members : Reachable(v) /\ term[v] <= term[m] + 1
+Supporters(m) == {v \in Members : Reachable(v) /\ term[v] <= term[m] + 1
                                   /\ UpToDate(LastTerm(log[m]), Len(log[m]), log[v])}
 
 MayCampaign(m) ==
-    \/ Calm /\ Quiet /\ Decides(WillingFor(m), Config(log[m]))
+    \/ Calm /\ Quiet /\ IsQuorum(Supporters(m), Config(log[m]))
     \/ ~Calm /\ ~PreVote /\ role[m] # "leader"
-    \/ ~Calm /\ PreVote /\ role[m] = "precandidate" /\ Decides(pre[m], Config(log[m]))
-    \/ ~Calm /\ PreVote /\ role[m] = "follower" /\ <<term[m], m>> \in handed
+    \/ ~Calm /\ PreVote /\ role[m] = "precandidate" /\ IsQuorum(pre[m], Config(log[m]))
+    \/ ~Calm /\ PreVote /\ role[m] = "follower" /\ <<term[m], m>> \in transfers
     \/ Bug = "no pre-vote" /\ role[m] # "leader"
 
-(* RaftServer._campaign: a new term and a vote for oneself, which others   *)
-(* hear of when it is on disk.                                             *)
+(* Start an election: increment the term and vote for self. The vote       *)
+(* requests are sent once that is durable.                                 *)
 Campaign(m) ==
     /\ term[m] < MaxTerm
-    /\ Elects(m)
+    /\ IsVoter(m)
     /\ MayCampaign(m)
     /\ role' = [role EXCEPT ![m] = "candidate"]
     /\ term' = [term EXCEPT ![m] = @ + 1]
     /\ vote' = [vote EXCEPT ![m] = m]
     /\ pre' = [pre EXCEPT ![m] = {}]
-    /\ UNCHANGED <<log, commit, led, handed, crashes>>
-    /\ Settle(m)
+    /\ UNCHANGED <<log, commit, led, transfers, crashes>>
+    /\ FinishStep(m)
 
-(* A request for a vote arrives and is granted in memory; Sync answers.    *)
+(* Grant a vote in memory. Sync sends the reply. *)
 HandleRequestVote(m, request) ==
     /\ request.from # m
     /\ Reachable(m) /\ Reachable(request.from)
@@ -225,10 +223,10 @@ HandleRequestVote(m, request) ==
     /\ term' = [term EXCEPT ![m] = request.term]
     /\ vote' = [vote EXCEPT ![m] = request.from]
     /\ pre' = [pre EXCEPT ![m] = {}]
-    /\ UNCHANGED <<log, commit, led, handed, crashes>>
-    /\ Settle(m)
+    /\ UNCHANGED <<log, commit, led, transfers, crashes>>
+    /\ FinishStep(m)
 
-(* Any message of a later term: RaftServer._step.                          *)
+(* Any message with a higher term makes the receiver a follower. *)
 LearnTerm(m, other) ==
     /\ Reachable(m) /\ Reachable(other)
     /\ term[other] > term[m]
@@ -236,22 +234,22 @@ LearnTerm(m, other) ==
     /\ term' = [term EXCEPT ![m] = term[other]]
     /\ vote' = [vote EXCEPT ![m] = Nobody]
     /\ pre' = [pre EXCEPT ![m] = {}]
-    /\ UNCHANGED <<log, commit, led, handed, crashes>>
-    /\ Settle(m)
+    /\ UNCHANGED <<log, commit, led, transfers, crashes>>
+    /\ FinishStep(m)
 
 VotesFor(m) == {g.from : g \in {g \in grants : g.term = term[m] /\ g.to = m}}
 
-(* RaftServer._become_leader: a no-op opens the term.                      *)
+(* A new leader starts its term with a no-op entry. *)
 BecomeLeader(m) ==
-    LET opened == Append(log[m], Noop(term[m])) IN
+    LET newLog == Append(log[m], Noop(term[m])) IN
     /\ role[m] = "candidate"
     /\ Len(log[m]) < MaxLog
-    /\ Decides(VotesFor(m), Config(log[m]))
+    /\ IsQuorum(VotesFor(m), Config(log[m]))
     /\ role' = [role EXCEPT ![m] = "leader"]
-    /\ log' = [log EXCEPT ![m] = opened]
-    /\ led' = [led EXCEPT ![term[m]] = [by |-> m, elections |-> @.elections + 1, log |-> opened, commit |-> 0]]
-    /\ UNCHANGED <<term, vote, commit, pre, handed, crashes>>
-    /\ Settle(m)
+    /\ log' = [log EXCEPT ![m] = newLog]
+    /\ led' = [led EXCEPT ![term[m]] = [by |-> m, elections |-> @.elections + 1, log |-> newLog, commit |-> 0]]
+    /\ UNCHANGED <<term, vote, commit, pre, transfers, crashes>>
+    /\ FinishStep(m)
 
 -----------------------------------------------------------------------------
 Crash(m) ==
@@ -265,7 +263,7 @@ Crash(m) ==
     /\ commit' = [commit EXCEPT ![m] = 0]
     /\ pre' = [pre EXCEPT ![m] = {}]
     /\ joining' = [joining EXCEPT ![m] = IF @.active THEN StartsJoining ELSE @]
-    /\ UNCHANGED <<disk, said>>
+    /\ UNCHANGED <<disk, sent>>
 
 -----------------------------------------------------------------------------
 (* Replication                                                             *)
@@ -274,12 +272,12 @@ Extend(m, entry) ==
     /\ Len(log[m]) < MaxLog
     /\ log' = [log EXCEPT ![m] = Append(@, entry)]
     /\ led' = [led EXCEPT ![term[m]].log = Append(@, entry)]
-    /\ UNCHANGED <<role, term, vote, commit, pre, handed, crashes>>
-    /\ Settle(m)
+    /\ UNCHANGED <<role, term, vote, commit, pre, transfers, crashes>>
+    /\ FinishStep(m)
 
 Propose(m) == role[m] = "leader" /\ Extend(m, Command(term[m]))
 
-(* ChangeMembership: joint first, then the new voters alone.               *)
+(* Enter the joint configuration. LeaveJoint then drops the old voters. *)
 ChangeMembership(m, new) ==
     LET config == Config(log[m]) IN
     /\ role[m] = "leader"
@@ -295,7 +293,7 @@ LeaveJoint(m) ==
     /\ LastChange(log[m]) <= commit[m]
     /\ Extend(m, Change(term[m], config.voters, {}))
 
-(* The next entry of a leader's log arrives; what contradicts it goes.     *)
+(* Accept the leader's next entry and discard conflicting entries. *)
 Follow(m, t, l, c) ==
     /\ role' = [role EXCEPT ![m] = "follower"]
     /\ vote' = [vote EXCEPT ![m] = IF t > term[m] THEN Nobody ELSE @]
@@ -312,57 +310,57 @@ MayFollow(m, t) ==
 
 HandleAppendEntries(m, t) ==
     /\ MayFollow(m, t)
-    /\ LET same == Common(log[m], led[t].log) IN
-        /\ \/ /\ same < Len(led[t].log)
-              /\ Follow(m, t, Prefix(led[t].log, same + 1), commit[m])
-           \/ /\ Bug = "a follower truncates matching entries" /\ same > 1 /\ same = Len(log[m])
-              /\ Follow(m, t, Prefix(led[t].log, same - 1), commit[m])
-           \/ /\ same = Len(led[t].log)   \* a heartbeat
+    /\ LET matched == MatchLen(log[m], led[t].log) IN
+        /\ \/ /\ matched < Len(led[t].log)
+              /\ Follow(m, t, Prefix(led[t].log, matched + 1), commit[m])
+           \/ /\ Bug = "a follower truncates matching entries" /\ matched > 1 /\ matched = Len(log[m])
+              /\ Follow(m, t, Prefix(led[t].log, matched - 1), commit[m])
+           \/ /\ matched = Len(led[t].log)   \* a heartbeat
               /\ (t > term[m] \/ role[m] # "follower")
               /\ Follow(m, t, log[m], commit[m])
-    /\ UNCHANGED <<led, handed, crashes>>
-    /\ Settle(m)
+    /\ UNCHANGED <<led, transfers, crashes>>
+    /\ FinishStep(m)
 
-(* The commit index that comes with it counts as far as the logs agree.    *)
+(* Adopt the leader's commit index, up to the last matching entry. *)
 LearnCommit(m, t) ==
     /\ m \in Appliers
     /\ MayFollow(m, t)
     /\ LET known == Min(led[t].commit, IF Bug = "a follower commits unmatched entries" THEN Len(log[m])
-                                       ELSE Common(log[m], led[t].log)) IN
+                                       ELSE MatchLen(log[m], led[t].log)) IN
         /\ known > commit[m]
         /\ Follow(m, t, log[m], known)
-    /\ UNCHANGED <<led, handed, crashes>>
-    /\ Settle(m)
+    /\ UNCHANGED <<led, transfers, crashes>>
+    /\ FinishStep(m)
 
-Agreed(m, n) == Decides({v \in Members : acks[term[m]][v] >= n}, Config(log[m]))
+QuorumAcked(m, n) == IsQuorum({v \in Members : acks[term[m]][v] >= n}, Config(log[m]))
 
-(* RaftServer._advance_commit: by count only what is of the own term.      *)
+(* A leader commits by counting replicas only for entries of its term. *)
 AdvanceCommit(m, n) ==
     /\ role[m] = "leader"
     /\ n > commit[m] /\ n <= Len(log[m])
     /\ log[m][n].term = term[m] \/ Bug = "commit an old term"
-    /\ Agreed(m, n)
+    /\ QuorumAcked(m, n)
     /\ commit' = [commit EXCEPT ![m] = n]
     /\ led' = [led EXCEPT ![term[m]].commit = n]
-    /\ UNCHANGED <<role, term, vote, log, disk, pre, requests, grants, acks, handed, crashes>>
+    /\ UNCHANGED <<role, term, vote, log, disk, pre, requests, grants, acks, transfers, crashes>>
 
-(* A leader that is no voter any more stops when that is committed.        *)
+(* A leader removed from the voters steps down once that is committed. *)
 StepDown(m) ==
     /\ role[m] = "leader"
     /\ LastChange(log[m]) <= commit[m]
-    /\ ~Elects(m)
+    /\ ~IsVoter(m)
     /\ role' = [role EXCEPT ![m] = "follower"]
-    /\ UNCHANGED <<term, vote, log, commit, disk, pre, said, crashes>>
+    /\ UNCHANGED <<term, vote, log, commit, disk, pre, sent, crashes>>
 
-(* TransferLeadership: TimeoutNow goes to somebody who has everything.     *)
+(* Leadership transfer: send TimeoutNow to a fully caught-up voter. *)
 Transfer(m, other) ==
     /\ PreVote
     /\ role[m] = "leader" /\ other # m
     /\ Reachable(m) /\ Reachable(other)
     /\ other \in Config(log[m]).voters
     /\ acks[term[m]][other] = Len(log[m])
-    /\ <<term[m], other>> \notin handed
-    /\ handed' = handed \cup {<<term[m], other>>}
+    /\ <<term[m], other>> \notin transfers
+    /\ transfers' = transfers \cup {<<term[m], other>>}
     /\ UNCHANGED <<memory, disk, pre, requests, grants, led, acks, crashes>>
 
 -----------------------------------------------------------------------------
@@ -380,20 +378,20 @@ Wipe(m) ==
     /\ commit' = [commit EXCEPT ![m] = 0]
     /\ pre' = [pre EXCEPT ![m] = {}]
     /\ joining' = [joining EXCEPT ![m] = IF Bug = "a wiped member votes" THEN NotJoining ELSE StartsJoining]
-    /\ UNCHANGED said
+    /\ UNCHANGED sent
 
 (* A probe's reply gives a peer's term and, from a leader, its last index. *)
 Probe(m, other) ==
     /\ other # m /\ Reachable(m) /\ Reachable(other)
-    /\ LET heard == [joining[m] EXCEPT !.replied = @ \cup {other}] IN
+    /\ LET probed == [joining[m] EXCEPT !.replied = @ \cup {other}] IN
        joining' = [joining EXCEPT ![m] =
-           IF role[other] = "leader" /\ term[other] > heard.term
-           THEN [heard EXCEPT !.term = term[other], !.index = Len(log[other])] ELSE heard]
-    /\ IF term[other] > term[m] THEN LearnTerm(m, other) ELSE UNCHANGED <<memory, disk, pre, said, crashes>>
+           IF role[other] = "leader" /\ term[other] > probed.term
+           THEN [probed EXCEPT !.term = term[other], !.index = Len(log[other])] ELSE probed]
+    /\ IF term[other] > term[m] THEN LearnTerm(m, other) ELSE UNCHANGED <<memory, disk, pre, sent, crashes>>
 
 LeaderIsConfirmed(m) ==
     /\ term[m] > 0 /\ joining[m].term = term[m]
-    /\ \/ Deciders(Config(Prefix(led[term[m]].log, joining[m].index))) \subseteq joining[m].replied \cup {m}
+    /\ \/ AllVoters(Config(Prefix(led[term[m]].log, joining[m].index))) \subseteq joining[m].replied \cup {m}
        \/ Bug = "a wiped member follows any leader"
 
 CatchUp(m) == LeaderIsConfirmed(m) /\ HandleAppendEntries(m, term[m]) /\ UNCHANGED joining
@@ -401,12 +399,12 @@ CatchUp(m) == LeaderIsConfirmed(m) /\ HandleAppendEntries(m, term[m]) /\ UNCHANG
 (* The member regains its vote, but not for the current term.              *)
 Rejoin(m) ==
     /\ LeaderIsConfirmed(m)
-    /\ Common(dlog[m], led[term[m]].log) >=
+    /\ MatchLen(dlog[m], led[term[m]].log) >=
            IF Bug = "catch up to the commit index only" THEN led[term[m]].commit ELSE joining[m].index
     /\ joining' = [joining EXCEPT ![m] = NotJoining]
     /\ vote' = [vote EXCEPT ![m] = led[term[m]].by]
-    /\ UNCHANGED <<role, term, log, commit, pre, led, handed, crashes>>
-    /\ Written(m)
+    /\ UNCHANGED <<role, term, log, commit, pre, led, transfers, crashes>>
+    /\ Persist(m)
 
 JoiningStep(m) ==
     \/ \E other \in Members : Probe(m, other)
@@ -423,9 +421,9 @@ VotingStep(m) ==
 
 Step(m) == IF joining[m].active THEN JoiningStep(m) ELSE VotingStep(m) /\ UNCHANGED joining
 
-Wish(m) == (Propose(m) \/ \E new \in Targets : ChangeMembership(m, new)) /\ UNCHANGED joining
+ClientRequest(m) == (Propose(m) \/ \E new \in Targets : ChangeMembership(m, new)) /\ UNCHANGED joining
 
-Next == \E m \in Members : Step(m) \/ Wish(m) \/ Crash(m) \/ Wipe(m)
+Next == \E m \in Members : Step(m) \/ ClientRequest(m) \/ Crash(m) \/ Wipe(m)
 Spec == Init /\ [][Next]_vars
 LiveSpec == Init /\ [][\E m \in Members : Step(m) \/ Crash(m)]_vars /\ \A m \in Members : WF_vars(Step(m))
 
@@ -437,30 +435,30 @@ TypeOK ==
     /\ \A m \in Members : Len(log[m]) <= MaxLog /\ Len(dlog[m]) <= MaxLog /\ commit[m] <= MaxLog
     /\ crashes \in 0..MaxCrashes
 
-(* At most one member leads in a term, and that once.                      *)
+(* At most one election succeeds in each term. *)
 ElectionSafety ==
     /\ \A t \in Terms : led[t].elections <= 1
     /\ \A a, b \in Members : role[a] = "leader" /\ role[b] = "leader" /\ term[a] = term[b] => a = b
 
-(* Entries with the same index and term have the same logs before them.    *)
+(* Logs that share an entry's index and term are identical up to it. *)
 LogMatching ==
     \A a, b \in Members : \A i \in 1..Min(Len(log[a]), Len(log[b])) :
         log[a][i].term = log[b][i].term => Prefix(log[a], i) = Prefix(log[b], i)
 
-(* What was committed in a term is in the log of every later leader.       *)
+(* A committed entry is in the log of every later leader. *)
 LeaderCompleteness ==
     \A t \in Terms : \A later \in t + 1..MaxTerm :
         led[later].elections > 0 =>
             /\ Len(led[later].log) >= led[t].commit
             /\ Prefix(led[later].log, led[t].commit) = Prefix(led[t].log, led[t].commit)
 
-(* Nobody applies another entry where somebody has applied one.            *)
+(* No two members apply different entries at the same index. *)
 StateMachineSafety ==
     \A m \in Members : commit[m] <= Len(log[m]) /\ \A t \in Terms :
         LET both == Min(commit[m], led[t].commit) IN Prefix(log[m], both) = Prefix(led[t].log, both)
 
-(* What a leader counted for a commit survives on disks of a majority.     *)
-(* A member that lost its disk counts for as long as it does not vote.     *)
+(* Committed entries are on the disks of a majority. A member that lost    *)
+(* its disk still counts as long as it does not vote.                      *)
 CommittedIsDurable ==
     \A m \in Members : role[m] = "leader" /\ commit[m] > 0 =>
         Majority({v \in Members : Len(dlog[v]) >= commit[m]
@@ -468,12 +466,12 @@ CommittedIsDurable ==
                      \cup {v \in Members : joining[v].active},
                  Config(Prefix(log[m], commit[m])).voters)
 
-(* A member that nobody hears never makes the term grow.                   *)
+(* With pre-vote, a partitioned member never increases its term. *)
 CutOffIsHarmless == PreVote => \A m \in Cut : term[m] = 0
 
 -----------------------------------------------------------------------------
-(* Once crashes are over somebody leads for good, and everybody learns     *)
-(* what is committed.                                                      *)
+(* Once crashes stop, there is eventually a stable leader and every member *)
+(* learns the commit index.                                                *)
 SomebodyLeads == <>[](\E m \in Members : role[m] = "leader" /\ commit[m] >= 1)
 EverybodyCatchesUp == <>[](\A a, b \in Members : commit[a] = commit[b] /\ commit[a] >= 1)
 =============================================================================

@@ -1,42 +1,42 @@
 ----------------------------- MODULE Scheduling -----------------------------
 (***************************************************************************)
-(* What starts when: planning on a snapshot, applying later.               *)
+(* Scheduling: a plan is computed on a snapshot and applied later.         *)
 (*                                                                         *)
-(* The scheduler plans on the state as it was published (flurm/sched), and *)
-(* its plan travels through the log as ApplyPlan.  Meanwhile jobs end,     *)
-(* others are cancelled, nodes drain, and a leader that was replaced may   *)
-(* have a plan of its own under way.  So whoever applies a plan looks      *)
-(* again (flurm.core.select.placement.check_still_free), and a start that no      *)
-(* longer fits is left out.                                                *)
+(* The scheduler (flurm/sched) plans on the published state and proposes   *)
+(* the result as an ApplyPlan command. Meanwhile jobs end or are           *)
+(* cancelled, nodes drain, and a deposed leader may have its own plan in   *)
+(* flight. Applying a plan therefore revalidates each start and skips      *)
+(* those that no longer fit.                                               *)
 (*                                                                         *)
-(* Plan is EASY backfill (flurm.sched.plan with depth 1): jobs in order;   *)
-(* who fits starts; the first who does not is promised the earliest place  *)
-(* that the time limits of what runs allow; who comes later starts only    *)
-(* where that does not move the promise.                                   *)
+(* Plan is EASY backfill (reservation depth 1). Jobs are tested in queue   *)
+(* order and start if they fit. The first blocked job gets a backfill      *)
+(* reservation at the earliest time that the running jobs' time limits     *)
+(* allow. Later jobs start only if they do not delay it.                   *)
 (*                                                                         *)
-(* A node may be reserved for one unit of time: no job reaches into that.  *)
-(* An urgent job at the head of the queue has others requeued until it     *)
-(* fits.  Either changes the terms, and a plan of older terms is dropped   *)
+(* A node may have an advance reservation of one time unit, which no job   *)
+(* may overlap. An urgent job at the head of the queue preempts (requeues) *)
+(* others until it fits. Both events invalidate all earlier plans          *)
 (* (Cluster.terms_version).                                                *)
 (*                                                                         *)
-(* Time passes in units of a time limit.  A plan is applied within the     *)
-(* unit in which it was made: milliseconds against minutes.                *)
+(* Time advances in the units of time limits. A plan is applied in the     *)
+(* unit in which it was computed, because planning takes milliseconds and  *)
+(* time limits are minutes.                                                *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets, TLC
 
 CONSTANTS
-    Nodes, Cpus,     \* so many CPUs on each node
+    Nodes, Cpus,     \* Cpus is the number of CPUs per node
     Jobs,            \* names of Shapes
-    MaxPlans,        \* plans under way at once
-    MaxDrains,       \* how often an administrator drains a node
-    Again,           \* TRUE: jobs that are over come back as new ones at the end of the queue
+    MaxPlans,        \* maximum plans in flight
+    MaxDrains,       \* maximum number of node drains
+    Again,           \* TRUE: finished jobs are resubmitted at the end of the queue
     Urgent,          \* jobs that preempt all others
-    MaxBookings,     \* how often a node is reserved
+    MaxBookings,     \* maximum number of advance reservations
     Bug
 
-Everything == Cardinality(Nodes)
-Shapes ==   \* how many nodes, CPUs on each, time limit
-    [wide |-> [nodes |-> Everything, cpus |-> Cpus, limit |-> 1],
+NodeCount == Cardinality(Nodes)
+Shapes ==   \* node count, CPUs per node, time limit
+    [wide |-> [nodes |-> NodeCount, cpus |-> Cpus, limit |-> 1],
      half |-> [nodes |-> 1, cpus |-> Cpus, limit |-> 1],
      long |-> [nodes |-> 1, cpus |-> 1, limit |-> 2],
      other |-> [nodes |-> 1, cpus |-> 1, limit |-> 2],
@@ -44,187 +44,186 @@ Shapes ==   \* how many nodes, CPUs on each, time limit
 MaxLimit == 2
 
 VARIABLES
-    queue,    \* pending jobs, the first to start first
-    alloc,    \* running jobs -> CPUs on each node
-    left,     \* running jobs -> time until their limits
-    used,     \* Nodes -> CPUs handed out, as the nodes' records have it
-    drained,  \* nodes that get no further job
-    plans,    \* plans proposed and not yet applied
-    starts,   \* Jobs -> how often the present submission was started
+    queue,     \* pending jobs in priority order
+    alloc,     \* running jobs -> CPUs on each node
+    timeLeft,  \* running jobs -> time until their limits
+    used,      \* Nodes -> allocated CPUs according to the node records
+    drained,   \* nodes that accept no new jobs
+    plans,     \* plans proposed and not yet applied
+    starts,    \* Jobs -> number of starts of the current submission
     drains,
-    booked,   \* reservations: a node, and the time until it is theirs
-    bookings
-vars == <<queue, alloc, left, used, drained, plans, starts, drains, booked, bookings>>
+    reserved,  \* advance reservations: a node and the time until the reservation starts
+    resvCount
+vars == <<queue, alloc, timeLeft, used, drained, plans, starts, drains, reserved, resvCount>>
 
 Running == DOMAIN alloc
 Pending == {queue[i] : i \in 1..Len(queue)}
-Nothing == [n \in Nodes |-> 0]
+Zero == [n \in Nodes |-> 0]
 Plus(a, b) == [n \in Nodes |-> a[n] + b[n]]
-Less(a, b) == [n \in Nodes |-> IF a[n] > b[n] THEN a[n] - b[n] ELSE 0]
-Least(a, b) == [n \in Nodes |-> IF a[n] < b[n] THEN a[n] ELSE b[n]]
+Minus(a, b) == [n \in Nodes |-> IF a[n] > b[n] THEN a[n] - b[n] ELSE 0]
+Min(a, b) == [n \in Nodes |-> IF a[n] < b[n] THEN a[n] ELSE b[n]]
 Fits(a, free) == \A n \in Nodes : a[n] <= free[n]
 Without(f, x) == [y \in DOMAIN f \ {x} |-> f[y]]
 Drop(s, x) == SelectSeq(s, LAMBDA y : y # x)
 RECURSIVE Total(_, _)
-Total(f, S) == IF S = {} THEN Nothing
+Total(f, S) == IF S = {} THEN Zero
                ELSE LET x == CHOOSE x \in S : TRUE IN Plus(f[x], Total(f, S \ {x}))
 
 Init ==
     /\ queue \in {q \in [1..Cardinality(Jobs) -> Jobs] : \A i, k \in DOMAIN q : q[i] = q[k] => i = k}
-    /\ alloc = <<>> /\ left = <<>>
-    /\ used = Nothing
+    /\ alloc = <<>> /\ timeLeft = <<>>
+    /\ used = Zero
     /\ drained = {}
     /\ plans = <<>>
     /\ starts = [j \in Jobs |-> 0]
     /\ drains = 0
-    /\ booked = {} /\ bookings = 0
+    /\ reserved = {} /\ resvCount = 0
 
 -----------------------------------------------------------------------------
-(* The plan: a walk over the queue with what is free now, what runs (with  *)
-(* what the plan itself starts) and the promise, if there is one.          *)
+(* Planning scans the queue, tracking the free CPUs, the running jobs      *)
+(* (including those that the plan starts) and any backfill reservation.    *)
 
-Places(j, free) ==
+Placements(j, free) ==
     {[n \in Nodes |-> IF n \in S THEN Shapes[j].cpus ELSE 0] :
         S \in {S \in SUBSET Nodes : Cardinality(S) = Shapes[j].nodes /\ \A n \in S : free[n] >= Shapes[j].cpus}}
 Idle == [n \in Nodes |-> IF n \in drained THEN 0 ELSE Cpus]
-FreeNow == Less(Idle, used)
-Back(runs, limits, time) == Total(runs, {j \in DOMAIN runs : limits[j] <= time})
-FreeThen(free, runs, limits, time) == Least(Idle, Plus(free, Back(runs, limits, time)))
-Fenced(j, time, free) ==   \* flurm.sched.reservations.Fence
-    [n \in Nodes |-> IF \E r \in booked : r.node = n /\ time <= r.at /\ r.at < time + Shapes[j].limit THEN 0 ELSE free[n]]
+FreeNow == Minus(Idle, used)
+Released(runs, limits, time) == Total(runs, {j \in DOMAIN runs : limits[j] <= time})
+FreeAt(free, runs, limits, time) == Min(Idle, Plus(free, Released(runs, limits, time)))
+Unreserved(j, time, free) ==   \* excludes nodes where the job would overlap an advance reservation
+    [n \in Nodes |-> IF \E r \in reserved : r.node = n /\ time <= r.at /\ r.at < time + Shapes[j].limit THEN 0 ELSE free[n]]
 
-NoPromise == [at |-> 99, spare |-> Nothing]
-Promise(j, free, runs, limits) ==
-    LET times == {t \in 0..MaxLimit : Places(j, Fenced(j, t, FreeThen(free, runs, limits, t))) # {}} IN
-    IF times = {} \/ Bug = "no backfill reservation" THEN NoPromise
+NoBackfill == [at |-> 99, spare |-> Zero]
+Backfill(j, free, runs, limits) ==
+    LET times == {t \in 0..MaxLimit : Placements(j, Unreserved(j, t, FreeAt(free, runs, limits, t))) # {}} IN
+    IF times = {} \/ Bug = "no backfill reservation" THEN NoBackfill
     ELSE LET at == CHOOSE t \in times : \A u \in times : t <= u
-             then == FreeThen(free, runs, limits, at)
-         IN [at |-> at, spare |-> Less(then, CHOOSE a \in Places(j, Fenced(j, at, then)) : TRUE)]
+             freeAt == FreeAt(free, runs, limits, at)
+         IN [at |-> at, spare |-> Minus(freeAt, CHOOSE a \in Placements(j, Unreserved(j, at, freeAt)) : TRUE)]
 
-RECURSIVE Walk(_, _, _, _, _)
-Walk(rest, free, runs, limits, promise) ==
+RECURSIVE Scan(_, _, _, _, _)
+Scan(rest, free, runs, limits, backfill) ==
     IF rest = <<>> THEN <<>>
     ELSE LET j == Head(rest)
-             mine == IF Shapes[j].limit > promise.at THEN Least(free, promise.spare) ELSE free
-             places == Places(j, Fenced(j, 0, mine))
-         IN IF places # {}
-            THEN LET a == CHOOSE a \in places : TRUE
-                     after == IF Shapes[j].limit > promise.at
-                              THEN [promise EXCEPT !.spare = Less(@, a)] ELSE promise
-                 IN <<[job |-> j, place |-> a]>> \o
-                    Walk(Tail(rest), Less(free, a), (j :> a) @@ runs, (j :> Shapes[j].limit) @@ limits, after)
-            ELSE Walk(Tail(rest), free, runs, limits,
-                      IF promise = NoPromise THEN Promise(j, free, runs, limits) ELSE promise)
+             usable == IF Shapes[j].limit > backfill.at THEN Min(free, backfill.spare) ELSE free
+             placements == Placements(j, Unreserved(j, 0, usable))
+         IN IF placements # {}
+            THEN LET a == CHOOSE a \in placements : TRUE
+                     after == IF Shapes[j].limit > backfill.at
+                              THEN [backfill EXCEPT !.spare = Minus(@, a)] ELSE backfill
+                 IN <<[job |-> j, cpusOn |-> a]>> \o
+                    Scan(Tail(rest), Minus(free, a), (j :> a) @@ runs, (j :> Shapes[j].limit) @@ limits, after)
+            ELSE Scan(Tail(rest), free, runs, limits,
+                      IF backfill = NoBackfill THEN Backfill(j, free, runs, limits) ELSE backfill)
 
-Victims(j) ==   \* flurm.sched.preemption: none that it could do without
+Victims(j) ==   \* a smallest set of jobs to preempt so that j fits
     LET enough == {S \in SUBSET (Running \ Urgent) :
-                      Places(j, Fenced(j, 0, Least(Idle, Plus(FreeNow, Total(alloc, S))))) # {}}
+                      Placements(j, Unreserved(j, 0, Min(Idle, Plus(FreeNow, Total(alloc, S))))) # {}}
     IN IF j \notin Urgent \/ enough = {} THEN {}
        ELSE CHOOSE S \in enough : \A T \in enough : Cardinality(S) <= Cardinality(T)
 
 Plan ==
     LET victims == Victims(Head(queue)) IN
-    [starts |-> IF victims = {} THEN Walk(queue, FreeNow, alloc, left, NoPromise) ELSE <<>>,
-     victims |-> victims, heirs |-> IF victims = {} THEN {} ELSE {Head(queue)}]
-Dropped(some) ==
-    IF Bug = "stale plan ignores a new reservation" THEN some
-    ELSE [i \in DOMAIN some |-> [starts |-> <<>>, victims |-> {}, heirs |-> {}]]
+    [starts |-> IF victims = {} THEN Scan(queue, FreeNow, alloc, timeLeft, NoBackfill) ELSE <<>>,
+     victims |-> victims, preemptors |-> IF victims = {} THEN {} ELSE {Head(queue)}]
+Invalidated(pending) ==
+    IF Bug = "stale plan ignores a new reservation" THEN pending
+    ELSE [i \in DOMAIN pending |-> [starts |-> <<>>, victims |-> {}, preemptors |-> {}]]
 
 MakePlan ==
     /\ Len(plans) < MaxPlans
     /\ queue # <<>>
     /\ Plan.starts # <<>> \/ Plan.victims # {}
     /\ plans' = Append(plans, Plan)
-    /\ UNCHANGED <<queue, alloc, left, used, drained, starts, drains, booked, bookings>>
+    /\ UNCHANGED <<queue, alloc, timeLeft, used, drained, starts, drains, reserved, resvCount>>
 
 -----------------------------------------------------------------------------
-(* ApplyPlan: start after start, each looked at again (plans.carry_out,    *)
-(* placement.check_still_free).                                            *)
+(* ApplyPlan: revalidate and apply each start in order. *)
 
-StillFree(place, taken) ==
-    \/ \A n \in Nodes : place[n] > 0 => n \notin drained /\ taken[n] + place[n] <= Cpus
+StillFree(cpusOn, taken) ==
+    \/ \A n \in Nodes : cpusOn[n] > 0 => n \notin drained /\ taken[n] + cpusOn[n] <= Cpus
     \/ Bug = "plan applied without revalidation"
-Startable(start, world) ==
-    /\ start.job \in {world.queue[i] : i \in 1..Len(world.queue)} \/ Bug = "a running job is started again"
-    /\ StillFree(start.place, world.used)
+Startable(start, state) ==
+    /\ start.job \in {state.queue[i] : i \in 1..Len(state.queue)} \/ Bug = "a running job is started again"
+    /\ StillFree(start.cpusOn, state.used)
 
 RECURSIVE Applied(_, _)
-Applied(todo, world) ==
-    IF todo = <<>> THEN world
+Applied(todo, state) ==
+    IF todo = <<>> THEN state
     ELSE LET s == Head(todo) IN
          Applied(Tail(todo),
-                 IF ~Startable(s, world) THEN world
-                 ELSE [queue |-> Drop(world.queue, s.job),
-                       alloc |-> (s.job :> s.place) @@ world.alloc,
-                       left |-> (s.job :> Shapes[s.job].limit) @@ world.left,
-                       used |-> Plus(world.used, s.place),
-                       starts |-> [world.starts EXCEPT ![s.job] = @ + 1]])
+                 IF ~Startable(s, state) THEN state
+                 ELSE [queue |-> Drop(state.queue, s.job),
+                       alloc |-> (s.job :> s.cpusOn) @@ state.alloc,
+                       timeLeft |-> (s.job :> Shapes[s.job].limit) @@ state.timeLeft,
+                       used |-> Plus(state.used, s.cpusOn),
+                       starts |-> [state.starts EXCEPT ![s.job] = @ + 1]])
 
 RECURSIVE Requeued(_, _)
-Requeued(victims, world) ==
-    IF victims = {} THEN world
+Requeued(victims, state) ==
+    IF victims = {} THEN state
     ELSE LET j == CHOOSE j \in victims : TRUE IN
          Requeued(victims \ {j},
-                  [queue |-> Append(world.queue, j), alloc |-> Without(world.alloc, j), left |-> Without(world.left, j),
-                   used |-> Less(world.used, world.alloc[j]), starts |-> [world.starts EXCEPT ![j] = 0]])
+                  [queue |-> Append(state.queue, j), alloc |-> Without(state.alloc, j), timeLeft |-> Without(state.timeLeft, j),
+                   used |-> Minus(state.used, state.alloc[j]), starts |-> [state.starts EXCEPT ![j] = 0]])
 
 ApplyPlan ==
     /\ plans # <<>>
     /\ LET plan == Head(plans)
-           victims == IF plan.heirs \subseteq Pending \/ Bug = "preempt for a job no longer pending" THEN plan.victims \cap Running ELSE {}
-           now == [queue |-> queue, alloc |-> alloc, left |-> left, used |-> used, starts |-> starts]
-           world == Applied(plan.starts, Requeued(victims, now)) IN
-        /\ queue' = world.queue /\ alloc' = world.alloc /\ left' = world.left
-        /\ used' = world.used /\ starts' = world.starts
-    /\ plans' = IF Head(plans).victims = {} THEN Tail(plans) ELSE Dropped(Tail(plans))
-    /\ UNCHANGED <<drained, drains, booked, bookings>>
+           victims == IF plan.preemptors \subseteq Pending \/ Bug = "preempt for a job no longer pending" THEN plan.victims \cap Running ELSE {}
+           now == [queue |-> queue, alloc |-> alloc, timeLeft |-> timeLeft, used |-> used, starts |-> starts]
+           state == Applied(plan.starts, Requeued(victims, now)) IN
+        /\ queue' = state.queue /\ alloc' = state.alloc /\ timeLeft' = state.timeLeft
+        /\ used' = state.used /\ starts' = state.starts
+    /\ plans' = IF Head(plans).victims = {} THEN Tail(plans) ELSE Invalidated(Tail(plans))
+    /\ UNCHANGED <<drained, drains, reserved, resvCount>>
 
 -----------------------------------------------------------------------------
-(* The world: jobs end, at their limit at the latest; time passes.          *)
+(* The environment: time passes, and jobs end by their time limit. *)
 
 End(j) ==
     /\ j \in Running
-    /\ used' = Less(used, alloc[j])
+    /\ used' = Minus(used, alloc[j])
     /\ alloc' = Without(alloc, j)
-    /\ left' = Without(left, j)
-    /\ UNCHANGED <<queue, drained, plans, starts, drains, booked, bookings>>
-EndAtLimit == \E j \in Running : left[j] = 0 /\ End(j)
+    /\ timeLeft' = Without(timeLeft, j)
+    /\ UNCHANGED <<queue, drained, plans, starts, drains, reserved, resvCount>>
+EndAtLimit == \E j \in Running : timeLeft[j] = 0 /\ End(j)
 
 Cancel(j) ==
     /\ j \in Pending
     /\ queue' = Drop(queue, j)
-    /\ UNCHANGED <<alloc, left, used, drained, plans, starts, drains, booked, bookings>>
+    /\ UNCHANGED <<alloc, timeLeft, used, drained, plans, starts, drains, reserved, resvCount>>
 
 Planned(j) == \E i \in 1..Len(plans) : \E k \in 1..Len(plans[i].starts) : plans[i].starts[k].job = j
-Submit(j) ==   \* a new job with the shape of one that is over
+Submit(j) ==   \* resubmit a finished job as a new one of the same shape
     /\ Again
     /\ j \notin Pending \cup Running /\ ~Planned(j)
     /\ queue' = Append(queue, j)
     /\ starts' = [starts EXCEPT ![j] = 0]
-    /\ UNCHANGED <<alloc, left, used, drained, plans, drains, booked, bookings>>
+    /\ UNCHANGED <<alloc, timeLeft, used, drained, plans, drains, reserved, resvCount>>
 
 Tick ==
-    /\ (Running # {} \/ booked # {}) /\ plans = <<>>
-    /\ \A j \in Running : left[j] > 0
-    /\ left' = [j \in Running |-> left[j] - 1]
-    /\ booked' = {[r EXCEPT !.at = @ - 1] : r \in {r \in booked : r.at > 0}}
-    /\ UNCHANGED <<queue, alloc, used, drained, plans, starts, drains, bookings>>
+    /\ (Running # {} \/ reserved # {}) /\ plans = <<>>
+    /\ \A j \in Running : timeLeft[j] > 0
+    /\ timeLeft' = [j \in Running |-> timeLeft[j] - 1]
+    /\ reserved' = {[r EXCEPT !.at = @ - 1] : r \in {r \in reserved : r.at > 0}}
+    /\ UNCHANGED <<queue, alloc, used, drained, plans, starts, drains, resvCount>>
 
-IsClear(r) == \A j \in Running : alloc[j][r.node] > 0 => left[j] <= r.at
-Reserve(r) ==   \* flurm.core.reservations.selection.clash
-    /\ bookings < MaxBookings /\ IsClear(r)
-    /\ booked' = booked \cup {r} /\ bookings' = bookings + 1
-    /\ plans' = Dropped(plans)
-    /\ UNCHANGED <<queue, alloc, left, used, drained, starts, drains>>
+IsClear(r) == \A j \in Running : alloc[j][r.node] > 0 => timeLeft[j] <= r.at
+Reserve(r) ==   \* a reservation must not overlap a running job
+    /\ resvCount < MaxBookings /\ IsClear(r)
+    /\ reserved' = reserved \cup {r} /\ resvCount' = resvCount + 1
+    /\ plans' = Invalidated(plans)
+    /\ UNCHANGED <<queue, alloc, timeLeft, used, drained, starts, drains>>
 
 Drain(n) ==
     /\ n \notin drained /\ drains < MaxDrains
     /\ drained' = drained \cup {n} /\ drains' = drains + 1
-    /\ UNCHANGED <<queue, alloc, left, used, plans, starts, booked, bookings>>
+    /\ UNCHANGED <<queue, alloc, timeLeft, used, plans, starts, reserved, resvCount>>
 Resume(n) ==
     /\ n \in drained
     /\ drained' = drained \ {n}
-    /\ UNCHANGED <<queue, alloc, left, used, plans, starts, drains, booked, bookings>>
+    /\ UNCHANGED <<queue, alloc, timeLeft, used, plans, starts, drains, reserved, resvCount>>
 
 Next ==
     \/ MakePlan \/ ApplyPlan \/ Tick
@@ -240,7 +239,7 @@ LiveSpec ==
 -----------------------------------------------------------------------------
 TypeOK ==
     /\ Pending \cap Running = {} \/ Bug = "a running job is started again"
-    /\ DOMAIN left = Running
+    /\ DOMAIN timeLeft = Running
     /\ Len(plans) <= MaxPlans
 
 NeverOverAllocated ==
@@ -251,10 +250,10 @@ NeverStartedTwice == \A j \in Jobs : starts[j] <= 1
 (* Nothing starts on a node that was drained.                              *)
 NothingNewOnDrained ==
     [][\A j \in DOMAIN alloc' \ Running : \A n \in Nodes : alloc'[j][n] > 0 => n \notin drained]_vars
-ReservationsHold == \A r \in booked : IsClear(r)
-(* Only who is not urgent gives way, and only while an urgent job waits.   *)
+ReservationsHold == \A r \in reserved : IsClear(r)
+(* Only non-urgent jobs are preempted, and only for a pending urgent job. *)
 NobodyGivesWayInVain == [][\A j \in Running \cap Pending' : j \notin Urgent /\ Urgent \cap Pending' # {}]_vars
 
-(* Nobody waits for ever, however many others come.                        *)
+(* No job stays pending forever, however many others are submitted. *)
 NobodyStarves == \A j \in Jobs : j \in Pending ~> j \notin Pending
 =============================================================================

@@ -1,50 +1,52 @@
 ------------------------------- MODULE TraceJob -------------------------------
 (***************************************************************************)
-(* Recorded lives of real jobs held against JobLifeCycle.                  *)
+(* Validates job traces recorded from the implementation against           *)
+(* JobLifeCycle.                                                           *)
 (*                                                                         *)
-(* A recording has, for every command of the log, the jobs and nodes that  *)
-(* it changed, and the processes that ran on the nodes at that moment.     *)
-(* Between two of its states a command has been applied, or a node has     *)
-(* started something, so what a step may change is said here with the      *)
-(* operators that JobLifeCycle.tla makes its actions of (L!Ended, L!Again, *)
-(* ...), by command; and its invariants are looked at in every state.      *)
+(* For each log command, a trace holds the jobs and nodes that it changed  *)
+(* and the processes running at that moment. Between two states, either a  *)
+(* command was applied or a node started a process. This module defines    *)
+(* the changes that each command may make, using the operators of          *)
+(* JobLifeCycle.tla (L!Ended, L!Requeued, ...), and checks that module's   *)
+(* invariants in every state.                                              *)
 (*                                                                         *)
-(* JobData is made by specs/job_traces.py: MostJobs, NodeNames and Traces, *)
-(* each a sequence of steps:                                               *)
-(*   <<command, changed jobs, changed nodes, processes>>                   *)
-(*   a job is <<number, state, completing, alloc, host, launch, restarts,  *)
-(*     held, exit>>, a node <<name, up, jobs that hold it>>                *)
-(* A job that was not submitted yet is like one that waits.  A node may    *)
-(* have several jobs here; that they fit is Scheduling's matter.           *)
+(* specs/job_traces.py generates JobData, which defines MostJobs,          *)
+(* NodeNames and Traces. Each trace is a sequence of steps:                *)
+(*   step: <<command, changed jobs, changed nodes, processes>>             *)
+(*   job:  <<number, state, completing, alloc, host, launch, restarts,     *)
+(*           held, exit>>                                                  *)
+(*   node: <<name, up, allocated jobs>>                                    *)
+(* A job that is not yet submitted is treated as pending. A node may hold  *)
+(* several jobs here; Scheduling.tla covers node capacity.                 *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets, JobData
 
 VARIABLES
     trace, step,
-    before, now,   \* jobs -> record, before and after the step
+    before, now,  \* jobs -> record, before and after the step
     used, up, procs,
-    launched,      \* <<job, restarts>> of everything that a node has ever started
-    twice          \* TRUE once something was started a second time
-vars == <<trace, step, before, now, used, up, procs, launched, twice>>
+    launched,     \* <<job, restarts>> of every run that a node has started
+    relaunched    \* TRUE once a run was started twice
+vars == <<trace, step, before, now, used, up, procs, launched, relaunched>>
 
 AllJobs == 1..MostJobs
 L == INSTANCE JobLifeCycle WITH
     Jobs <- AllJobs, Nodes <- NodeNames, Wide <- {}, Requeueable <- {}, MaxRestarts <- 1000, MaxFaults <- 0,
-    Bug <- "", job <- now, flying <- {}, ends <- {}, seen <- launched, misjudged <- FALSE, faults <- 0
+    Bug <- "", job <- now, inFlight <- {}, ends <- {}, seen <- launched, staleExit <- FALSE, faults <- 0
 
-Fresh == [state |-> "PENDING", completing |-> {}, alloc |-> {}, host |-> "none", launch |-> "none", restarts |-> 0,
-          held |-> FALSE, exit |-> "none"]
+NewJob == [state |-> "PENDING", completing |-> {}, alloc |-> {}, host |-> "none", launch |-> "none", restarts |-> 0,
+           held |-> FALSE, exit |-> "none"]
 Record(c) == [state |-> c[2], completing |-> c[3], alloc |-> c[4], host |-> c[5], launch |-> c[6], restarts |-> c[7],
               held |-> c[8], exit |-> c[9]]
 Step(n) == Traces[trace][n]
 Command == Step(step)[1]
-Touched == IF step = 0 THEN {} ELSE {Step(step)[2][k][1] : k \in 1..Len(Step(step)[2])}
+ChangedJobs == IF step = 0 THEN {} ELSE {Step(step)[2][k][1] : k \in 1..Len(Step(step)[2])}
 
 Init ==
     /\ trace \in 1..Len(Traces) /\ step = 0
-    /\ now = [j \in AllJobs |-> Fresh] /\ before = now
+    /\ now = [j \in AllJobs |-> NewJob] /\ before = now
     /\ used = [n \in NodeNames |-> {}] /\ up = [n \in NodeNames |-> FALSE]
-    /\ procs = {} /\ launched = {} /\ twice = FALSE
+    /\ procs = {} /\ launched = {} /\ relaunched = FALSE
 
 Runs(S) == {<<p[1], p[2]>> : p \in S}
 Next ==
@@ -61,76 +63,76 @@ Next ==
                      IF \E c \in changes[3] : c[1] = n THEN (CHOOSE c \in changes[3] : c[1] = n)[2] ELSE up[n]]
         /\ procs' = changes[4]
         /\ launched' = launched \cup Runs(fresh)
-        /\ twice' = (twice \/ Runs(fresh) \cap launched # {} \/ Cardinality(Runs(fresh)) # Cardinality(fresh))
+        /\ relaunched' = (relaunched \/ Runs(fresh) \cap launched # {} \/ Cardinality(Runs(fresh)) # Cardinality(fresh))
     /\ UNCHANGED trace
 Spec == Init /\ [][Next]_vars
 
 -----------------------------------------------------------------------------
-(* What a command may make of a job's record.  The code forgets the host   *)
-(* of a job that has no nodes, and the exit status of one that waits.      *)
-Is(s, r) == s = [r EXCEPT !.host = IF r.alloc = {} THEN "none" ELSE @,
-                          !.exit = IF r.state = "PENDING" /\ @ = "zero" THEN "none" ELSE @]
-Without(r, S) ==   \* L!Left, of several nodes
-    LET left == r.completing \ S IN
-    [r EXCEPT !.completing = left, !.alloc = IF left = {} /\ r.state = "PENDING" THEN {} ELSE @]
+(* Allowed changes from job record r to s. The implementation clears the   *)
+(* host of a job without nodes and the exit status of a pending job.       *)
+Matches(s, r) == s = [r EXCEPT !.host = IF r.alloc = {} THEN "none" ELSE @,
+                               !.exit = IF r.state = "PENDING" /\ @ = "zero" THEN "none" ELSE @]
+Without(r, S) ==   \* L!FreeNode for several nodes
+    LET remaining == r.completing \ S IN
+    [r EXCEPT !.completing = remaining, !.alloc = IF remaining = {} /\ r.state = "PENDING" THEN {} ELSE @]
 
 Started(r, s) ==   \* L!Start
     /\ r.state = "PENDING" /\ r.completing = {} /\ ~r.held
     /\ s.alloc # {} /\ s.host \in s.alloc
     /\ \A n \in s.alloc : up[n]
-    /\ s = [r EXCEPT !.state = L!After(@, "start"), !.alloc = s.alloc, !.host = s.host, !.launch = "wanted",
+    /\ s = [r EXCEPT !.state = L!NextState(@, "start"), !.alloc = s.alloc, !.host = s.host, !.launch = "wanted",
                      !.exit = "none"]
-Ordered(r, s, event) ==   \* L!Order
+EventApplied(r, s, event) ==   \* L!ApplyEvent
     /\ L!Knows(r.state, event)
-    /\ Is(s, IF r.state \in L!Holding THEN L!Ended(r, event) ELSE [r EXCEPT !.state = L!After(@, event)])
-Requeued(r, s) ==   \* L!Requeue
+    /\ Matches(s, IF r.state \in L!Holding THEN L!Ended(r, event) ELSE [r EXCEPT !.state = L!NextState(@, event)])
+WasRequeued(r, s) ==   \* L!Requeue
     /\ r.completing = {} /\ r.state # "PENDING"
-    /\ \E hold \in BOOLEAN : Is(s, L!Again(r, hold))
+    /\ \E hold \in BOOLEAN : Matches(s, L!Requeued(r, hold))
 Launched(r, s) ==   \* L!LaunchDone, L!LaunchRefused
     /\ r.state = "RUNNING" /\ r.launch = "wanted"
-    /\ Is(s, [r EXCEPT !.launch = "sent"]) \/ Is(s, L!Again(r, FALSE))
-Judged(r, s) ==   \* L!BatchEnded; where the node could not run the job it waits again, held
+    /\ Matches(s, [r EXCEPT !.launch = "sent"]) \/ Matches(s, L!Requeued(r, FALSE))
+ExitApplied(r, s) ==   \* L!BatchEnded; a job that the node could not run is requeued and held
     \/ /\ r.state \in L!Holding /\ r.completing = {}
        /\ \E exit \in {"zero", "one", "signal", "oom"} :
-            L!Knows(r.state, L!Verdict(exit)) /\ Is(s, [L!Ended(r, L!Verdict(exit)) EXCEPT !.exit = exit])
-    \/ r.completing # {} /\ r.state \in L!Outside /\ r.exit = "none" /\ s = [r EXCEPT !.exit = s.exit]
-    \/ r.state \in L!Holding /\ Is(s, L!Again(r, TRUE))
+            L!Knows(r.state, L!ExitEvent(exit)) /\ Matches(s, [L!Ended(r, L!ExitEvent(exit)) EXCEPT !.exit = exit])
+    \/ r.completing # {} /\ r.state \in L!Killed /\ r.exit = "none" /\ s = [r EXCEPT !.exit = s.exit]
+    \/ r.state \in L!Holding /\ Matches(s, L!Requeued(r, TRUE))
 Cleaned(j, r, s) ==   \* L!EpilogDone
-    \E n \in r.completing : Is(s, Without(r, {n})) /\ \A p \in procs : ~(p[1] = j /\ p[3] = n)
-Lost(r, s) ==   \* L!Lost: nodes that are down, or have forgotten the job
-    \E t \in {r} \cup (IF r.state \in L!Holding THEN {L!Again(r, FALSE), L!Ended(r, "lose node")} ELSE {}) :
-        \E S \in SUBSET {n \in NodeNames : ~up[n]} : Is(s, Without(t, S))
+    \E n \in r.completing : Matches(s, Without(r, {n})) /\ \A p \in procs : ~(p[1] = j /\ p[3] = n)
+Lost(r, s) ==   \* L!Lost: nodes that are down or no longer know the job
+    \E t \in {r} \cup (IF r.state \in L!Holding THEN {L!Requeued(r, FALSE), L!Ended(r, "lose node")} ELSE {}) :
+        \E S \in SUBSET {n \in NodeNames : ~up[n]} : Matches(s, Without(t, S))
 
-May(j, r, s) ==
-    CASE Command = "SubmitJob" -> r = Fresh /\ s = [Fresh EXCEPT !.held = s.held]
-      [] Command = "UpdateJob" -> r.state \notin L!Finished /\ s = [r EXCEPT !.held = ~@]
-      [] Command = "ApplyPlan" -> Started(r, s)
-      [] Command = "LaunchDone" -> Launched(r, s)
-      [] Command \in {"KillJob", "KillJobs"} -> Ordered(r, s, "cancel")
-      [] Command = "ExpireJobs" -> Ordered(r, s, "time out") \/ Ordered(r, s, "deadline")
-      [] Command = "RequeueJob" -> Requeued(r, s)
-      [] Command = "BatchEnded" -> Judged(r, s)
-      [] Command = "EpilogDone" -> Cleaned(j, r, s)
-      [] Command \in {"NodesMissing", "RegisterNode", "UpdateNode"} -> Lost(r, s)
-      [] OTHER -> FALSE
-CommandsDoTheirOwn == \A j \in Touched : now[j] = before[j] \/ May(j, before[j], now[j])
+IsAllowed(j, r, s) ==
+          CASE Command = "SubmitJob" -> r = NewJob /\ s = [NewJob EXCEPT !.held = s.held]
+            [] Command = "UpdateJob" -> r.state \notin L!Finished /\ s = [r EXCEPT !.held = ~@]
+            [] Command = "ApplyPlan" -> Started(r, s)
+            [] Command = "LaunchDone" -> Launched(r, s)
+            [] Command \in {"KillJob", "KillJobs"} -> EventApplied(r, s, "cancel")
+            [] Command = "ExpireJobs" -> EventApplied(r, s, "time out") \/ EventApplied(r, s, "deadline")
+            [] Command = "RequeueJob" -> WasRequeued(r, s)
+            [] Command = "BatchEnded" -> ExitApplied(r, s)
+            [] Command = "EpilogDone" -> Cleaned(j, r, s)
+            [] Command \in {"NodesMissing", "RegisterNode", "UpdateNode"} -> Lost(r, s)
+            [] OTHER -> FALSE
+CommandsDoTheirOwn == \A j \in ChangedJobs : now[j] = before[j] \/ IsAllowed(j, before[j], now[j])
 
-(* The properties of steps of JobLifeCycle.                                *)
+(* The action properties of JobLifeCycle. *)
 OnlyKnownTransitions ==
-    \A j \in Touched : now[j].state # before[j].state =>
+    \A j \in ChangedJobs : now[j].state # before[j].state =>
         \E t \in L!Transitions : t[1] = before[j].state /\ t[3] = now[j].state
 TerminalStaysTerminal ==
-    \A j \in Touched : before[j].state \in L!Finished =>
+    \A j \in ChangedJobs : before[j].state \in L!Finished =>
         \/ now[j].state = before[j].state
         \/ now[j].state = "PENDING" /\ now[j].restarts = before[j].restarts + 1
 
-(* Its invariants.                                                         *)
+(* The invariants of JobLifeCycle. *)
 TypeOK == L!TypeOK
 HeldExactly == L!HeldExactly
 RunsOnce == L!RunsOnce
 NothingRunsUnknown == L!NothingRunsUnknown
 ExitFits == L!ExitFits
-(* L!Launch: a node takes each run once, and no run but the job's latest.   *)
-LaunchedOnce == ~twice
+(* L!Launch: a node starts each run once, and only the job's latest run. *)
+LaunchedOnce == ~relaunched
 LaunchedAsWanted == \A p \in procs : up[p[3]] => now[p[1]].restarts \in {p[2], p[2] + 1}
 =============================================================================

@@ -1,37 +1,37 @@
 ------------------------------ MODULE TraceRaft ------------------------------
 (***************************************************************************)
-(* Recorded runs of real members held against Raft.                        *)
+(* Validates traces recorded from the implementation against Raft.         *)
 (*                                                                         *)
-(* A recording has, step for step, what each member knew and what its disk *)
-(* held.  One recorded step may be several of Raft.tla's, or none, so this *)
-(* spec does not replay actions: it follows the recording and says, as     *)
-(* invariants over two states that follow one another and what was seen    *)
-(* before, what steps of Raft.tla may change and when.  The comment of     *)
-(* each invariant names the actions that it stands for.                    *)
+(* A trace holds each member's volatile and durable state at every step.   *)
+(* One recorded step may correspond to several actions of Raft.tla or to   *)
+(* none, so this module does not replay actions. It follows the trace and  *)
+(* expresses the changes that Raft.tla allows as invariants over two       *)
+(* consecutive states and the history. The comment on each invariant names *)
+(* the corresponding actions.                                              *)
 (*                                                                         *)
-(* TraceData is made by specs/traces.py: Traces, each with its members     *)
-(* (numbers from 1), first voters, and steps; and Configurations, which    *)
-(* entries of logs refer to.  A step is a sequence of members' changes,    *)
-(* packed, because TLC reads numbers faster than records:                  *)
-(*   <<member, alive + 2 role + 8 vote + 64 vote on disk, term, term on    *)
-(*     disk, commit index, entries of the log that stay, new entries ...>> *)
-(* An entry is 1000 times its term plus what it is: 0 no-op, 1 command,    *)
-(* 2 machine version, 2 + n the n-th configuration.                        *)
+(* specs/traces.py generates TraceData. It defines Traces, each with its   *)
+(* members (numbered from 1), initial voters and steps, and                *)
+(* Configurations, to which log entries refer. A step is a sequence of     *)
+(* member changes, packed because TLC reads numbers faster than records:   *)
+(*   <<member, alive + 2 role + 8 vote + 64 durable vote, term,            *)
+(*     durable term, commit index, entries retained, new entries ...>>     *)
+(* An entry is 1000 times its term plus its kind: 0 no-op, 1 command, 2    *)
+(* machine version, 2 + n the n-th configuration.                          *)
 (***************************************************************************)
 EXTENDS Naturals, Sequences, FiniteSets, TLC, TraceData
 
 VARIABLES
     trace, step,
-    before, now,   \* members -> record, before and after the step
-    leaders,       \* <<term, member>> of everybody seen to lead
-    ballots,       \* <<term, voter, candidate>> of every vote seen on a disk
-    agreed         \* the log as far as some leader has committed it
-vars == <<trace, step, before, now, leaders, ballots, agreed>>
+    before, now,  \* members -> record, before and after the step
+    leaders,      \* <<term, member>> of every leader observed
+    ballots,      \* <<term, voter, candidate>> of every durable vote observed
+    committed     \* the longest log prefix that any leader has committed
+vars == <<trace, step, before, now, leaders, ballots, committed>>
 
 Nobody == 0
 Roles == <<"follower", "candidate", "leader">>
 Term(entry) == entry \div 1000
-What(entry) == entry % 1000
+Kind(entry) == entry % 1000
 Unpacked(c, oldLog) ==
     [alive |-> c[2] % 2 = 1, role |-> Roles[((c[2] \div 2) % 4) + 1], vote |-> (c[2] \div 8) % 8,
      dvote |-> c[2] \div 64, term |-> c[3], dterm |-> c[4], commit |-> c[5],
@@ -40,37 +40,38 @@ Members == Traces[trace].members
 Min(a, b) == IF a < b THEN a ELSE b
 Prefix(l, n) == SubSeq(l, 1, Min(n, Len(l)))
 Majority(S, voters) == 2 * Cardinality(S \cap voters) > Cardinality(voters)
-Decides(S, c) == Majority(S, c.voters) /\ (c.outgoing = {} \/ Majority(S, c.outgoing))
+IsQuorum(S, c) == Majority(S, c.voters) /\ (c.outgoing = {} \/ Majority(S, c.outgoing))
 
-(* Configurations that may be in force: none older than what is agreed;    *)
-(* what a leader holds in memory alone may be the end of a joint one.      *)
-At(l, n) ==
-    LET places == {i \in 1..Min(n, Len(l)) : What(l[i]) > 2} IN
-    IF places = {} THEN [voters |-> Traces[trace].voters, outgoing |-> {}]
-    ELSE Configurations[What(l[CHOOSE i \in places : \A k \in places : k <= i]) - 2]
-Recorded == {At(agreed, Len(agreed))} \cup
-            UNION {{At(now[m].log, n) : n \in Min(Len(agreed), Len(now[m].log))..Len(now[m].log)} : m \in Members}
-InForce == Recorded \cup {[voters |-> c.voters, outgoing |-> {}] : c \in {c \in Recorded : c.outgoing # {}}}
+(* Configurations that may be active: the committed one and later ones. A  *)
+(* leader may also have left a joint configuration in memory only.         *)
+ConfigAt(l, n) ==
+          LET indexes == {i \in 1..Min(n, Len(l)) : Kind(l[i]) > 2} IN
+          IF indexes = {} THEN [voters |-> Traces[trace].voters, outgoing |-> {}]
+          ELSE Configurations[Kind(l[CHOOSE i \in indexes : \A k \in indexes : k <= i]) - 2]
+Recorded == {ConfigAt(committed, Len(committed))} \cup
+            UNION {{ConfigAt(now[m].log, n) : n \in Min(Len(committed), Len(now[m].log))..Len(now[m].log)} : m \in Members}
+ActiveConfigs == Recorded \cup {[voters |-> c.voters, outgoing |-> {}] : c \in {c \in Recorded : c.outgoing # {}}}
 
-Leads(state, m) == state[m].alive /\ state[m].role = "leader"
+IsLeader(state, m) == state[m].alive /\ state[m].role = "leader"
 Crashed(m) == ~before[m].alive \/ ~now[m].alive
-(* Who led before the step or leads after it, in the term of after it: one  *)
-(* that learns of a newer term may learn a commit index along with that.    *)
-LedIn(old, new, m) == Leads(new, m) \/ (Leads(old, m) /\ old[m].term = new[m].term)
+(* Whether m led, before or after the step, in the term that it has after  *)
+(* the step. A leader that learns of a newer term may learn a commit index *)
+(* with it, which does not count as its own commit.                        *)
+LedIn(old, new, m) == IsLeader(new, m) \/ (IsLeader(old, m) /\ old[m].term = new[m].term)
 Commits(m) == now[m].commit > before[m].commit /\ LedIn(before, now, m)
-(* Members that hold the log up to n as some disk has it, of that term.     *)
-HoldersOf(l, n) == {v \in Members : Len(now[v].log) >= n /\ Prefix(now[v].log, n) = Prefix(l, n)}
+(* Members whose durable log matches l up to n, or has term t at n. *)
+ReplicasOf(l, n) == {v \in Members : Len(now[v].log) >= n /\ Prefix(now[v].log, n) = Prefix(l, n)}
 Witnesses(n, t) == {v \in Members : Len(now[v].log) >= n /\ Term(now[v].log[n]) = t}
 
-SeenLeaders(state) == {<<state[m].term, m>> : m \in {m \in DOMAIN state : Leads(state, m)}}
+SeenLeaders(state) == {<<state[m].term, m>> : m \in {m \in DOMAIN state : IsLeader(state, m)}}
 SeenBallots(state) == {<<state[m].dterm, m, state[m].dvote>> : m \in {m \in DOMAIN state : state[m].dvote # Nobody}}
 
 Start(i, state) ==
     /\ trace = i /\ step = 1
     /\ before = state /\ now = state
-    /\ leaders = {<<state[m].term, m>> : m \in {m \in DOMAIN state : Leads(state, m)}}
+    /\ leaders = {<<state[m].term, m>> : m \in {m \in DOMAIN state : IsLeader(state, m)}}
     /\ ballots = SeenBallots(state)
-    /\ agreed = <<>>
+    /\ committed = <<>>
 Changed(state, changes) ==
     [m \in DOMAIN state |->
         IF \E k \in 1..Len(changes) : changes[k][1] = m
@@ -78,14 +79,14 @@ Changed(state, changes) ==
 Init == \E i \in 1..Len(Traces) :
     Start(i, Changed([m \in Traces[i].members |-> [log |-> <<>>]], Traces[i].steps[1]))
 
-Further ==   \* the longest log that a leader's commit index now covers
-    LET found == {<<m, v>> \in Members \X Members :
-                    /\ now'[m].commit > Len(agreed)
+NextCommitted ==   \* the longest log that a leader's commit index now covers
+    LET pairs == {<<m, v>> \in Members \X Members :
+                    /\ now'[m].commit > Len(committed)
                     /\ LedIn(now, now', m)
                     /\ Len(now'[v].log) >= now'[m].commit
                     /\ Term(now'[v].log[now'[m].commit]) = now'[m].term}
-    IN IF found = {} THEN agreed
-       ELSE LET best == CHOOSE p \in found : \A q \in found : now'[q[1]].commit <= now'[p[1]].commit
+    IN IF pairs = {} THEN committed
+       ELSE LET best == CHOOSE p \in pairs : \A q \in pairs : now'[q[1]].commit <= now'[p[1]].commit
             IN Prefix(now'[best[2]].log, now'[best[1]].commit)
 
 Next ==
@@ -95,55 +96,57 @@ Next ==
     /\ now' = Changed(now, Traces[trace].steps[step + 1])
     /\ leaders' = leaders \cup SeenLeaders(now')
     /\ ballots' = ballots \cup SeenBallots(now')
-    /\ agreed' = Further
+    /\ committed' = NextCommitted
     /\ UNCHANGED trace
 Spec == Init /\ [][Next]_vars
 
 -----------------------------------------------------------------------------
-(* Campaign, HandleRequestVote, LearnTerm, Crash: terms never go back, on  *)
-(* disk not even in a crash.                                               *)
+(* Campaign, HandleRequestVote, LearnTerm, Crash: terms never decrease.    *)
+(* The durable term does not decrease even in a crash.                     *)
 TermsOnlyGrow ==
     \A m \in Members : /\ now[m].dterm >= before[m].dterm
                        /\ ~Crashed(m) => now[m].term >= before[m].term
-(* HandleRequestVote: a vote once given in a term stays.                   *)
+(* HandleRequestVote: a vote never changes within a term. *)
 OneVotePerTerm ==
     /\ \A m \in Members : ~Crashed(m) /\ now[m].term = before[m].term /\ before[m].vote # Nobody
                               => now[m].vote = before[m].vote
     /\ \A a, b \in ballots : a[1] = b[1] /\ a[2] = b[2] => a[3] = b[3]
-(* Crash: what comes up is what was on disk.                               *)
+(* Crash: a member restarts with its durable state. *)
 RestartsFromDisk ==
     \A m \in Members : ~before[m].alive /\ now[m].alive =>
         now[m].dterm = before[m].dterm /\ now[m].dvote = before[m].dvote /\ now[m].log = before[m].log
-(* BecomeLeader: votes that are on disks, from a majority.                 *)
+(* BecomeLeader: requires durable votes from a majority. *)
 LeadersAreElected ==
-    \A m \in Members : Leads(now, m) /\ (~Leads(before, m) \/ before[m].term # now[m].term) =>
-        \E c \in InForce : Decides({v \in Members : <<now[m].term, v, m>> \in ballots}, c)
+    \A m \in Members : IsLeader(now, m) /\ (~IsLeader(before, m) \/ before[m].term # now[m].term) =>
+        \E c \in ActiveConfigs : IsQuorum({v \in Members : <<now[m].term, v, m>> \in ballots}, c)
 OneLeaderPerTerm == \A a, b \in leaders : a[1] = b[1] => a = b
-(* Propose, HandleAppendEntries: entries come from who led in their term.  *)
+(* Propose, HandleAppendEntries: every entry's term had a leader. *)
 EntriesComeFromLeaders ==
     \A m \in Members : now[m].log # before[m].log =>
         /\ \A i \in 1..Len(now[m].log) : \E l \in leaders : l[1] = Term(now[m].log[i])
         /\ \A i \in 2..Len(now[m].log) : Term(now[m].log[i - 1]) <= Term(now[m].log[i])
-(* LogMatching, of disks: equal up to some place, no term in common after   *)
-(* it.  The place is looked for from the end, where it mostly is.          *)
+(* LogMatching for durable logs: they are equal up to some index and       *)
+(* differ in term at each later one. The search starts at the end, where   *)
+(* that index usually is.                                                  *)
 LogsMatch ==
     \A a, b \in Members : (a # b /\ now[a].log # before[a].log) =>
-        LET most == Min(Len(now[a].log), Len(now[b].log)) IN
-        \E d \in 0..most :
-            /\ Prefix(now[a].log, most - d) = Prefix(now[b].log, most - d)
-            /\ \A i \in (most - d + 1)..most : Term(now[a].log[i]) # Term(now[b].log[i])
-(* AdvanceCommit: of the own term, on disks of a majority.                 *)
+        LET limit == Min(Len(now[a].log), Len(now[b].log)) IN
+        \E d \in 0..limit :
+            /\ Prefix(now[a].log, limit - d) = Prefix(now[b].log, limit - d)
+            /\ \A i \in (limit - d + 1)..limit : Term(now[a].log[i]) # Term(now[b].log[i])
+(* AdvanceCommit: the entry is from the leader's term and is durable on a  *)
+(* majority.                                                               *)
 CommitsAreDurable ==
     \A m \in Members : Commits(m) =>
-        \E v \in Witnesses(now[m].commit, now[m].term) : \E c \in InForce :
-            Decides(HoldersOf(now[v].log, now[m].commit), c)
-(* LearnCommit: nobody goes further than some leader has gone.             *)
-FollowersFollow == \A m \in Members : now[m].alive => now[m].commit <= Len(agreed)
+        \E v \in Witnesses(now[m].commit, now[m].term) : \E c \in ActiveConfigs :
+            IsQuorum(ReplicasOf(now[v].log, now[m].commit), c)
+(* LearnCommit: no commit index exceeds what a leader has committed. *)
+FollowersFollow == \A m \in Members : now[m].alive => now[m].commit <= Len(committed)
 CommitsOnlyGrow == \A m \in Members : ~Crashed(m) => now[m].commit >= before[m].commit
-(* StateMachineSafety and LeaderCompleteness, of disks.                    *)
+(* StateMachineSafety and LeaderCompleteness for durable logs. *)
 AgreedStays ==
     /\ \A m \in Members : LET n == Min(now[m].commit, Len(now[m].log)) IN
-                          now[m].alive => Prefix(now[m].log, n) = Prefix(agreed, n)
-    /\ \A m \in Members : Leads(now, m) /\ ~Leads(before, m) =>
-           LET n == Min(Len(agreed), Len(now[m].log)) IN Prefix(now[m].log, n) = Prefix(agreed, n)
+                          now[m].alive => Prefix(now[m].log, n) = Prefix(committed, n)
+    /\ \A m \in Members : IsLeader(now, m) /\ ~IsLeader(before, m) =>
+           LET n == Min(Len(committed), Len(now[m].log)) IN Prefix(now[m].log, n) = Prefix(committed, n)
 =============================================================================
