@@ -1,130 +1,139 @@
-// What the pages do beyond HTML: stay current, count seconds, filter while one types, and take keys.
-// Every page and form works without this.
+// Progressive enhancement for the web UI: live updates, running timers, filtering while typing and keyboard shortcuts.
+// Every page and form also works without JavaScript.
 "use strict";
 
-const one = (selector, within = document) => within.querySelector(selector);
-const all = (selector, within = document) => [...within.querySelectorAll(selector)];
+const queryOne = (selector, root = document) => root.querySelector(selector);
+const queryAll = (selector, root = document) => [...root.querySelectorAll(selector)];
 document.documentElement.classList.add("has-script");
 
-// Make `old`'s children like `fresh`'s, keeping every node that can stay: focus, choices and typed text stay with it.
-function morph(old, fresh) {
-  const byId = new Map([...old.children].filter((each) => each.id).map((each) => [each.id, each]));
-  const wanted = [...fresh.childNodes];
-  const ids = new Set(wanted.map((each) => each.id));
-  for (const [id, each] of byId) if (!ids.has(id)) each.remove();
-  let at = old.firstChild;
-  for (const want of wanted) {
-    const alike = at && !at.id && at.nodeName === want.nodeName ? at : null;
-    const have = want.id ? byId.get(want.id) : alike;
-    if (want.id) while (at && !at.id && have && at !== have) at = removed(at);
-    if (have && have === at) at = at.nextSibling;
-    else old.insertBefore(have ?? want, at);
-    if (have && !have.isEqualNode(want)) update(have, want);
+// Update the children of `oldParent` to match those of `newParent`. Reuse nodes where possible, to preserve focus,
+// selections and typed text.
+function morph(oldParent, newParent) {
+  const byId = new Map([...oldParent.children].filter((node) => node.id).map((node) => [node.id, node]));
+  const newNodes = [...newParent.childNodes];
+  const ids = new Set(newNodes.map((node) => node.id));
+  for (const [id, node] of byId) if (!ids.has(id)) node.remove();
+  let cursor = oldParent.firstChild;
+  for (const newNode of newNodes) {
+    const reusable = cursor && !cursor.id && cursor.nodeName === newNode.nodeName ? cursor : null;
+    const oldNode = newNode.id ? byId.get(newNode.id) : reusable;
+    if (newNode.id) while (cursor && !cursor.id && oldNode && cursor !== oldNode) cursor = removeAndGetNext(cursor);
+    if (oldNode && oldNode === cursor) cursor = cursor.nextSibling;
+    else oldParent.insertBefore(oldNode ?? newNode, cursor);
+    if (oldNode && !oldNode.isEqualNode(newNode)) updateNode(oldNode, newNode);
   }
-  while (at) at = removed(at);
+  while (cursor) cursor = removeAndGetNext(cursor);
 }
 
-function removed(node) {
+function removeAndGetNext(node) {
   const next = node.nextSibling;
   node.remove();
   return next;
 }
 
-function update(have, want) {
-  if (have.nodeType !== Node.ELEMENT_NODE) {
-    const isLonger = want.data.startsWith(have.data); // what is selected in a growing output stays so
-    return isLonger ? have.appendData(want.data.slice(have.data.length)) : have.replaceData(0, have.length, want.data);
+function updateNode(oldNode, newNode) {
+  if (oldNode.nodeType !== Node.ELEMENT_NODE) {
+    const isAppended = newNode.data.startsWith(oldNode.data); // appending preserves the user's text selection
+    return isAppended
+      ? oldNode.appendData(newNode.data.slice(oldNode.data.length))
+      : oldNode.replaceData(0, oldNode.length, newNode.data);
   }
-  if (have.name === "job" && have.value !== want.value) have.checked = false; // it stands for other tasks now
-  for (const { name } of [...have.attributes]) if (!want.hasAttribute(name)) have.removeAttribute(name);
-  for (const { name, value } of want.attributes) if (have.getAttribute(name) !== value) have.setAttribute(name, value);
-  morph(have, want);
+  if (oldNode.name === "job" && oldNode.value !== newNode.value) oldNode.checked = false; // now refers to other tasks
+  for (const { name } of [...oldNode.attributes]) if (!newNode.hasAttribute(name)) oldNode.removeAttribute(name);
+  for (const { name, value } of newNode.attributes)
+    if (oldNode.getAttribute(name) !== value) oldNode.setAttribute(name, value);
+  morph(oldNode, newNode);
 }
 
 let stream = null;
-let drawnMs = performance.now();
+let renderedAtMs = performance.now();
 
-function show(parts) {
+function renderParts(parts) {
   const focused = document.activeElement;
-  const leftBehind = all("[data-follows]").filter((each) => each.scrollHeight - each.scrollTop - each.clientHeight > 8);
+  const scrolledUp = queryAll("[data-follows]")
+    .filter((element) => element.scrollHeight - element.scrollTop - element.clientHeight > 8);
   for (const [id, html] of Object.entries(parts)) {
-    const fresh = document.createElement("template");
-    fresh.innerHTML = html;
-    if (id === "title") document.title = fresh.content.textContent;
-    else morph(document.getElementById(id), fresh.content);
+    const template = document.createElement("template");
+    template.innerHTML = html;
+    if (id === "title") document.title = template.content.textContent;
+    else morph(document.getElementById(id), template.content);
   }
-  if ("main" in parts) drawnMs = performance.now();
+  if ("main" in parts) renderedAtMs = performance.now();
   if (focused !== document.activeElement && focused.isConnected) focused.focus({ preventScroll: true });
-  follow(leftBehind);
+  scrollToEnd(scrolledUp);
 }
 
-function follow(but = []) {
-  for (const each of all("[data-follows]")) if (!but.includes(each)) each.scrollTop = each.scrollHeight;
+function scrollToEnd(excluded = []) {
+  for (const element of queryAll("[data-follows]"))
+    if (!excluded.includes(element)) element.scrollTop = element.scrollHeight;
 }
 
-function tell(text, tone) {
-  Object.assign(one("#live"), { textContent: text, className: tone });
+function setLiveStatus(text, tone) {
+  Object.assign(queryOne("#live"), { textContent: text, className: tone });
 }
 
-// A tab that nobody sees has no stream: browsers open but six connections to a host.
-function listen() {
+// Open or reopen the event stream. Hidden tabs have none, because browsers allow only six connections per host.
+function connectStream() {
   stream?.close();
   stream = null;
   if (document.hidden || !("live" in document.body.dataset)) return;
   const source = (stream = new EventSource(location.href));
-  let lost = 0;
-  const on = (kind, act) => source.addEventListener(kind, (event) => act(JSON.parse(event.data)));
+  let lostTimer = 0;
+  const on = (kind, handler) => source.addEventListener(kind, (event) => handler(JSON.parse(event.data)));
   on("user", (name) => name === document.body.dataset.user || location.reload());
   on("parts", (parts) => {
-    clearTimeout(lost);
-    lost = 0;
-    tell("live", "good");
-    show(parts);
+    clearTimeout(lostTimer);
+    lostTimer = 0;
+    setLiveStatus("live", "good");
+    renderParts(parts);
   });
   on("gone", () => {
     source.close();
-    tell("updates stopped", "calm");
+    setLiveStatus("updates stopped", "calm");
   });
   source.onerror = () => {
-    lost ||= setTimeout(() => stream === source && tell("connection lost", "bad"), 3000);
-    if (source.readyState === EventSource.CLOSED) setTimeout(() => stream === source && listen(), 5000);
+    lostTimer ||= setTimeout(() => stream === source && setLiveStatus("connection lost", "bad"), 3000);
+    if (source.readyState === EventSource.CLOSED) setTimeout(() => stream === source && connectStream(), 5000);
   };
 }
 
-function span(seconds) {
-  const two = (number) => String(number).padStart(2, "0");
+function formatDuration(seconds) {
+  const pad = (number) => String(number).padStart(2, "0");
   const [days, hours, minutes] = [seconds / 86400, (seconds / 3600) % 24, (seconds / 60) % 60].map(Math.floor);
-  const before = days ? `${days}-${two(hours)}:${two(minutes)}` : hours ? `${hours}:${two(minutes)}` : minutes;
-  return `${before}:${two(seconds % 60)}`;
+  const prefix = days ? `${days}-${pad(hours)}:${pad(minutes)}` : hours ? `${hours}:${pad(minutes)}` : minutes;
+  return `${prefix}:${pad(seconds % 60)}`;
 }
 
 setInterval(() => {
-  const passed = Math.floor((performance.now() - drawnMs) / 1000);
-  if (one("#live.good")) for (const each of all("[data-ticks]")) each.textContent = span(+each.dataset.ticks + passed);
+  const elapsed = Math.floor((performance.now() - renderedAtMs) / 1000);
+  if (queryOne("#live.good"))
+    for (const element of queryAll("[data-ticks]"))
+      element.textContent = formatDuration(+element.dataset.ticks + elapsed);
 }, 1000);
 
-let typing = 0;
+let filterTimer = 0;
 
-function filter(form) {
+function applyFilters(form) {
   const query = new URLSearchParams([...new FormData(form)].filter(([, value]) => value)).toString();
   history.replaceState(null, "", location.pathname + (query && `?${query}`));
-  listen();
+  connectStream();
 }
 
 document.addEventListener("input", ({ target }) => {
   if (target.form?.id === "filters") {
-    clearTimeout(typing);
-    typing = setTimeout(filter, 200, target.form);
+    clearTimeout(filterTimer);
+    filterTimer = setTimeout(applyFilters, 200, target.form);
   } else if (target.id === "choose-all") {
-    for (const each of all("input[name=job]", target.form)) each.checked = target.checked;
+    for (const element of queryAll("input[name=job]", target.form)) element.checked = target.checked;
   } else if (target.id === "with-keys") {
     localStorage.withoutKeys = target.checked ? "" : "yes";
   } else if (target.dataset.fills && target.files[0]) {
-    fill(document.getElementById(target.dataset.fills), target.files[0], one("[name=job-name]", target.form));
+    loadScriptFile(document.getElementById(target.dataset.fills), target.files[0],
+      queryOne("[name=job-name]", target.form));
   }
 });
 
-async function fill(area, file, name) {
+async function loadScriptFile(area, file, name) {
   const bytes = new Uint8Array(await file.arrayBuffer());
   const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[bytes.slice(0, 2)] ?? "utf-8";
   try {
@@ -137,49 +146,50 @@ async function fill(area, file, name) {
 
 document.addEventListener("submit", (event) => {
   const question = event.submitter?.dataset.asks;
-  if (event.target.id === "filters") filter(event.target);
+  if (event.target.id === "filters") applyFilters(event.target);
   if (event.target.id === "filters" || (question && !confirm(question))) event.preventDefault();
 });
 
 document.addEventListener("click", ({ target }) => document.getElementById(target.dataset?.opens)?.showModal());
 
-function step(by) {
-  const lines = all("[data-line]");
-  const here = document.activeElement.closest("tr")?.querySelector("[data-line]") ?? document.activeElement;
-  lines[Math.max(0, lines.indexOf(here) + by)]?.focus();
+function moveFocus(offset) {
+  const rows = queryAll("[data-line]");
+  const current = document.activeElement.closest("tr")?.querySelector("[data-line]") ?? document.activeElement;
+  rows[Math.max(0, rows.indexOf(current) + offset)]?.focus();
 }
 
-let before = "";
+let previousKey = "";
 
 document.addEventListener("keydown", (event) => {
   const { key, target } = event;
   if (key === "Enter" && (event.ctrlKey || event.metaKey)) return target.closest(".submit")?.requestSubmit();
   if (target.matches("textarea, select, input:not([type=checkbox])")) return key === "Escape" ? target.blur() : undefined;
-  if (event.ctrlKey || event.metaKey || event.altKey || localStorage.withoutKeys || one("dialog[open]")) return;
-  const goes = before === "g" || key === "?";
-  before = key;
-  if (goes) return all("[data-key]").find((each) => each.dataset.key === key)?.click();
-  if (key === "j" || key === "k") step(key === "j" ? 1 : -1);
+  if (event.ctrlKey || event.metaKey || event.altKey || localStorage.withoutKeys || queryOne("dialog[open]")) return;
+  const isNavigation = previousKey === "g" || key === "?";
+  previousKey = key;
+  if (isNavigation) return queryAll("[data-key]").find((element) => element.dataset.key === key)?.click();
+  if (key === "j" || key === "k") moveFocus(key === "j" ? 1 : -1);
   if (key === "x") target.closest("tr")?.querySelector("input[name=job]")?.click();
-  if (key === "/" && one("[type=search]")) {
+  if (key === "/" && queryOne("[type=search]")) {
     event.preventDefault();
-    one("[type=search]").select();
+    queryOne("[type=search]").select();
   }
 });
 
-// The link of `flurm login`. Who is logged in already is asked first: the link may be somebody else's.
-function takeToken() {
-  const form = one("#login");
+// Log in with the token from a `flurm login` link. A user who is already logged in must confirm first, because the link
+// may belong to another user.
+function consumeLoginToken() {
+  const form = queryOne("#login");
   if (!form || !location.hash.includes(".")) return;
   form.token.value = location.hash.slice(1);
   history.replaceState(null, "", location.pathname + location.search);
   if (!document.body.dataset.user) form.submit();
 }
 
-one("#with-keys").checked = !localStorage.withoutKeys;
-one("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
-document.addEventListener("visibilitychange", listen);
-addEventListener("hashchange", takeToken);
-takeToken();
-follow();
-listen();
+queryOne("#with-keys").checked = !localStorage.withoutKeys;
+queryOne("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+document.addEventListener("visibilitychange", connectStream);
+addEventListener("hashchange", consumeLoginToken);
+consumeLoginToken();
+scrollToEnd();
+connectStream();

@@ -1,5 +1,5 @@
--- The tests' script, for every release. Each call is a line in the file `calls`. A job's directives say what is to
--- happen in which function: fail=data_in, crash=setup (a Lua error), wait=data_out (until there is a file go.JOB).
+-- Test burst buffer script for all Slurm releases. It logs each call to the file `calls`. A job's directives inject
+-- faults by function: fail=data_in, crash=setup (a Lua error), wait=data_out (blocks until the file go.JOB exists).
 local FOLDER = "/mnt/cluster/"
 
 local function read(path)

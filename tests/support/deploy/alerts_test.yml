@@ -1,4 +1,4 @@
-# For `promtool test rules`: each alert fires when it should, once for the cluster, and not before.
+# Input for `promtool test rules`. Checks that each alert fires on time, not earlier, and once per cluster.
 rule_files: [../../deploy/prometheus/alerts.yml]
 evaluation_interval: 1m
 tests:

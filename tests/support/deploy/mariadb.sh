@@ -1,5 +1,5 @@
 #!/bin/sh
-# What the entry point of MariaDB's image does with the variables that deploy/ sets, and its healthcheck.sh.
+# Emulates the MariaDB image's entry point (for the variables that deploy/ sets) and its healthcheck.sh.
 set -eu
 [ "${1-}" != --connect ] || exec mariadb --execute "USE $MARIADB_DATABASE"
 : "${MARIADB_RANDOM_ROOT_PASSWORD:?the image does not start without a word on the password of root}"

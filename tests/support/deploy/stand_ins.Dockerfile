@@ -1,5 +1,5 @@
-# Debian's builds in the place of the public images that deploy/ names, each begun as its image begins, and the tools
-# that read our files. A stage is called as the image that it stands for; see images.py.
+# Debian-based substitutes for the public images that deploy/ uses, with equivalent entry points, plus the tools that
+# read the deployment files. Each stage is named after the image that it replaces; see images.py.
 FROM debian:trixie-slim AS tools
 RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         dnsmasq-base docker-compose kubectl mariadb-server prometheus prometheus-node-exporter wget
@@ -7,7 +7,7 @@ RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-ins
 FROM tools AS prom/prometheus
 RUN install -d -o nobody -g nogroup /prometheus
 USER nobody
-# dnsmasq is the engine's name server, for what is looked up past /etc/hosts.
+# dnsmasq replaces the container engine's DNS server for lookups that bypass /etc/hosts.
 ENTRYPOINT ["sh", "-c", "dnsmasq --no-resolv --pid-file= && exec prometheus \"$@\"", "-"]
 
 FROM tools AS prom/node-exporter

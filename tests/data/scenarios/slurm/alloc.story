@@ -1,4 +1,4 @@
-# Allocations that somebody waits for: salloc, and srun outside of a job.
+# Interactive allocations: salloc, and srun outside a job.
 nodes flurmd slurmd
 
 ## srun_from_nothing

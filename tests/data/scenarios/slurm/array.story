@@ -1,4 +1,4 @@
-# Job arrays: numbers, files, environment, throttle, splitting.
+# Job arrays: task IDs, output files, environment, throttling and splitting of records.
 
 ## tasks_run_with_their_numbers
 A = alice: sbatch -a 0-9%2 -o 'out_%A_%a.txt' --wrap 'echo $SLURM_ARRAY_TASK_ID of $SLURM_ARRAY_TASK_COUNT: $SLURM_ARRAY_TASK_MIN-$SLURM_ARRAY_TASK_MAX step $SLURM_ARRAY_TASK_STEP array $SLURM_ARRAY_JOB_ID'

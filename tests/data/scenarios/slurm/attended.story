@@ -1,4 +1,4 @@
-# Allocations and steps that others look at, talk to, make smaller or end.
+# Inspecting, messaging, shrinking and terminating allocations and steps from other commands.
 nodes flurmd slurmd
 
 ## an_allocation_has_no_batch_step
@@ -33,7 +33,7 @@ alice: srun -J told sh -c 'scontrol notify $SLURM_JOB_ID good morning; sleep 1'
 alice: salloc -J told sh -c 'scontrol notify $SLURM_JOB_ID good evening; sleep 1' 2>&1 | grep good
 
 ## made_smaller
-# slurmctld 22.05 without a database makes a job smaller only once.
+# Without a database, slurmctld 22.05 can shrink a job only once.
 A = alice: salloc --no-shell -N4 2>&1 | grep Granted
 alice: (srun --jobid=$A -N1 -n1 -w n4 sh -c 'touch far; exec sleep 60'; echo "is $?") >lost 2>&1 &
 alice: (srun --jobid=$A -N1 -n1 -w n3 sh -c 'touch near; until [ -e go ]; do sleep 0.05; done'; echo "is $?") >kept 2>&1 &

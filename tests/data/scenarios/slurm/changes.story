@@ -1,4 +1,4 @@
-# What later releases do for jobs and partitions that are changed, or are not quite what their nodes and partitions are.
+# Newer releases: updates of jobs and partitions, and requests that do not match their nodes or partitions.
 conf NodeName=DEFAULT CPUs=4 Sockets=1 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=1000 State=UNKNOWN
 conf NodeName=n[1-4] NodeHostname=ctl NodeAddr=127.0.0.1 Port=[17001-17004]
 conf SelectTypeParameters=CR_Core_Memory

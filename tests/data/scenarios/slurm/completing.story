@@ -1,4 +1,4 @@
-# While a job completes, its partition waits for all of its nodes.
+# While a job is completing, its partition waits for all of the job's nodes.
 conf CompleteWait=60
 conf Epilog=/mnt/root/epilog.sh
 

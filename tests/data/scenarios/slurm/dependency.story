@@ -1,4 +1,4 @@
-# Dependencies: what they wait for, what they print, what becomes of those that can never be.
+# Job dependencies: when they are satisfied, how they are displayed and how unsatisfiable ones are handled.
 
 ## afterok_runs_when_all_went_well
 A = alice: sbatch -H --wrap true
@@ -89,7 +89,7 @@ wait $A COMPLETED
 B = alice: sbatch -d afterok:$A --wrap true
 wait $B COMPLETED
 alice: sbatch -H -d afterok:99999 -J nodep --wrap true
-# Without %E: slurmctld 22.05 drops that dependency when it next looks at its queue.
+# %E is omitted because slurmctld 22.05 drops that dependency in its next scheduling cycle.
 alice: squeue -h -t all -n nodep -o '%T|%r'
 alice: sbatch -d nonsense:5 --wrap true
 alice: sbatch -d afterok:abc --wrap true

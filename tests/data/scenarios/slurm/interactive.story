@@ -1,4 +1,4 @@
-# What a site may want of interactive work.
+# Site settings for interactive jobs.
 conf LaunchParameters=use_interactive_step
 conf InteractiveStepOptions="--interactive --preserve-env /mnt/alice/shell"
 conf InactiveLimit=6

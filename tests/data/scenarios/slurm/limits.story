@@ -1,4 +1,4 @@
-# What a whole site has set: limits, who is told of them when, exit codes with which jobs begin anew.
+# Cluster-wide settings: limits, when violations are reported, and exit codes that requeue a job.
 conf EnforcePartLimits=ALL
 conf MaxMemPerNode=500
 conf RequeueExit=1-3,5

@@ -1,4 +1,4 @@
-# What the keys of a PartitionName line do. One cluster has a partition for each.
+# PartitionName options. The cluster has one partition for each option.
 conf PartitionName=node50 Nodes=n[1-4] MaxMemPerNode=50
 conf PartitionName=cpu50 Nodes=n[1-4] MaxMemPerCPU=50
 conf PartitionName=one Nodes=n[1-4] MaxCPUsPerNode=1

@@ -1,4 +1,4 @@
-# What is refused, with which words and which exit status.
+# Rejected requests, with their error messages and exit statuses.
 
 ## unknown_job
 alice: squeue -j 99999

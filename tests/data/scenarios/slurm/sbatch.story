@@ -1,4 +1,4 @@
-# sbatch: every option of the list, seen in the job's record and in what the job does.
+# sbatch options, checked in the job record and in the job's behaviour.
 
 ## wrap_runs_and_writes_its_output
 A = alice: sbatch --wrap 'echo Hello FLURM; pwd; id -un'

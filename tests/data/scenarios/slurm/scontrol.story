@@ -1,4 +1,4 @@
-# scontrol on nodes, partitions, the controller; and commands that need plugins which are not there.
+# scontrol on nodes, partitions and the controller, plus commands whose plugins are not configured.
 
 ## show_node
 hide (LastBusyTime=\S+)
@@ -147,7 +147,7 @@ alice: scontrol hold
 alice: scontrol --version
 
 ## sdiag
-# lines that are there only after a scheduling cycle are left out, and the counters of messages that others sent
+# omit lines that appear only after a scheduling cycle, and counters of RPCs from other clients
 hide ((?:Mon|Tue|Wed|Thu|Fri|Sat|Sun) .*)
 hide (\d+)
 A = alice: sbatch -H --wrap true

@@ -1,4 +1,4 @@
-# sinfo: forms, filters, states of nodes and partitions, JSON.
+# sinfo: output formats, filters, node and partition states, JSON.
 
 ## an_idle_cluster
 alice: sinfo

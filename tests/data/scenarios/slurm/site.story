@@ -1,4 +1,4 @@
-# What a site has set for all its jobs, and partitions with limits and an order of their own.
+# Site-wide job settings, and partitions with their own limits and priorities.
 conf DisableRootJobs=YES
 conf JobRequeue=0
 conf KillWait=4

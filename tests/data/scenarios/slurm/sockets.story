@@ -1,4 +1,4 @@
-# MaxCPUsPerSocket, which came after 22.05. Nodes have one socket of two cores.
+# MaxCPUsPerSocket, added after 22.05. Each node has one socket with two cores.
 conf PartitionName=half Nodes=n[1-2] MaxCPUsPerSocket=1
 
 ## max_cpus_per_socket [24.11 26.05]

@@ -1,4 +1,4 @@
-# squeue: forms, filters, sorting, JSON.
+# squeue: output formats, filters, sorting, JSON.
 
 ## an_empty_queue
 alice: squeue

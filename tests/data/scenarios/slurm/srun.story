@@ -1,4 +1,4 @@
-# What srun does inside a batch job, option by option.
+# srun options inside a batch job.
 nodes flurmd slurmd
 
 ## tasks

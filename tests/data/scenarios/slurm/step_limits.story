@@ -1,4 +1,4 @@
-# How many steps a job may have, and how many tasks a node, and to how many nodes each talks.
+# Limits on steps per job, tasks per node and message fan-out.
 conf MaxStepCount=3
 conf MaxTasksPerNode=4
 conf TreeWidth=1

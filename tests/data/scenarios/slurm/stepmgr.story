@@ -1,4 +1,4 @@
-# Sites that have their steps managed on the nodes, and steps that no srun attends.
+# Step management on the nodes (stepmgr), and steps without an attached srun.
 conf SlurmctldParameters=enable_stepmgr
 conf PrologFlags=Contain
 nodes flurmd slurmd

@@ -1,4 +1,4 @@
-# srun in a job: what steps get, wait for, are refused, and how they end.
+# srun in a job: step allocation, waiting for resources, rejection and termination.
 nodes slurmd flurmd
 
 ## in_a_batch_job

@@ -1,4 +1,4 @@
-# --x11, as far as the display's socket: a server here greets whoever writes to it.
+# --x11 forwarding up to the display's socket, where a fake X server replies to each client.
 # One connection for each job: srun 24.11 loses or mixes up later ones, under slurmctld too.
 conf PrologFlags=X11
 conf ProctrackType=proctrack/pgid
