@@ -54,7 +54,7 @@ from flurm.storage.hard_state import HardStateFile
 from flurm.storage.snapshots import SnapshotStore
 config = load(Path(sys.argv[1]))
 state = Path(config.state_dir)
-SnapshotStore(state / "snapshots").write(1, 1, snapshot.parts(with_jobs(config, int(sys.argv[2]))))
+SnapshotStore(state / "snapshots").write(1, 1, [snapshot.dump(with_jobs(config, int(sys.argv[2])))])
 HardStateFile(state / "raft" / "hard_state").save(HardState(1))
 """
 """Writes a snapshot at index 1 of term 1 and a matching hard state, in the storage format of the checkout that runs

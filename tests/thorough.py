@@ -1,6 +1,6 @@
 """The parts of the thorough test suite, with their files and run times.
 
-`make test` skips slow work: tests run fewer rounds (`ROUNDS = 50 if THOROUGH else 3`) or not at all (`@thorough_only`).
+`make test` leaves out slow work: tests run fewer rounds (`ROUNDS = 50 if THOROUGH else 3`) or not at all (`@thorough_only`).
 After changing an area, run its part in full with `make thorough PART=wire`. Extra pytest arguments follow the name:
 `python -m tests.thorough wire -x`. Every test belongs to one part, determined by its file or directory. A test without
 a part fails collection.
@@ -21,7 +21,8 @@ import pytest
 ENV_VAR = "FLURM_THOROUGH"
 THOROUGH = bool(os.environ.get(ENV_VAR))
 """Whether this is a thorough run, which includes slow tests and all rounds."""
-thorough_only = pytest.mark.skipif(not THOROUGH, reason="slow test; run it with `make thorough`")
+thorough_only = pytest.mark.thorough
+"""Marks a slow test, which is deselected unless this is a thorough run."""
 
 TESTS = Path(__file__).parent
 TIMEOUT_S = 600
@@ -32,8 +33,8 @@ TIMEOUT_S = 600
 class SuitePart:
     """A group of tests that covers one area.
 
-    `minutes` is its run time on two processors. `paths` lists its files and directories below `tests`, separated by
-    spaces.
+    `minutes` is its run time on two processors. `paths` lists, separated by spaces, its subjects (`web` stands for
+    `tests/*/web`) and single files of other subjects.
     """
 
     description: str
@@ -56,22 +57,22 @@ PARTS = {
     "jobs": SuitePart(
         "job, node and partition rules; the scheduler; prolog, epilog and job submit plugins",
         1,
-        "core sched job_submit programs compat/slurm/test_job_submit_lua.py "
+        "core sched job_submit scripts compat/slurm/test_job_submit_lua.py "
         "compat/slurm/test_controller_scripts.py integration/faults/test_prolog_failover.py"
         " compat/slurm/test_slurmctld_addr.py",
     ),
     "nodes": SuitePart(
         "job execution and fault recovery on flurmd and slurmd; dynamic nodes",
         3,
-        "node node_daemon compat/slurm/test_real_slurmd.py compat/slurm/test_real_slurmd_faults.py "
+        "node flurmd compat/slurm/test_real_slurmd.py compat/slurm/test_real_slurmd_faults.py "
         "compat/slurm/test_node_scripts.py"
         " compat/slurm/test_sackd.py compat/slurm/test_dynamic_nodes.py integration/faults/test_dynamic_nodes.py",
     ),
     "power": SuitePart("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),
-    "buffers": SuitePart("burst buffer scripts, compared with slurmctld and during failover", 2, "buffers"),
-    "logins": SuitePart("pam_slurm_adopt with a real sshd, and scontrol listpids, compared with Slurm", 3, "logins"),
+    "buffers": SuitePart("burst buffer scripts, compared with slurmctld and during failover", 2, "burst_buffer"),
+    "logins": SuitePart("pam_slurm_adopt with a real sshd, and scontrol listpids, compared with Slurm", 3, "pam_adopt"),
     "plugins": SuitePart(
-        "SPANK plugins compared with Slurm, including third-party, crashing and hanging plugins", 3, "plugins"
+        "SPANK plugins compared with Slurm, including third-party, crashing and hanging plugins", 3, "spank"
     ),
     "steps": SuitePart(
         "srun, salloc and related commands on flurmd and slurmd; MPI; third-party workflow tools",
@@ -85,7 +86,7 @@ PARTS = {
         "accounting",
     ),
     "clusters": SuitePart(
-        "multi-cluster operation (-M) with a shared accounting database, compared with Slurm", 2, "clusters"
+        "multi-cluster operation (-M) with a shared accounting database, compared with Slurm", 2, "multi_cluster"
     ),
     "federation": SuitePart(
         "federated jobs and their locks, between FLURM clusters and with slurmctld", 3, "federation"
@@ -106,12 +107,12 @@ PARTS = {
     "controller": SuitePart(
         "controller startup, shutdown, admin commands and console; benchmark smoke tests",
         4,
-        "application console bench test_thorough.py test_contributing.py test_docs.py",
+        "controller console bench docs suite",
     ),
     "first": SuitePart(
         "installation on minimal systems, flurm doctor, macOS fallbacks, messages, the manual and completion",
         5,
-        "first_minute",
+        "install",
     ),
     "rest": SuitePart("the REST API and --json compared with slurmrestd; generated clients; tokens", 2, "rest"),
     "web": SuitePart("the web UI, including Chromium tests, login and a queue of 100,000 jobs", 1, "web"),
@@ -128,7 +129,7 @@ PARTS = {
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",
         3,
-        "upgrade importing compat/slurm/test_import.py compat/slurm/test_import_backup_controllers.py "
+        "upgrade migrate compat/slurm/test_import.py compat/slurm/test_import_backup_controllers.py "
         "compat/slurm/test_import_busy_cluster.py"
         " integration/faults/test_hot_upgrade.py"
         " integration/faults/test_rolling_upgrade.py unit/controller/test_rolling_upgrade.py "
@@ -137,7 +138,7 @@ PARTS = {
     "simulation": SuitePart(
         "simulation of Raft and full clusters, with injected exceptions and deliberate bugs",
         14,
-        "raft sim simulation",
+        "raft cluster",
     ),
     "specs": SuitePart("TLA+ model checking and trace validation (needs Java)", 6, "specs"),
     "deploy": SuitePart(
@@ -145,15 +146,16 @@ PARTS = {
     ),
     "otp": SuitePart("the actor runtime, checked against OTP's test cases and a supervision model", 6, "otp"),
 }
-_PART_BY_PATH = {TESTS / place: name for name, part in PARTS.items() for place in part.paths.split()}
+_PART_BY_PATH = {path: name for name, part in PARTS.items() for path in part.paths.split()}
 
 
 def find_part(file: Path) -> str:
-    """Return the name of the part that lists this file or its nearest parent directory.
+    """Return the name of the part that lists this file or, failing that, its subject.
 
     Raise LookupError if there is none.
     """
-    for path in (file, *file.parents):
+    relative = file.relative_to(TESTS)
+    for path in (str(relative), *relative.parts[1:2]):
         if path in _PART_BY_PATH:
             return _PART_BY_PATH[path]
     raise LookupError(f"{file.relative_to(TESTS.parent)} belongs to no part: add it to PARTS in tests/thorough.py")

@@ -16,6 +16,7 @@ from flurm.core.records.burst_buffer import BurstBufferSettings
 from flurm.core.records.cluster import AccountingSettings, Settings
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, SuspendExclusions
+from flurm.core.records.record import stored_names
 from flurm.core.records.scheduling import (
     BackfillSettings,
     PreemptSettings,
@@ -80,7 +81,16 @@ _VERSION_2: dict[type, str] = {
         qos req_resv resume_timeout root_only select_type_parameters state suspend_time suspend_timeout topology
         tres_billing_weights""",
 }
-_NAMES = {record: names.split() for record, names in _VERSION_2.items()}
+"""The stored field names of each record, in the order in which that release encodes them."""
+
+
+def _attributes(record: type) -> dict[str, str]:
+    """Map the stored names that version 2 knows to the record's attribute names."""
+    attribute_of = {stored: name for name, stored in stored_names(record).items()}
+    return {stored: attribute_of[stored] for stored in _VERSION_2[record].split()}
+
+
+_ATTRIBUTES = {record: _attributes(record) for record in _VERSION_2}
 
 
 def for_machine_version(command: Configure, version: int) -> Configure:
@@ -95,15 +105,15 @@ def as_encoded_by_version_2(value: Any) -> Any:
 
 def _without_later_fields(value: Any) -> Any:
     if (record := type(value)) in _VERSION_2:
-        return record(**{name: _without_later_fields(getattr(value, name)) for name in _NAMES[record]})
+        return record(**{name: _without_later_fields(getattr(value, name)) for name in _ATTRIBUTES[record].values()})
     return tuple(map(_without_later_fields, value)) if record is tuple else value
 
 
 def _keep_version_2_fields(value: Any, encoded: Any) -> Any:
     if (record := type(value)) in _VERSION_2:
         return {
-            name: _keep_version_2_fields(getattr(value, name), encoded[name])
-            for name in _NAMES[record]
-            if name in encoded
+            stored: _keep_version_2_fields(getattr(value, name), encoded[stored])
+            for stored, name in _ATTRIBUTES[record].items()
+            if stored in encoded
         }
     return list(map(_keep_version_2_fields, value, encoded)) if record is tuple else encoded

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from flurm.console.sanitize import sanitize_text
+from flurm.core.records.record import stored_names
 
 __all__ = ["format_value", "to_jsonable"]
 
@@ -45,7 +46,9 @@ def to_jsonable(value: Any, depth: int = 0) -> Any:
     if depth > MAX_DEPTH:
         return repr(value)
     if isinstance(value, msgspec.Struct):
-        return {name: to_jsonable(getattr(value, name), depth + 1) for name in value.__struct_fields__}
+        # Stored names do not change between releases, so scripts can rely on them.
+        names = stored_names(type(value))
+        return {stored: to_jsonable(getattr(value, name), depth + 1) for name, stored in names.items()}
     if isinstance(value, Mapping):
         return {str(key): to_jsonable(item, depth + 1) for key, item in value.items()}
     if isinstance(value, list | tuple | set | frozenset):

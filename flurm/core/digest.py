@@ -33,9 +33,6 @@ DIGEST_BYTES = 16
 ROWS_BETWEEN_PAUSES = 50
 
 _EMPTY = Cluster()
-_STORED_NAMES = {
-    field.name: field.encode_name for field in msgspec.structs.fields(Cluster) if field.name in snapshot.STORED_FIELDS
-}
 _ALREADY_CANONICAL = frozenset({str, int, bytes, type(None)})
 _MAX_MSGPACK_INT = (1 << 64) - 1
 _encode = msgspec.msgpack.Encoder().encode
@@ -76,7 +73,7 @@ def digest_of(cluster: Cluster) -> bytes:
 
 def _changed_rows(before: Cluster, after: Cluster) -> Iterator[tuple[int, tuple[object, ...]]]:
     """Yield each row that was removed with the sign -1, and each row that was added with +1."""
-    for name, stored_name in _STORED_NAMES.items():
+    for name, stored_name in snapshot.STORED_NAMES.items():
         old, new = getattr(before, name), getattr(after, name)
         if old is new:
             continue

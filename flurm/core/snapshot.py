@@ -24,7 +24,7 @@ from immutables import Map
 from flurm.core import legacy_format, versions
 from flurm.core.records import encoding
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.record import is_index
+from flurm.core.records.record import is_index, stored_names
 from flurm.core.records.snapshot_jobs import JobReader
 from flurm.core.records.tables import rebuild_indexes
 
@@ -38,6 +38,9 @@ STORED_FIELDS = {
 """The type of each `Cluster` field that is stored."""
 TABLES = {name: kind for name, kind in STORED_FIELDS.items() if get_origin(kind) is Map}
 """The stored fields that are tables."""
+STORED_NAMES = {name: stored for name, stored in stored_names(Cluster).items() if name in STORED_FIELDS}
+"""The name under which each of those fields is stored."""
+_TABLE_BY_STORED_NAME = {STORED_NAMES[name]: name for name in TABLES}
 
 
 class _Section(msgspec.Struct, array_like=True):
@@ -60,10 +63,11 @@ class _VersionHeader(msgspec.Struct):
     machine_version: int = 1
 
 
-_Plain = msgspec.defstruct(
-    "_Plain",
-    [(each.name, STORED_FIELDS[each.name], each.default) for each in msgspec.structs.fields(Cluster)
-     if each.name in STORED_FIELDS and each.name not in TABLES],
+_Header = msgspec.defstruct(
+    "_Header",
+    [(field.name, STORED_FIELDS[field.name], field.default) for field in msgspec.structs.fields(Cluster)
+     if field.name in STORED_FIELDS and field.name not in TABLES],
+    rename=STORED_NAMES,
     omit_defaults=True,
     forbid_unknown_fields=True,
 )  # fmt: skip
@@ -72,7 +76,7 @@ _Plain = msgspec.defstruct(
 _encoder = encoding.make_encoder()
 _section_decoder = msgspec.msgpack.Decoder(_RawSection)
 _version_decoder = msgspec.msgpack.Decoder(_VersionHeader)
-_header_decoder: msgspec.msgpack.Decoder[Any] = encoding.make_decoder(_Plain)
+_header_decoder: msgspec.msgpack.Decoder[Any] = encoding.make_decoder(_Header)
 _row_decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
     name: encoding.make_decoder(list[tuple[get_args(kind)]])  # type: ignore[misc]
     for name, kind in TABLES.items()
@@ -87,12 +91,13 @@ def dump(cluster: Cluster) -> bytes:
 def dump_chunks(cluster: Cluster) -> Iterator[bytes]:
     """Yield the serialized state in chunks that are each quick to encode."""
     yield MAGIC
-    yield _encode_section("", _Plain(**{name: getattr(cluster, name) for name in _Plain.__struct_fields__}))
+    yield _encode_section("", _Header(**{name: getattr(cluster, name) for name in _Header.__struct_fields__}))
     for name in TABLES:
         table = getattr(cluster, name)
         keys = sorted(table)
         for first in range(0, len(keys), ROWS_PER_SECTION):
-            yield _encode_section(name, [(key, table[key]) for key in keys[first : first + ROWS_PER_SECTION]])
+            rows = [(key, table[key]) for key in keys[first : first + ROWS_PER_SECTION]]
+            yield _encode_section(STORED_NAMES[name], rows)
 
 
 def _encode_section(table: str, rows: object) -> bytes:
@@ -113,7 +118,8 @@ def load(data: bytes) -> Cluster:
     reader, jobs = JobReader(), []
     try:
         fields = msgspec.structs.asdict(_header_decoder.decode(header))
-        for name, rows in sections:
+        for stored_name, rows in sections:
+            name = _TABLE_BY_STORED_NAME[stored_name]
             if name == "jobs":
                 jobs += reader.read(rows)
             else:

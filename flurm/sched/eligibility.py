@@ -36,7 +36,7 @@ TOO_MANY_POWERED = PendingReason(Reason.MAX_POWERED_NODES, Reason.MAX_POWERED_NO
 """Includes a text for clients that are too old to know this reason code."""
 _OWNER = attrgetter("owner")
 _CONTEXT_CACHE = StateCache[tuple[bytes, str], LimitContext](
-    "registry partitions accounting scheduling settings ranking.fair_shares", MAX_CACHED_LIMITS
+    "registry partitions accounting scheduling settings priority_state.fair_shares", MAX_CACHED_LIMITS
 )
 _TEMPLATE_CACHE = StateCache[tuple[object, ...], JobShape](
     "node_order shape_version partitions settings machine_version"

@@ -25,6 +25,11 @@ def restore_tuples(changes: dict[str, object]) -> dict[str, object]:
     return {name: tuple(value) if isinstance(value, list) else value for name, value in changes.items()}
 
 
+def stored_names(record: type[msgspec.Struct]) -> dict[str, str]:
+    """Map each attribute name of a record type to the name under which the field is stored and transmitted."""
+    return dict(zip(record.__struct_fields__, record.__struct_encode_fields__, strict=True))
+
+
 class Record(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """Base class of immutable records, which are compared by value and copied with `with_`.
 

@@ -15,6 +15,7 @@ from msgspec.structs import astuple, force_setattr
 
 from flurm.core.records import encoding, interning
 from flurm.core.records.jobs import Job, JobSpec, Script
+from flurm.core.records.record import stored_names
 
 __all__ = ["JobReader"]
 
@@ -22,10 +23,10 @@ _MAX_CACHE_SIZE = 16_384
 """The size limit of each cache: specs, scripts and other values."""
 _INTERNED_JOB_FIELDS = ("partition", "hold", "scheduled_by", "node_names", "submit_s", "eligible_s")
 _FIELDS: dict[str, Any] = {
-    each.name: (each.name, each.type) if each.required else (each.name, each.type, each.default)
-    for each in msgspec.structs.fields(Job)
+    field.name: (field.name, field.type) if field.required else (field.name, field.type, field.default)
+    for field in msgspec.structs.fields(Job)
 } | {"spec": ("spec", msgspec.Raw), "script": ("script", msgspec.Raw, msgspec.Raw())}
-_RawJob = msgspec.defstruct("Job", _FIELDS.values(), forbid_unknown_fields=True, gc=False)
+_RawJob = msgspec.defstruct("Job", _FIELDS.values(), rename=stored_names(Job), forbid_unknown_fields=True, gc=False)
 """A job whose request and script are still bytes."""
 
 _NO_SCRIPT = Job(0, JobSpec()).script

@@ -53,7 +53,7 @@ class JobTraceRecorder:
             if entry.kind is EntryKind.COMMAND:
                 command = commands.decode(entry.payload)
                 self._cluster = apply(self._cluster, command).cluster
-                self._record_step(world, type(command).__name__)
+                self._record_step(world, str(command.__struct_config__.tag))
             elif entry.kind is EntryKind.MACHINE_VERSION:
                 self._cluster = versions.switch_version(self._cluster, decode(entry.payload))
         if self._cluster.version == cluster.version and self._cluster.jobs == cluster.jobs:

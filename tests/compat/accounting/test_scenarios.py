@@ -11,7 +11,7 @@ from tests.support.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-SCENARIO_NAMES = sorted(each.name for each in (scenarios.HERE / "stories").iterdir())
+SCENARIO_NAMES = sorted(path.name for path in scenarios.SCENARIO_DIR.iterdir() if path.is_file())
 DATABASES = ("sqlite", "postgresql", "mariadb")
 DEFAULT_CASES = {
     "rights-24.11-embedded-sqlite",

@@ -146,7 +146,9 @@ def test_unsupported_mpi_type_is_rejected(slurm):
 @pytest.fixture(scope="module")
 def ranks(slurm):
     """Install the PMI test program and return an srun command that runs it with four tasks."""
-    slurm.sandbox.write("/mnt/alice/ranks.py", (Path(__file__).parent / "ranks.py").read_text(), user="alice")
+    slurm.sandbox.write(
+        "/mnt/alice/ranks.py", (Path(__file__).parents[2] / "support/flurmd/ranks.py").read_text(), user="alice"
+    )
     return "srun --mpi=pmi2 -N2 -n4 python3 ranks.py"
 
 

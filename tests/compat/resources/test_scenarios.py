@@ -3,14 +3,14 @@
 import pytest
 
 from tests.support.accounting.sandbox import Deployment
-from tests.support.resources.allocation_table import HERE
+from tests.support.resources.allocation_table import SCENARIO_DIR
 from tests.support.scheduling.scenario import REAL_SLURM
 from tests.support.scheduling.scenarios_helpers import assert_matches_golden
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 ALL_CASES = sorted(
-    (e.name, path.name[-5:]) for e in (HERE / "stories").iterdir() for path in HERE.glob(f"golden/{e.name}.*")
+    (e.name, path.name[-5:]) for e in SCENARIO_DIR.iterdir() for path in SCENARIO_DIR.glob(f"golden/{e.name}.*")
 )
 DEFAULT_CASES = {("cards", "24.11")}
 

@@ -8,7 +8,7 @@ from tests.support.scheduling.scenarios_helpers import assert_matches_golden
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-RECORDED = sorted(tuple(each.name.split(".", 1)) for each in (scenario.HERE / "golden").iterdir())
+RECORDED = sorted(tuple(each.name.split(".", 1)) for each in (scenario.SCENARIO_DIR / "golden").iterdir())
 QUICK_CASES = {"priority.22.05"}
 CASES = [pytest.param(*each, marks=[] if ".".join(each) in QUICK_CASES else [thorough_only]) for each in RECORDED]
 

@@ -38,7 +38,7 @@ class FaultInjectingCluster(HaCluster):
     """A cluster whose actors can be made to raise an exception on a given message."""
 
     def start(self, name: str, release_dir: Path | None = None) -> None:
-        super().start(name, release_dir or Path(__file__).with_name("raising"))
+        super().start(name, release_dir or Path(__file__).parents[2] / "support/faults/raising")
 
     def pids(self, name: str) -> dict[str, str]:
         """Return the PIDs of a controller's running actors, by name."""

@@ -17,12 +17,11 @@ from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import MUNGE_KEY, PATH, Sandbox
 from tests.thorough import thorough_only
 
-HERE = Path(__file__).parent
-REPO_ROOT = HERE.parents[1]
+REPO_ROOT = Path(__file__).parents[3]
 CODE_BLOCKS = re.findall(
     r"^```\w+\n(.*?)^```", (REPO_ROOT / "docs/administration/power-saving.md").read_text(), re.MULTILINE | re.DOTALL
 )
-ENV = {"PATH": f"{HERE}:{PROGRAMS}:{PATH}"}
+ENV = {"PATH": f"{REPO_ROOT}/tests/support/power:{PROGRAMS}:{PATH}"}
 
 pytestmark = thorough_only
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.deploy.images import DEPLOY
 from tests.support.resources import virtual_machine
-from tests.support.resources.allocation_table import HERE
+from tests.support.resources.allocation_table import SCENARIO_DIR
 from tests.support.slurm.chroots import SID
 from tests.support.upgrade import releases
 from tests.thorough import thorough_only
@@ -66,7 +66,7 @@ def test_tasks_are_bound_as_slurmd_binds_them():
     Under FLURM the tasks of an exact step may share a core, so that two steps never do
     (docs/reference/slurm-differences.md).
     """
-    slurm_output = (HERE / "golden" / "binding.22.05").read_text()
+    slurm_output = (SCENARIO_DIR / "golden" / "binding.22.05").read_text()
     assert virtual_machine.run("binding", "flurm_in_a_unit") == slurm_output.replace(
         "threads => 0-2 4-6", "threads => 0-2 3-5"
     )

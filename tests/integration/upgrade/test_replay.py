@@ -13,16 +13,16 @@ from tests.support.upgrade.facts import facts
 from tests.support.upgrade.releases import pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
-HERE = Path(__file__).parent
+SUPPORT_DIR = Path(__file__).parents[2] / "support/upgrade"
 WALK_COUNT = 1000
 
 
 def generate_walks(release_dir: Path):
     """Run the `random_walks` script under the release in `release_dir` and return its decoded output."""
     command = [
-        *pythonpath_prefix(f"{release_dir}:{HERE}"),
+        *pythonpath_prefix(f"{release_dir}:{SUPPORT_DIR}"),
         sys.executable,
-        str(HERE / "random_walks.py"),
+        str(SUPPORT_DIR / "random_walks.py"),
         "0",
         str(WALK_COUNT),
     ]

@@ -15,8 +15,8 @@ from actors.state_manager import SNAPSHOT_COOLDOWN_ENDED
 from flurm.otp import Supervisor
 from flurm.otp.specs import resolve_start
 from flurm.simulation.tree.controller import TREE_SPEC
-from tests.support.cluster.exception_injection import Injection, InjectionSimulation, run_with_injections
 from tests.support.exception_injection import InjectionPoint, find_handled_messages
+from tests.support.simulation.exception_injection import Injection, InjectionSimulation, run_with_injections
 from tests.thorough import thorough_only
 
 SAMPLE_SIZE = 8

@@ -16,8 +16,8 @@ from flurm.raft.events import SnapshotTaken
 from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageFullError
 from flurm.web.metrics import _storage_metrics
-from tests.support.cluster.regressions_helpers import RecoveredConsensus
 from tests.support.controller_environment import make_controller_env
+from tests.support.simulation.regressions_helpers import RecoveredConsensus
 
 
 class RecordingConsensus(RecoveredConsensus):

@@ -14,9 +14,9 @@ from flurm.core.snapshot import dump
 from flurm.otp import Reply
 from flurm.otp.runtime.sim import Simulation
 from flurm.raft.records import Configuration, Entry, EntryKind
-from tests.support.cluster.regressions_helpers import RecordingActor
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import World
+from tests.support.simulation.regressions_helpers import RecordingActor
 
 
 class SnapshotHarness:

@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.simulation.tree import plan, world
-from tests.support.cluster import mutants
+from tests.support.simulation import mutants
 from tests.thorough import THOROUGH
 
 SEEDS = 200

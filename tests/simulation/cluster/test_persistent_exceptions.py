@@ -16,8 +16,8 @@ from flurm.simulation.tree import scripts
 from flurm.simulation.tree.controller import SimController
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
-from tests.support.cluster.exception_injection import InjectionTolerantChecker
 from tests.support.exception_injection import InjectionPoint, MessageKind, inject_exceptions
+from tests.support.simulation.exception_injection import InjectionTolerantChecker
 from tests.thorough import thorough_only
 
 FAULT_START_S, FAULT_END_S = 5.0, 40.0

@@ -24,15 +24,15 @@ from flurm.otp.runtime.sim import Simulation
 from flurm.raft.effects import TakeSnapshot
 from flurm.raft.records import Configuration, Entry, EntryKind
 from flurm.storage.errors import BlobsLostError
-from tests.support.cluster.regressions_helpers import (
+from tests.support.controller_environment import make_controller_env
+from tests.support.core.world import World
+from tests.support.simulation.regressions_helpers import (
     RecordingActor,
     RecordingAgents,
     RecoveredConsensus,
     ResponsiveAgents,
     start_node_manager,
 )
-from tests.support.controller_environment import make_controller_env
-from tests.support.core.world import World
 
 
 class FakeClock:

@@ -17,8 +17,8 @@ from flurm.controller.scripts.runner import ProgramRunner
 from flurm.sched.policies import Fifo
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
-from tests.support.cluster.exception_injection import InjectionTolerantChecker
 from tests.support.exception_injection import InjectedError
+from tests.support.simulation.exception_injection import InjectionTolerantChecker
 from tests.thorough import THOROUGH
 
 FAULT_END_S = 65.0 if THOROUGH else 20.0

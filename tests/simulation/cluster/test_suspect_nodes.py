@@ -10,8 +10,8 @@ from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
 from flurm.core.records.gres import Device, Grant
 from flurm.core.records.tables import put_node
 from flurm.otp import GenServer, NoReply, Ok
-from tests.support.cluster.suspect_nodes_helpers import NodeManagerHarness
 from tests.support.core.world import ROOT
+from tests.support.simulation.suspect_nodes_helpers import NodeManagerHarness
 
 
 class RelayingJobManager(GenServer):

@@ -21,7 +21,7 @@ from tests.support.accounting.sandbox import AccountingSandbox, Deployment
 from tests.support.slurm.cluster import ALL_RELEASES
 from tests.support.slurm.sandbox import CommandResult
 
-HERE = Path(__file__).parent
+SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/accounting"
 SCENARIOS_WITH_JOBS = ("jobs", "enforced")
 """Scenarios that need a controller and nodes."""
 _DISCONNECT_MESSAGE = "response to message type: DBD_FINI"
@@ -54,13 +54,13 @@ def format_transcript(user: str, command: str, result: CommandResult) -> str:
 
 def sandbox_for(name: str, deployment: Deployment, release: str) -> AccountingSandbox:
     """Start a sandbox with the configuration of the named scenario."""
-    return AccountingSandbox(deployment, release, read_scenario_conf(HERE / "stories" / name))
+    return AccountingSandbox(deployment, release, read_scenario_conf(SCENARIO_DIR / name))
 
 
 def run_scenario(name: str, sandbox: AccountingSandbox) -> str:
     """Run a scenario and return its transcript."""
     transcript = ""
-    for user, command in read_scenario_commands(HERE / "stories" / name, sandbox.release):
+    for user, command in read_scenario_commands(SCENARIO_DIR / name, sandbox.release):
         if command == "past":
             sandbox.check_output(f"python -m tests.support.accounting.sample_history {sandbox.release}", host=True)
         elif command.startswith("until "):
@@ -72,7 +72,7 @@ def run_scenario(name: str, sandbox: AccountingSandbox) -> str:
 
 def golden_path(name: str, release: str) -> Path:
     """Return the path of the transcript recorded from real Slurm."""
-    return HERE / "golden" / f"{name}.{release}"
+    return SCENARIO_DIR / "golden" / f"{name}.{release}"
 
 
 def run_on_slurm(name: str, release: str) -> str:

@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.support.accounting.scenarios import format_transcript, read_scenario_commands
 from tests.support.multi_cluster.sandbox import NEWER, OLDER, ClusterSpec, MultiClusterSandbox
 
-HERE = Path(__file__).parent
+SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/federation"
 SHELL_HELPERS = """
 S() { name=$1; shift; sbatch --parsable -J $name -o /dev/null "$@" > $name; }
 Q() { squeue -h -a --sibling -t all -O cluster:7,name:7,state:13,siblingsactive:12,siblingsviable:12 | sort; }
@@ -38,7 +38,7 @@ def cluster_specs(alpha: str, beta: str, controllers: int = 1) -> list[ClusterSp
 def run_scenario(name: str, sandbox: MultiClusterSandbox) -> str:
     """Run a scenario and return its transcript, with job IDs masked."""
     transcript = killed = ""
-    for user, line in read_scenario_commands(HERE / "stories" / name, sandbox.clients):
+    for user, line in read_scenario_commands(SCENARIO_DIR / name, sandbox.clients):
         at = "beta" if line.startswith("beta> ") else "alpha"
         command = re.sub(r"\bW (\w+)", lambda matched: WAIT_LOOP.format(matched[1]), line.removeprefix("beta> "))
         match command.partition(" ")[::2]:
@@ -71,7 +71,7 @@ def _wait(sandbox: MultiClusterSandbox, condition: str, transcript: str) -> None
 
 def golden_path(name: str, release: str) -> Path:
     """Return the path of the transcript recorded from real Slurm."""
-    return HERE / "golden" / f"{name}.{release}"
+    return SCENARIO_DIR / "golden" / f"{name}.{release}"
 
 
 def run_on_slurm(name: str, release: str) -> str:

@@ -18,7 +18,7 @@ from pathlib import Path
 from tests.support.accounting.scenarios import format_transcript, read_scenario_commands
 from tests.support.multi_cluster.sandbox import NEWER, OLDER, ClusterSpec, MultiClusterSandbox
 
-HERE = Path(__file__).parent
+SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/multi_cluster"
 _PRIORITIES = ("PriorityType=priority/multifactor", "PriorityWeightPartition=1000")
 _JOB_ID = re.compile(r"\b([12]00\d\d|\d{8,9})\b")
 _TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d")
@@ -35,7 +35,7 @@ def cluster_specs(alpha: str, beta: str) -> list[ClusterSpec]:
 def run_scenario(name: str, sandbox: MultiClusterSandbox, release: str) -> str:
     """Run a scenario and return its transcript, with job IDs and timestamps masked."""
     transcript = ""
-    for user, line in read_scenario_commands(HERE / "stories" / name, release):
+    for user, line in read_scenario_commands(SCENARIO_DIR / name, release):
         match line.partition(" ")[::2]:
             case "until", condition:
                 sandbox.wait_until(condition, clients=release)
@@ -62,7 +62,7 @@ def _mask_job_id(job_id: int) -> str:
 
 def golden_path(name: str, release: str) -> Path:
     """Return the path of the transcript recorded from real Slurm."""
-    return HERE / "golden" / f"{name}.{release}"
+    return SCENARIO_DIR / "golden" / f"{name}.{release}"
 
 
 def run_on_slurm(name: str, release: str) -> str:

@@ -19,9 +19,9 @@ from tests.support.accounting.sandbox import AccountingSandbox, Deployment
 from tests.support.scheduling.scenario import REAL_SLURM
 from tests.support.slurm.slurm_conf import NODES
 
-HERE = Path(__file__).parent
+SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/resources"
 COUNT = 240
-SITE_CONF = tuple((HERE / "site.conf").read_text().splitlines())
+SITE_CONF = tuple(Path(__file__).with_name("site.conf").read_text().splitlines())
 BACKGROUND_JOBS = ("-w n1 -n 1 --gres gpu:1", "-w n2 -n 1 -c 2 --gres gpu:v100:1", "-w n3 -n 2", "-w n4 -n 1")
 _INSPECT_SCRIPT = r"""
 scontrol -d show job $SLURM_JOB_ID | sed -n 's/^ *Nodes=//p'
@@ -90,9 +90,9 @@ def _expand_node_ranges(text: str) -> str:
 
 def load_recorded(release: str) -> dict[str, str]:
     """Return the results recorded from real Slurm, by request."""
-    return dict(line.split(" => ") for line in (HERE / "golden" / f"table.{release}").read_text().splitlines())
+    return dict(line.split(" => ") for line in (SCENARIO_DIR / "golden" / f"table.{release}").read_text().splitlines())
 
 
 if __name__ == "__main__":
     got = run_requests(REAL_SLURM, sys.argv[1])
-    (HERE / "golden" / f"table.{sys.argv[1]}").write_text("".join(f"{k} => {v}\n" for k, v in got.items()))
+    (SCENARIO_DIR / "golden" / f"table.{sys.argv[1]}").write_text("".join(f"{k} => {v}\n" for k, v in got.items()))

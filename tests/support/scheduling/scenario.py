@@ -16,7 +16,7 @@ from tests.support.accounting.sandbox import AccountingSandbox, Deployment
 from tests.support.accounting.scenarios import format_transcript, read_scenario_commands, read_scenario_conf
 from tests.support.slurm.slurm_conf import NODES
 
-HERE = Path(__file__).parent
+SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/scheduling"
 REAL_SLURM = Deployment("slurmdbd", "mariadb", "slurmctld", "slurmd")
 FLURM_COMMANDS = ("scancel", "scontrol", "sinfo", "sprio", "scrontab", "sshare")
 SETTLE_S, TIMEOUT_S = 4, 20
@@ -42,7 +42,7 @@ _FAST_SCHEDULING = "SchedulerParameters=batch_sched_delay=0,sched_min_interval=0
 def scenario_path(name: str) -> Path:
     """Return the file of a scheduling or resource scenario."""
     return next(
-        path for directory in (HERE, HERE.with_name("resources")) if (path := directory / "stories" / name).exists()
+        path for directory in (SCENARIO_DIR, SCENARIO_DIR.with_name("resources")) if (path := directory / name).exists()
     )
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.support.slurm.scenarios import Scenario, ScenarioStep
 
-DIRECTORY = Path(__file__).parent / "golden"
+DIRECTORY = Path(__file__).parents[2] / "data/scenarios/slurm/golden"
 
 
 def path(release: str, scenario: Scenario) -> Path:

@@ -32,7 +32,7 @@ from tests.support.slurm.cluster import ALL_RELEASES, SandboxCluster
 from tests.support.slurm.normalise import JOB_ID, lowest_job_id, normalise
 from tests.support.slurm.sandbox import CommandResult
 
-SCENARIO_DIR = Path(__file__).parent / "scenarios"
+SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/slurm"
 WAIT_TIMEOUT_S = 75.0
 """More than twice the 30 s backfill interval of a real slurmctld."""
 _COMMAND = re.compile(r"(?:(?P<name>[A-Z]\w*) = )?(?P<user>root|alice|bob): (?P<command>.*)")

@@ -12,9 +12,9 @@ from flurm.core.jobs.interactive import RELEASE_GRACE_S
 from flurm.core.records.steps import StepSpec
 from flurm.core.steps.lifecycle import LOST_AFTER_S
 from flurm.net import rpc
-from tests.support.cluster.regressions_helpers import RecordingAgents, start_node_manager
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import ALICE, World
+from tests.support.simulation.regressions_helpers import RecordingAgents, start_node_manager
 
 SRUN, SALLOC = "srun -n1 work", "salloc srun -n1 work"
 ALIVE, GONE, SILENT = rpc.NoResponseError(), rpc.PortClosedError(), rpc.UnreachableError()

@@ -21,10 +21,10 @@ KEY, SLURM_USER = MungeKey(bytes(range(64))), 64030
 MEMBER = FederationHarness(slurm_user_id=SLURM_USER).a.cluster
 
 
-def try_connect(uid=ROOT, name="b", key=KEY, cluster=MEMBER, in_charge=True) -> tuple[int, int]:
+def try_connect(uid=ROOT, name="b", key=KEY, cluster=MEMBER, is_active_leader=True) -> tuple[int, int]:
     """Perform a sibling handshake and return (return code, number of sessions started)."""
     published, sessions = Published(), []
-    published.cluster, published.is_active_leader = cluster, in_charge
+    published.cluster, published.is_active_leader = cluster, is_active_leader
     env = SimpleNamespace(published=published, authority=Authenticator(Signer(KEY, ROOT, ROOT)), accounts=None)
     client, init = PersistClient(PersistTarget.CONTROLLER), PersistInit(0, name, PersistType.FED, 6817)
     data = client.initiate(init, Signer(key, uid, uid), time.time())[4:]
@@ -53,7 +53,7 @@ def test_root_and_slurm_user_may_connect_as_member(uid):
         ({"name": "a"}, Errno.ESLURM_INVALID_CLUSTER_NAME),
         ({"name": None}, Errno.ESLURM_INVALID_CLUSTER_NAME),
         ({"cluster": World().cluster}, Errno.ESLURM_INVALID_CLUSTER_NAME),
-        ({"in_charge": False}, Errno.ESLURM_IN_STANDBY_MODE),
+        ({"is_active_leader": False}, Errno.ESLURM_IN_STANDBY_MODE),
     ],
 )
 def test_other_connections_are_rejected(options, error):

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
-PAGE = (HERE.parents[2] / "docs" / "internals" / "otp-conformance.md").read_text()
+PAGE = (HERE.parents[3] / "docs" / "internals" / "otp-conformance.md").read_text()
 CASE_LISTS = re.findall(r"[Ii]n `(test_\w+\.py)`:\n((?:`\w+`\s?)+)", PAGE)
 
 

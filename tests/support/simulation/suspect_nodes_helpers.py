@@ -8,8 +8,8 @@ from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch
 from flurm.core.records.enums import NodeState
 from flurm.core.records.nodes import NodeFacts
-from tests.support.cluster.regressions_helpers import ResponsiveAgents, start_node_manager
 from tests.support.core.world import World
+from tests.support.simulation.regressions_helpers import ResponsiveAgents, start_node_manager
 
 HEARTBEAT_S = 7.001
 
