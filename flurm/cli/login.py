@@ -31,7 +31,7 @@ from flurm.config.discovery import REST_SOCKET
 from flurm.config.personal import personal_owner, trusted_uids
 from flurm.config.records import Config, bracket_ipv6
 from flurm.net.hosts import LOCALHOST
-from flurm.net.socket_owners import listener_uids
+from flurm.portable.socket_owners import listener_uids
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from flurm.config.machine import is_ordinary_user
 from flurm.config.records import Config
-from flurm.net.socket_owners import server_uids
+from flurm.portable.socket_owners import server_uids
 
 __all__ = ["ForeignListenerError", "check_server", "personal_owner", "trusted_uids"]
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from flurm.config import load
-from flurm.net.socket_owners import server_uids
+from flurm.portable.socket_owners import server_uids
 from tests.support.ports import free_ports
 from tests.support.web.local_users import LocalBrowser, UserCluster, cluster_started_by, listener_of, needs_root, uid
 from tests.thorough import thorough_only
