@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from actors.accounting.session import accept_connection
-from actors.tracer import TRACER, Span, SpanBatch
+from actors.tracer import TRACER, SpanBatch
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.names import CONSENSUS
 from flurm.controller.rpc.acceptor import SERVE, Acceptor
@@ -27,6 +27,7 @@ from flurm.controller.rpc.exchange import ReplyFrame, RequestRefusedError, RpcRe
 from flurm.controller.rpc.forwarding import ForwardedConnection
 from flurm.controller.rpc.manager_calls import ManagerCall, ManagerCoroutine
 from flurm.controller.rpc.sibling_auth import accept_sibling, is_sibling_handshake
+from flurm.controller.tracing.spans import Span
 from flurm.net.server.listener import IncomingRequest
 from flurm.net.server.sockets import send_all
 from flurm.otp import (

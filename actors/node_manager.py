@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.tracer import TRACER, Span, SpanBatch
+from actors.tracer import TRACER, SpanBatch
 from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, launches_prologs
 from flurm.controller import messages as m
 from flurm.controller.agent import node_probes, node_rpcs
@@ -33,6 +33,7 @@ from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.ha.blob_sync import repair_blobs
 from flurm.controller.mailbox_depth import is_keeping_up
 from flurm.controller.names import CONSENSUS
+from flurm.controller.tracing.spans import Span
 from flurm.core import commands as c
 from flurm.core.effects import (
     Done,

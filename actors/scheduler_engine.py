@@ -21,12 +21,13 @@ import msgspec
 import structlog
 
 from actors.sched_plugin import BUILTIN_PLUGINS
-from actors.tracer import TRACER, Span, SpanBatch
+from actors.tracer import TRACER, SpanBatch
 from flurm.bridge.name_service import groups_of
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha.step_down import FailureStreak
 from flurm.controller.names import CONSENSUS, PLUGIN_SUP, QUEUE_MANAGER, STATE_MANAGER
+from flurm.controller.tracing.spans import Span
 from flurm.core.commands import ApplyPlan, DecayUsage
 from flurm.core.effects import PlanChunkApplied
 from flurm.core.records.cluster import Cluster

@@ -14,19 +14,11 @@ from typing import Any
 
 import msgspec
 
+from flurm.controller.tracing.spans import Span
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
 TRACER = "flurm_tracer"
 MAX_SPANS = 10_000
-
-
-class Span(msgspec.Struct, frozen=True):
-    """A timed operation, such as a request, a scheduling cycle or a node RPC."""
-
-    name: str
-    began_s: float
-    duration_us: int
-    attributes: dict[str, str | int] = {}
 
 
 class SpanBatch(msgspec.Struct, frozen=True):

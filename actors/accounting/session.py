@@ -19,7 +19,7 @@ import msgspec
 import structlog
 
 from flurm.accounting.backend import AccountingBackend
-from flurm.accounting.session import ClientSession
+from flurm.accounting.session import ClientSession, is_session_limit_reached
 from flurm.bridge.configure import slurm_user_id
 from flurm.bridge.sanitize import sanitize_record
 from flurm.controller.accounting.environment import AccountingEnvironment
@@ -43,8 +43,6 @@ SESSIONS = "flurm_accounting_sessions"
 READ = "read"
 POLL_TIMEOUT_S = 0.5
 SEND_TIMEOUT_S = 300.0
-MAX_SESSIONS, MAX_SESSIONS_PER_USER = 512, 128
-"""These limits apply to all users except root and SlurmUser."""
 MAX_REQUEST_BYTES, MAX_DAEMON_REQUEST_BYTES = 4 << 20, 256 << 20
 
 log = structlog.get_logger(__name__)
@@ -113,7 +111,7 @@ def _check_user_may_connect(backend: AccountingBackend, uid: int) -> None:
     uids = list(backend.clients.copy().values())
     if backend.connection_type is PersistTarget.CONTROLLER:
         raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED)
-    if len(uids) >= MAX_SESSIONS or uids.count(uid) >= MAX_SESSIONS_PER_USER:
+    if is_session_limit_reached(uids, uid):
         raise PersistentRpcError(
             errno.EAGAIN, f"Too many connections to accounting: {uids.count(uid)} of {len(uids)} are yours"
         )

@@ -20,10 +20,17 @@ from flurm.net.persistent import PersistentRpcError
 from protocol.errno import Errno
 from protocol.messages import DbdLines
 
-__all__ = ["ClientSession"]
+__all__ = ["ClientSession", "is_session_limit_reached"]
 
 MAX_COMMIT_ATTEMPTS = 50
 MAX_CHANGES = 200_000
+MAX_SESSIONS, MAX_SESSIONS_PER_USER = 512, 128
+"""These limits apply to all users except root and SlurmUser."""
+
+
+def is_session_limit_reached(uids: Sequence[int], uid: int) -> bool:
+    """Return whether `uid` may not open another session, given the user of each open session."""
+    return len(uids) >= MAX_SESSIONS or uids.count(uid) >= MAX_SESSIONS_PER_USER
 
 
 @dataclass(eq=False)

@@ -30,8 +30,8 @@ from flurm.controller.ha.staleness import StalenessTracker
 from flurm.controller.names import CONSENSUS
 from flurm.controller.peers import Peers, Responder
 from flurm.controller.rpc import forwarding
+from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.rpc.forwarding import ForwardedConnection
-from flurm.net.server.listener import Listener
 from flurm.raft.events import Received
 from flurm.raft.messages import Message
 from flurm.util.threads import background_thread
@@ -60,7 +60,7 @@ class Peering:
     Construction raises OSError or CertificateError.
     """
 
-    def __init__(self, config: Config, files: TlsFiles, listener: Listener) -> None:
+    def __init__(self, config: Config, files: TlsFiles, listener: Acceptor) -> None:
         self._config = config
         self._listener = listener
         self._system: ControllerSystem | None = None

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from flurm.net.hosts import LOCALHOST, resolve_host
+from flurm.portable.socket_owners import TCP_ESTABLISHED, query_sock_diag
 
 __all__ = [
     "address_families",
@@ -19,14 +20,10 @@ __all__ = [
     "listen_on_first_free",
     "local_peer_uid",
     "local_peer_uid_by_address",
-    "query_sock_diag",
     "socket_inode",
 ]
 
 
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _ESTABLISHED = 4, 20, 1
-_DIAG_REPLY = struct.Struct("=4xH11xB62xII")
-"""A netlink reply's message type, and the state, UID and inode from its inet_diag_msg."""
 _MAX_PROC_READS = 3
 """A read of /proc/net/tcp can skip a row while other rows change."""
 
@@ -130,20 +127,4 @@ def _uid_from_sock_diag(family: int, peer: tuple[bytes, int], local: tuple[bytes
     This is faster than reading /proc, and cannot skip a row.
     """
     state, uid, _ = query_sock_diag(family, peer, local)
-    return uid if state == _ESTABLISHED else None
-
-
-def query_sock_diag(family: int, local: tuple[bytes, int], remote: tuple[bytes, int]) -> tuple[int, int, int]:
-    """Return the state, uid and inode of a TCP socket, or of the listener at `local` if there is no such connection.
-
-    Raises OSError, or AttributeError on a system without netlink.
-    """
-    endpoints = struct.pack("!HH16s16s", local[1], remote[1], local[0], remote[0])
-    request = struct.pack("=BBxxI36sI8s", family, socket.IPPROTO_TCP, 1 << _ESTABLISHED, endpoints, 0, b"\xff" * 8)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
-        kernel.send(struct.pack("=IHHII", 16 + len(request), _SOCK_DIAG_BY_FAMILY, 1, 0, 0) + request)
-        response = kernel.recv(1 << 12, socket.MSG_DONTWAIT)
-    kind, state, uid, inode = _DIAG_REPLY.unpack_from(response.ljust(_DIAG_REPLY.size, b"\0"))
-    if kind != _SOCK_DIAG_BY_FAMILY:  # The same error means no such connection or no kernel module.
-        raise OSError(errno.ENOENT, "the kernel did not report which user owns the local TCP connection")
-    return state, uid, inode
+    return uid if state == TCP_ESTABLISHED else None

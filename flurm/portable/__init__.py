@@ -1,12 +1,13 @@
 """Wrappers for the Linux features that FLURM uses, with fallbacks for macOS.
 
-    files       durable writes and operations on open directories
-    sockets     peer credentials and message-oriented socket pairs
-    polling     waiting for many descriptors, a wakeup or a process exit
-    machine     CPUs, memory and boot ID
-    kernel      per-process kernel settings
-    processes   the process table, from /proc or psutil
-    syscalls    Linux calls that some Python builds lack
+    files           durable writes and operations on open directories
+    sockets         peer credentials and message-oriented socket pairs
+    socket_owners   the user who runs a TCP server on this host
+    polling         waiting for many descriptors, a wakeup or a process exit
+    machine         CPUs, memory and boot ID
+    kernel          per-process kernel settings
+    processes       the process table, from /proc or psutil
+    syscalls        Linux calls that some Python builds lack
 
 A Linux-only call belongs here or in a Linux-only module (cgroups, multiple controllers). `tests.integration.install.test_macos`
 checks for others and runs jobs with all of them removed. Standard library only, except for psutil on systems without

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import socket
 import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.net.ports import query_sock_diag
+__all__ = ["TCP_ESTABLISHED", "listener_uids", "query_sock_diag", "server_uids"]
 
-__all__ = ["listener_uids", "server_uids"]
+TCP_ESTABLISHED = 1
 
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
+_DIAG_REPLY = struct.Struct("=4xH11xB62xII")
+"""A netlink reply's message type, and the state, UID and inode from its inet_diag_msg."""
 _Endpoint = tuple[bytes, int]
 _IPV4_MAPPED = bytes(10) + b"\xff\xff"
 
@@ -38,6 +42,22 @@ def listener_uids(address: str, port: int) -> set[int]:
     """Return the users who listen on a port at an IP address of this host."""
     server = _endpoint(address, port)
     return set(_owners_from_proc(server, (bytes(len(server[0])), 0)))
+
+
+def query_sock_diag(family: int, local: _Endpoint, remote: _Endpoint) -> tuple[int, int, int]:
+    """Return the state, uid and inode of a TCP socket, or of the listener at `local` if there is no such connection.
+
+    Raises OSError, or AttributeError on a system without netlink.
+    """
+    endpoints = struct.pack("!HH16s16s", local[1], remote[1], local[0], remote[0])
+    request = struct.pack("=BBxxI36sI8s", family, socket.IPPROTO_TCP, 1 << TCP_ESTABLISHED, endpoints, 0, b"\xff" * 8)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("=IHHII", 16 + len(request), _SOCK_DIAG_BY_FAMILY, 1, 0, 0) + request)
+        response = kernel.recv(1 << 12, socket.MSG_DONTWAIT)
+    kind, state, uid, inode = _DIAG_REPLY.unpack_from(response.ljust(_DIAG_REPLY.size, b"\0"))
+    if kind != _SOCK_DIAG_BY_FAMILY:  # The same error means no such connection or no kernel module.
+        raise OSError(errno.ENOENT, "the kernel did not report which user owns the local TCP connection")
+    return state, uid, inode
 
 
 def _endpoint(address: str, port: int) -> _Endpoint:

@@ -14,12 +14,12 @@ from typing import Any
 import msgspec
 
 from actors.health_checker import count_nodes_and_jobs
-from actors.tracer import Span
 from flurm.bridge import authorization, requests
 from flurm.bridge.authorization import ANONYMOUS_UID
 from flurm.bridge.context import Context
 from flurm.bridge.info.job_filter import is_hidden
 from flurm.controller.environment import ControllerSystem
+from flurm.controller.tracing.spans import Span
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState

@@ -18,11 +18,11 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.accounting import session
 from flurm.accounting import event_types
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.registry.transaction import RegistryTransaction
+from flurm.accounting.session import is_session_limit_reached
 from flurm.bridge import name_service
 from flurm.controller.peers import PeerError
 from flurm.controller.peers.frames import FrameError
@@ -150,7 +150,7 @@ class QueryFailover:
             raise AccountingUnavailableError("this controller is not serving clients")
         with self._lock:
             uids = [running.uid for running in self._running.values()]
-            if len(uids) >= session.MAX_SESSIONS or uids.count(request.uid) >= session.MAX_SESSIONS_PER_USER:
+            if is_session_limit_reached(uids, request.uid):
                 raise AccountingUnavailableError("too many forwarded accounting queries are running")
             response = run_in_thread(
                 "queries the accounting history for another controller", lambda: self._run(request)

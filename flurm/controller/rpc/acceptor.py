@@ -11,8 +11,10 @@ import threading
 from functools import partial as bound
 from typing import Any
 
+from flurm.controller.rpc.forwarding import ForwardedConnection
 from flurm.net.server.listener import IncomingRequest, Listener
 from flurm.net.server.partial_requests import PartialRequest, PartialRequestWatcher
+from flurm.net.server.request_memory import MemoryAccount
 from flurm.otp.ports import ProcessPort
 from flurm.otp.runtime.run_queue import RunQueue
 
@@ -89,6 +91,13 @@ class Acceptor(Listener):
         self._handlers.wake_one()
         if len(self._ready) >= MAX_READY_REQUESTS:
             self._update_accepting()
+
+    def enqueue_forwarded(self, connection: ForwardedConnection) -> None:
+        """Queue a request that another controller forwarded and wake one handler."""
+        request, account = connection.request, MemoryAccount()
+        self.counters.frames += 1
+        self.memory.add(account, len(request.data))
+        self.enqueue(IncomingRequest(connection, request.peer, request.data, account, request))
 
     def _update_accepting(self) -> None:
         with self._lock:

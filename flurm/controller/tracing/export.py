@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from actors.tracer import Span
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.tracing.job_spans import JobStageTracker, TracedSpan, job_trace_id
+from flurm.controller.tracing.spans import Span
 from flurm.core.change_set import ChangeSet
 from flurm.util.os_errors import describe_error
 from flurm.util.threads import APPLICATION, background_thread

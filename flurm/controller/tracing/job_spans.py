@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from actors.tracer import Span
+from flurm.controller.tracing.spans import Span
 from flurm.core.change_set import ChangeSet
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState

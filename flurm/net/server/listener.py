@@ -19,12 +19,11 @@ import socket
 import threading
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import structlog
 
-from flurm.controller.rpc.forwarding import ForwardedConnection, ForwardedRequest
 from flurm.net.server.partial_requests import (
     DROP_REASONS,
     MEMORY,
@@ -38,9 +37,6 @@ from flurm.net.server.sockets import accept_connection, bind_sockets, recv_avail
 from flurm.portable.polling import POLL_EXCLUSIVE, Poller, WakeupFd, create_poller
 from flurm.portable.sockets import drop_new_connections
 from protocol.errors import DecodeError
-
-if TYPE_CHECKING:
-    from flurm.controller.rpc.exchange import RpcRequest
 
 BACKLOG = 4096
 MIN_READ_BYTES = 65_536
@@ -60,10 +56,10 @@ class IncomingRequest(NamedTuple):
     peer: tuple[str, int]
     data: bytes
     account: MemoryAccount
-    forwarded: ForwardedRequest | None = None
-    """Set if another controller forwarded the request."""
-    rpc_request: RpcRequest | None = None
-    """The authenticated request, if it comes back from its user's queue (request_shares.py)."""
+    forwarded: Any = None
+    """The controller's `ForwardedRequest`, if another controller forwarded the request. Opaque to the listener."""
+    rpc_request: Any = None
+    """The controller's `RpcRequest`, if the request comes back from its user's queue. Opaque to the listener."""
 
 
 class ListenerStats(msgspec.Struct):
@@ -221,13 +217,6 @@ class Listener:
         """Queue the completed frame of a watched connection and wake one handler."""
         self.counters.frames += 1
         self.enqueue(IncomingRequest(partial.socket, partial.peer, frame, partial))
-
-    def enqueue_forwarded(self, connection: ForwardedConnection) -> None:
-        """Queue a request that another controller forwarded and wake one handler."""
-        request, account = connection.request, MemoryAccount()
-        self.counters.frames += 1
-        self.memory.add(account, len(request.data))
-        self.enqueue(IncomingRequest(connection, request.peer, request.data, account, request))
 
     def enqueue(self, incoming: IncomingRequest) -> None:
         """Queue a complete request and wake one handler."""

@@ -7,7 +7,6 @@ import time
 
 import pytest
 
-from actors.accounting import session
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.net.persistent import PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
@@ -46,7 +45,7 @@ def test_wrong_key_or_malformed_handshake_is_rejected(controller):
 
 
 def test_connection_limit_is_per_user(controller, monkeypatch):
-    monkeypatch.setattr(session, "MAX_SESSIONS_PER_USER", 2)
+    monkeypatch.setattr("flurm.accounting.session.MAX_SESSIONS_PER_USER", 2)
     with contextlib.ExitStack() as stack:
         assert all(is_served(stack.enter_context(open_session(controller))) for _ in range(2))
         with pytest.raises(PersistentRpcError, match="Too many connections"):

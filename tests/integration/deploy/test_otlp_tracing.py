@@ -15,11 +15,11 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
 
-from actors.tracer import Span
 from flurm.app.application import StartupError
 from flurm.config import ConfigError, load
 from flurm.controller.tracing import export
 from flurm.controller.tracing.job_spans import JobStageTracker, job_trace_id
+from flurm.controller.tracing.spans import Span
 from flurm.core.change_set import apply_tracked
 from tests.support.controller.in_process import running_controller, wait_until, write_config
 from tests.support.core.world import World

@@ -15,12 +15,13 @@ import pytest
 
 from actors.job_manager import JobManager
 from actors.scheduler_engine import SchedulerEngine
-from actors.tracer import MAX_SPANS, TRACER, GetRecentSpans, Span, SpanBatch, Tracer
+from actors.tracer import MAX_SPANS, TRACER, GetRecentSpans, SpanBatch, Tracer
 from flurm.bridge.info.stats import Counters
 from flurm.config.records import Config
 from flurm.controller import messages as m
 from flurm.controller.mailbox_depth import MAX_BACKLOG, overloaded_mailboxes
 from flurm.controller.rpc.admission_control import STALL_THRESHOLD_S, AdmissionControl
+from flurm.controller.tracing.spans import Span
 from flurm.core.jobs.timers import DueWork
 from flurm.core.records.cluster import Cluster
 from flurm.net import rpc
