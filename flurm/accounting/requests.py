@@ -22,9 +22,9 @@ from flurm.accounting.registry import (
     users,
     wckeys,
 )
-from flurm.accounting.registry.to_wire import RegistryView
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, matches_filter
 from flurm.accounting.session import ClientSession
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.outcome import AdminLevel
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

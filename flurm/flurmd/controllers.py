@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 import structlog
 from msgspec.structs import replace
 
-from flurm.accounting import step_usage
+from flurm.bridge.accounting import step_usage
 from flurm.flurmd.settings import PREFERRED_VERSION, VERSIONS
 from flurm.net import rpc
 from protocol import versions

@@ -14,7 +14,7 @@ import msgspec
 import structlog
 
 from actors.flurmd.registrar import REGISTER
-from flurm.accounting.registry import to_wire
+from flurm.bridge.accounting import to_wire
 from flurm.config.debug_levels import from_slurm_level
 from flurm.core.records.registry import INITIAL_REGISTRY, STANDARD_TRES
 from flurm.flurmd import (

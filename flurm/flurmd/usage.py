@@ -10,7 +10,7 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
-from flurm.accounting.step_usage import to_wire
+from flurm.bridge.accounting.step_usage import to_wire
 from flurm.core.records.registry import CPU, DISK, ENERGY, MEMORY, PAGES, VIRTUAL_MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.net import step_socket

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flurm.accounting import tres
 from flurm.accounting.event_types import AccountingEvent
 from flurm.accounting.events.jobs import format_node_indexes
+from flurm.bridge.accounting import tres
 from flurm.bridge.reservations import flags_to_wire
 from flurm.core.change_set import ChangeSet
 from flurm.core.policy.tres import tracked_amounts

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flurm.accounting import step_usage
 from flurm.accounting.event_types import AccountingEvent
 from flurm.accounting.events.jobs import format_job_tres, format_node_indexes, is_running_or_suspended, make_db_index
 from flurm.bridge import step_ids
+from flurm.bridge.accounting import step_usage
 from flurm.core.change_set import ChangeSet
 from flurm.core.commands import BatchEnded, StepEnded
 from flurm.core.policy import tres

@@ -25,10 +25,10 @@ from flurm.accounting.history.job_filter import (
 )
 from flurm.accounting.history.rows import Row
 from flurm.accounting.history.schema import NEVER, UINT64_MASK
-from flurm.accounting.registry.to_wire import RegistryView
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, list_reply, no_change_error
 from flurm.accounting.registry.wckeys import resolve_job_wckey
 from flurm.bridge import step_ids
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.jobs.job_desc import MAX_NAME_LEN
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.enums import JobState

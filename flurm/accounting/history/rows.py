@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from flurm.accounting import step_usage, tres
 from flurm.accounting.history.schema import NEVER, to_signed
+from flurm.bridge.accounting import step_usage, tres
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
 from protocol import messages as wire

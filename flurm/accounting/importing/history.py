@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
-from flurm.accounting import tres
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.rollup import ASSOCIATION, CLUSTER, WCKEY
 from flurm.accounting.history.rows import Row
 from flurm.accounting.importing.source import SlurmdbdReader
+from flurm.bridge.accounting import tres
 from flurm.core.records.registry import CPU, Registry
 from protocol.constants import INFINITE, NO_VAL
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from flurm.accounting.importing.source import SlurmdbdReader
-from flurm.accounting.registry import limits
+from flurm.bridge.accounting import limits
 from flurm.core.records import registry as r
 from flurm.core.records.name_case import ascii_lower
 from protocol.dbd_constants import AccountFlag, AssocFlag

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flurm.accounting.registry import associations, filters
-from flurm.accounting.registry.to_wire import RegistryView
 from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     access_denied_error,
@@ -14,6 +13,7 @@ from flurm.accounting.registry.transaction import (
     no_change_error,
     validate_name,
 )
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association, User
 from flurm.net.persistent import PersistentRpcError

@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from flurm.accounting.registry import limits, unknown_tres
 from flurm.accounting.registry.filters import find_associations, with_descendants
 from flurm.accounting.registry.transaction import (
     RegistryTransaction,
@@ -23,6 +22,7 @@ from flurm.accounting.registry.transaction import (
     no_change_error,
     validate_name,
 )
+from flurm.bridge.accounting import limits, unknown_tres
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association, ClusterRecord, User, apply_id_changes

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from flurm.accounting import tres
-from flurm.accounting.registry import associations, federations, to_wire, wckeys
+from flurm.accounting.registry import associations, federations, wckeys
 from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     list_reply,
@@ -11,6 +10,7 @@ from flurm.accounting.registry.transaction import (
     matches_filter,
     validate_name,
 )
+from flurm.bridge.accounting import to_wire, tres
 from flurm.core.records.registry import ROOT, Association, ClusterRecord, new_tres, with_cluster
 from protocol import messages as wire
 from protocol.constants import NO_VAL

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flurm.accounting.registry.qos import apply_flag_changes
-from flurm.accounting.registry.to_wire import RegistryView
 from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     list_reply,
@@ -14,6 +13,7 @@ from flurm.accounting.registry.transaction import (
     matches_filter,
     validate_name,
 )
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import MAX_FEDERATION_MEMBERS, ClusterRecord, Federation
 from flurm.net.persistent import PersistentRpcError

@@ -6,8 +6,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from flurm.accounting import tres
-from flurm.accounting.registry import limits
+from flurm.bridge.accounting import limits, tres
 from flurm.bridge.sanitize import sanitize_record
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.name_case import ascii_lower

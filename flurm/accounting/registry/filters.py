@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from flurm.accounting.registry.to_wire import RegistryView
 from flurm.accounting.registry.transaction import RegistryTransaction, lowercase_names, matches_filter
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.registry import Association, Registry
 from protocol.dbd_constants import AssocCondFlag as Flag
 from protocol.messages import DbAssocCond, DbAssocMembers

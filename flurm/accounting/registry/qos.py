@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from graphlib import CycleError, TopologicalSorter
 
-from flurm.accounting.registry import associations, limits, unknown_tres
-from flurm.accounting.registry.to_wire import RegistryView
+from flurm.accounting.registry import associations
 from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     list_reply,
@@ -13,6 +12,8 @@ from flurm.accounting.registry.transaction import (
     matches_filter,
     validate_name,
 )
+from flurm.bridge.accounting import limits, unknown_tres
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.registry import Qos, apply_id_changes
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from flurm.accounting.registry import to_wire
 from flurm.accounting.registry.qos import apply_flag_changes
 from flurm.accounting.registry.transaction import (
     RegistryTransaction,
@@ -12,6 +11,7 @@ from flurm.accounting.registry.transaction import (
     matches_filter,
     validate_name,
 )
+from flurm.bridge.accounting import to_wire
 from flurm.core.records.registry import SharedResource
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

@@ -10,7 +10,6 @@ from itertools import product
 from msgspec.structs import replace
 
 from flurm.accounting.registry import associations, filters, wckeys
-from flurm.accounting.registry.to_wire import RegistryView
 from flurm.accounting.registry.transaction import (
     NameList,
     RegistryTransaction,
@@ -22,6 +21,7 @@ from flurm.accounting.registry.transaction import (
     no_change_error,
     validate_name,
 )
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.registry import ADMIN_LEVELS, ROOT, Association, User, WcKey
 from flurm.net.persistent import PersistentRpcError

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.accounting import tres as amounts
+from flurm.bridge.accounting import tres as amounts
 from flurm.bridge.context import Context
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.jobs.job_submit_fields import job_fields, memory_fields, partitions_for

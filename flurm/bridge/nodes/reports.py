@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flurm.accounting import step_usage
 from flurm.bridge import step_ids
+from flurm.bridge.accounting import step_usage
 from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager

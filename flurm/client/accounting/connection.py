@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import Any
 
-from flurm.accounting import tres
 from flurm.bridge import name_service
+from flurm.bridge.accounting import tres
 from flurm.bridge.times import parse_timestamp
 from flurm.client import formatting
 from flurm.client.connection import ControllerClient

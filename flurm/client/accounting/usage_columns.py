@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from flurm.accounting.tres import parse_amounts
+from flurm.bridge.accounting.tres import parse_amounts
 from flurm.bridge.times import format_full_duration
 from flurm.client.accounting.table import Column
 from flurm.client.accounting.units import format_size

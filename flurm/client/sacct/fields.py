@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.accounting.tres import parse_amounts
 from flurm.bridge import state_names
+from flurm.bridge.accounting.tres import parse_amounts
 from flurm.bridge.array_tasks import format_task_expression
 from flurm.bridge.times import format_full_duration
 from flurm.client import formatting, jobs

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from flurm.accounting.tres import parse_amounts
+from flurm.bridge.accounting.tres import parse_amounts
 from flurm.bridge.times import format_full_duration, parse_minutes
 from flurm.client.accounting.connection import TRES_IN_MIB, AccountingClient, split_commas
 from flurm.client.accounting.table import format_float, match_keyword

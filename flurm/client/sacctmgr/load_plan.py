@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from copy import copy
 from typing import Any
 
-from flurm.accounting.tres import format_amounts, parse_amounts
+from flurm.bridge.accounting.tres import format_amounts, parse_amounts
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr import fields as v
 from flurm.client.sacctmgr.current_state import AssocKey, CurrentState, assoc_key

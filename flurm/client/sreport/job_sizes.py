@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from itertools import pairwise
 
-from flurm.accounting.tres import parse_amounts
+from flurm.bridge.accounting.tres import parse_amounts
 from flurm.client.accounting.connection import parse_gid, parse_uid, split_commas
 from flurm.client.accounting.table import Column
 from flurm.client.sreport.query import ReportQuery, Row

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from flurm.accounting import step_usage
+from flurm.bridge.accounting import step_usage
 from flurm.client import federation, help_lists
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import split_commas

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.accounting import tres
+from flurm.bridge.accounting import tres
 from flurm.core.records.name_case import ascii_lower
 from flurm.net.persistent import PersistentRpcError
 from flurm.rest.calls import ApiCall, Operation, Result, with_defaults

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from flurm.accounting import tres
+from flurm.bridge.accounting import tres
 from flurm.bridge.array_tasks import format_task_expression
 from flurm.core.records.name_case import ascii_lower
 from flurm.rest.codecs import LIMIT16, LIMIT32, LIMIT64, TEXT, U32, U64, Codec, Schemas, read_csv, read_int

@@ -8,8 +8,8 @@ from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any
 
-from flurm.accounting import tres
 from flurm.bridge import name_service
+from flurm.bridge.accounting import tres
 from flurm.rest.codecs import BOOL, GROUP, HOSTS, LIMIT32, LIMIT64, TEXT, TIMESTAMP, U16, U32, U64, UNIX_TIME, USER
 from flurm.rest.record_codec import ListOf, RecordCodec, Row
 from flurm.rest.request_context import RequestContext

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flurm.accounting import tres
+from flurm.bridge.accounting import tres
 from flurm.rest.codecs import BOOL, CSV, EMPTY_OBJECT, HOSTS, LIMIT32, TEXT, TIMESTAMP, U32, UNIX_TIME
 from flurm.rest.record_codec import ListOf, RecordCodec, Row, whole_record
 from flurm.rest.tables import enums

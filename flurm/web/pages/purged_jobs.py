@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.accounting.tres import parse_amounts
+from flurm.bridge.accounting.tres import parse_amounts
 from flurm.bridge.array_tasks import format_id_ranges, parse_task_ids
 from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, Target, parse_tasks

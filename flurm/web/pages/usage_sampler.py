@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import anyio.to_thread
 
-from flurm.accounting.step_usage import from_wire
 from flurm.bridge import step_ids
+from flurm.bridge.accounting.step_usage import from_wire
 from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job

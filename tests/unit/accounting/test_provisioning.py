@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.accounting import tres
 from flurm.accounting.periods import day_start
+from flurm.bridge.accounting import tres
 from flurm.client.sacctmgr import fields
 from flurm.client.sacctmgr.changes import request_change
 from flurm.client.sreport.query import ReportQuery

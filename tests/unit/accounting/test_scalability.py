@@ -10,8 +10,8 @@ import sqlalchemy as sa
 
 from flurm.accounting.history import listings
 from flurm.accounting.history import schema as t
-from flurm.accounting.registry.to_wire import RegistryView
 from flurm.accounting.registry.transaction import RegistryTransaction
+from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.shares import share_info

@@ -5,7 +5,7 @@ The controller must relay completions to waiting slurmd parents and count all us
 
 import pytest
 
-from flurm.accounting.step_usage import to_wire
+from flurm.bridge.accounting.step_usage import to_wire
 from flurm.bridge.nodes import control_messages
 from flurm.core.effects import ForwardStepCompletion
 from flurm.core.records.step_usage import StepUsage

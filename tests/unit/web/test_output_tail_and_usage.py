@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.accounting.step_usage import to_wire
+from flurm.bridge.accounting.step_usage import to_wire
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from flurm.accounting import tres
+from flurm.bridge.accounting import tres
 from flurm.core.records.registry import Limits
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbAssocMembers, DbQos

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property
 
-from flurm.accounting.registry import limits, unknown_tres
+from flurm.bridge.accounting import limits, unknown_tres
 from flurm.core.records.registry import (
     ROOT,
     Association,

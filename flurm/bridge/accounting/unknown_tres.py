@@ -6,7 +6,7 @@ JSON. Requests that set one are refused. Limits that are already stored, or were
 
 from __future__ import annotations
 
-from flurm.accounting.registry import limits
+from flurm.bridge.accounting import limits
 from flurm.core.records.registry import Limits, Registry
 from flurm.net.persistent import PersistentRpcError
 from protocol.errno import Errno
