@@ -7,8 +7,8 @@ from pathlib import Path
 
 from flurm.accounting.history import purge, rollup
 from flurm.accounting.periods import HOUR_S
-from flurm.accounting.registry.transaction import lowercase_names
 from flurm.accounting.session import ClientSession
+from flurm.bridge.accounting.name_filters import lowercase_names
 from flurm.bridge.sanitize import restore_text
 from flurm.config.purge_ages import PURGE_KINDS, format_purge_age
 from flurm.net.persistent import PersistentRpcError

@@ -13,9 +13,10 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.event_types import AccountingEvent, FlurmEventType, JobText
 from flurm.accounting.events.jobs import make_db_index
 from flurm.accounting.history import usage
-from flurm.accounting.registry.transaction import list_rows, validate_name
+from flurm.accounting.registry.transaction import validate_name
 from flurm.accounting.session import ClientSession
 from flurm.bridge.accounting import to_wire
+from flurm.bridge.accounting.name_filters import list_rows
 from flurm.bridge.sanitize import sanitize_record
 from flurm.core.records.registry import ClusterRecord, Registry
 from protocol import messages as wire

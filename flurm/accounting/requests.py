@@ -22,8 +22,9 @@ from flurm.accounting.registry import (
     users,
     wckeys,
 )
-from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, matches_filter
+from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error
 from flurm.accounting.session import ClientSession
+from flurm.bridge.accounting.name_filters import matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.outcome import AdminLevel
 from flurm.net.persistent import PersistentRpcError

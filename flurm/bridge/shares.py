@@ -10,9 +10,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.accounting.registry.transaction import list_rows, lowercase_names, matches_filter
 from flurm.bridge import authorization
 from flurm.bridge.accounting import limits, tres
+from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.periods import day_start
-from flurm.accounting.registry.transaction import NameList, RegistryTransaction, lowercase_names
+from flurm.accounting.registry.transaction import RegistryTransaction
+from flurm.bridge.accounting.name_filters import NameList, lowercase_names
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.enums import JobState
 from protocol.constants import NO_VAL

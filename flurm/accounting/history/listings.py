@@ -12,8 +12,9 @@ import sqlalchemy as sa
 from flurm.accounting.event_types import AuditRecord
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.job_filter import in_numbers, parse_numbers
-from flurm.accounting.registry.transaction import NameList, RegistryTransaction, lowercase_names, matches_filter
+from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge.accounting import to_wire, tres
+from flurm.bridge.accounting.name_filters import NameList, lowercase_names, matches_filter
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import CPU

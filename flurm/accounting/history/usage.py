@@ -13,8 +13,9 @@ from flurm.accounting.history.database import columns_equal
 from flurm.accounting.history.rollup import ASSOCIATION, CLUSTER, SECONDS_COLUMNS, WCKEY
 from flurm.accounting.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
 from flurm.accounting.registry import clusters, filters, wckeys
-from flurm.accounting.registry.transaction import RegistryTransaction, matches_filter
+from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge.accounting import to_wire
+from flurm.bridge.accounting.name_filters import matches_filter
 from flurm.core.records.registry import Tres
 from protocol import messages as wire
 from protocol.dbd_constants import AssocCondFlag

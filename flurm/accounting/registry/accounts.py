@@ -7,12 +7,10 @@ from flurm.accounting.registry.transaction import (
     RegistryTransaction,
     access_denied_error,
     list_reply,
-    list_rows,
-    lowercase_names,
-    matches_filter,
     no_change_error,
     validate_name,
 )
+from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association, User

@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 from flurm.accounting.registry import associations, federations, wckeys
-from flurm.accounting.registry.transaction import (
-    RegistryTransaction,
-    list_reply,
-    list_rows,
-    matches_filter,
-    validate_name,
-)
+from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
 from flurm.bridge.accounting import to_wire, tres
+from flurm.bridge.accounting.name_filters import list_rows, matches_filter
 from flurm.core.records.registry import ROOT, Association, ClusterRecord, new_tres, with_cluster
 from protocol import messages as wire
 from protocol.constants import NO_VAL

@@ -5,14 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flurm.accounting.registry.qos import apply_flag_changes
-from flurm.accounting.registry.transaction import (
-    RegistryTransaction,
-    list_reply,
-    list_rows,
-    lowercase_names,
-    matches_filter,
-    validate_name,
-)
+from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
+from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import MAX_FEDERATION_MEMBERS, ClusterRecord, Federation

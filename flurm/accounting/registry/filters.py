@@ -6,7 +6,8 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from flurm.accounting.registry.transaction import RegistryTransaction, lowercase_names, matches_filter
+from flurm.accounting.registry.transaction import RegistryTransaction
+from flurm.bridge.accounting.name_filters import lowercase_names, matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.registry import Association, Registry
 from protocol.dbd_constants import AssocCondFlag as Flag

@@ -5,14 +5,9 @@ from __future__ import annotations
 from graphlib import CycleError, TopologicalSorter
 
 from flurm.accounting.registry import associations
-from flurm.accounting.registry.transaction import (
-    RegistryTransaction,
-    list_reply,
-    list_rows,
-    matches_filter,
-    validate_name,
-)
+from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
 from flurm.bridge.accounting import limits, unknown_tres
+from flurm.bridge.accounting.name_filters import list_rows, matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.registry import Qos, apply_id_changes
 from flurm.net.persistent import PersistentRpcError

@@ -3,15 +3,9 @@
 from __future__ import annotations
 
 from flurm.accounting.registry.qos import apply_flag_changes
-from flurm.accounting.registry.transaction import (
-    RegistryTransaction,
-    list_reply,
-    list_rows,
-    lowercase_names,
-    matches_filter,
-    validate_name,
-)
+from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
 from flurm.bridge.accounting import to_wire
+from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
 from flurm.core.records.registry import SharedResource
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire

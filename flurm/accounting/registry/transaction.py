@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from flurm.accounting.event_types import AccountingEvent, FlurmEventType
 from flurm.core.outcome import AdminLevel
@@ -19,15 +19,10 @@ __all__ = [
     "RegistryTransaction",
     "access_denied_error",
     "list_reply",
-    "list_rows",
-    "lowercase_names",
-    "matches_filter",
     "no_change_error",
     "validate_name",
 ]
 
-R = TypeVar("R", bound=Row)
-NameList = Sequence[str | None] | None
 MAX_NAME_LENGTH = 128
 
 
@@ -117,22 +112,6 @@ class RegistryTransaction:
             users=getattr(row, "user", key_by_kind.get("user")),
             clusters=getattr(row, "cluster", key_by_kind.get("site")),
         )
-
-
-def lowercase_names(names: NameList) -> list[str]:
-    """Return the names in lower case, as the registry stores them. None becomes an empty list or string."""
-    return [ascii_lower(name or "") for name in names or ()]
-
-
-def matches_filter(value: object, allowed: NameList) -> bool:
-    """Return whether a filter list contains `value`, ignoring case. An empty filter matches everything."""
-    return not allowed or ascii_lower(str(value)) in lowercase_names(allowed)
-
-
-def list_rows(table: Mapping[str, R], with_deleted: object = False, names: NameList = None) -> list[R]:
-    """Return a table's rows sorted by key, restricted to `names` if any are given."""
-    keys = [name for name in set(lowercase_names(names)) if name in table] if names else table
-    return [row for row in map(table.__getitem__, sorted(keys)) if with_deleted or not row.deleted]
 
 
 def validate_name(name: str | None) -> str:

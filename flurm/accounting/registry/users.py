@@ -11,16 +11,13 @@ from msgspec.structs import replace
 
 from flurm.accounting.registry import associations, filters, wckeys
 from flurm.accounting.registry.transaction import (
-    NameList,
     RegistryTransaction,
     access_denied_error,
     list_reply,
-    list_rows,
-    lowercase_names,
-    matches_filter,
     no_change_error,
     validate_name,
 )
+from flurm.bridge.accounting.name_filters import NameList, list_rows, lowercase_names, matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.registry import ADMIN_LEVELS, ROOT, Association, User, WcKey

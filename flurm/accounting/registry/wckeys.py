@@ -5,15 +5,8 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable
 
-from flurm.accounting.registry.transaction import (
-    RegistryTransaction,
-    access_denied_error,
-    list_reply,
-    list_rows,
-    lowercase_names,
-    matches_filter,
-    validate_name,
-)
+from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, list_reply, validate_name
+from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.registry import ClusterRecord, Registry, User, WcKey
 from flurm.net.persistent import PersistentRpcError
