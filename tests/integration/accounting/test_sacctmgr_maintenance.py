@@ -11,7 +11,7 @@ from flurm.client.sacctmgr import command, runaways
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno
-from tests.support.accounting.provisioning_helpers import sacctmgr
+from tests.support.accounting.fixtures import sacctmgr
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.thorough import thorough_only
 

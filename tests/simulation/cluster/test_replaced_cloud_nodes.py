@@ -7,7 +7,7 @@ from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.nodes import NodeFacts
-from tests.support.core.steps_helpers import RunningJob
+from tests.support.core.running_job import RunningJob
 from tests.support.simulation.suspect_nodes_helpers import NodeManagerHarness
 
 OTHER_ADDRESS = ("10.0.0.9", "elsewhere")

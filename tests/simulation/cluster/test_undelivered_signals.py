@@ -8,7 +8,7 @@ from flurm.controller.agent import node_rpcs
 from flurm.controller.messages import ExecuteEffects
 from flurm.core import commands as c
 from flurm.core.effects import ExpireStep
-from tests.support.core.steps_helpers import RunningJob
+from tests.support.core.running_job import RunningJob
 from tests.support.simulation.regressions_helpers import ResponsiveAgents, start_node_manager
 
 STOP, CONT, KILL = 19, 18, 9

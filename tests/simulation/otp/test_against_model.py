@@ -23,8 +23,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from flurm.otp import Child, NoProcess, Refused, debug
 from flurm.otp.runtime.sim import Simulation
 from flurm.otp.upgrade import UpgradeError
-from tests.support.otp.against_model_helpers import MODULES, RESTARTS, STRATEGIES, random_tree
 from tests.support.otp.generated_package import PACKAGE, GeneratedPackage, make_env, start_reference
+from tests.support.otp.random_trees import MODULES, RESTARTS, STRATEGIES, random_tree
 from tests.support.otp.supervision_model import SIMPLE, ChildSpec, CodeGeneration, SupervisionModel, SupervisorSpec
 from tests.thorough import THOROUGH
 

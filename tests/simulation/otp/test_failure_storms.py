@@ -7,8 +7,8 @@ from structlog.testing import capture_logs
 
 from flurm.otp import OtpError
 from flurm.otp.runtime.sim import Simulation
-from tests.support.otp.against_model_helpers import random_tree
 from tests.support.otp.generated_package import GeneratedPackage, make_env, start_reference
+from tests.support.otp.random_trees import random_tree
 from tests.support.otp.supervision_model import ChildSpec
 from tests.thorough import THOROUGH
 

@@ -13,6 +13,7 @@ import functools
 import gzip
 import hashlib
 import json
+from functools import cache
 from typing import Any
 
 from flurm.bridge import configure, requests
@@ -20,10 +21,13 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.core.apply import apply
+from flurm.core.commands import RegisterNode
 from flurm.core.effects import Submitted
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.nodes import NodeFacts
 from protocol.auth import Authenticator
 from protocol.codec import decode_body
+from protocol.constants import MessageType
 from protocol.frame import decode_frame
 from protocol.messages import JobDescription
 from tests.support.bridge.recorded import DATA_DIR
@@ -146,3 +150,34 @@ def add_pending_job(state: Cluster, **fields: Any) -> tuple[Cluster, int]:
     outcome = apply(state, call.command)
     assert isinstance(outcome.reply, Submitted), outcome.reply
     return outcome.cluster, outcome.reply.job_id
+
+
+def make_restricted_cluster(restriction):
+    """Return a cluster whose partition `long` has the given restriction, and the ID of a pending job."""
+    state, job_id = add_pending_job(make_recorded_cluster())
+    partition = state.partitions["long"].with_(**restriction)
+    return state.with_(partitions=state.partitions.set("long", partition)), job_id
+
+
+def make_registered_cluster():
+    """Return the recorded cluster with all nodes registered and idle."""
+    state = make_recorded_cluster()
+    facts = NodeFacts(cpus=4, real_memory_mib=4000, tmp_disk_mib=1000)
+    for name in state.node_order:
+        state = apply(state, RegisterNode(now_s=NOW_S, name=name, facts=facts)).cluster
+    return state
+
+
+@cache
+def cluster_with_arrays():
+    """Return a cluster in which every job ID used by the recorded updates is an array."""
+    state = make_recorded_cluster()
+    for _ in range(12):
+        state, _ = add_pending_job(state, array_inx="0-1")
+    return state
+
+
+def dispatch(message, record, uid=ALICE, **kwargs):
+    if message == "REQUEST_UPDATE_JOB":
+        kwargs.setdefault("state", cluster_with_arrays())
+    return dispatch_request(MessageType[message], record, make_request_context(uid, **kwargs))

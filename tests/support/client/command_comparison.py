@@ -28,7 +28,7 @@ from protocol.constants import MessageType
 from protocol.messages import JobDescription, SubmitResponse
 from protocol.versions import Version
 from tests.support.client.busy_cluster import QUERIES, BusyCluster
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 from tests.support.flurmd.fake_controller import FakeController, ReceivedRequest, Responder
 
 __all__ = [

@@ -1,4 +1,4 @@
-"""Helpers that `unit/config/test_auth.py` shares with other test modules."""
+"""Helpers that write keys and load a configuration with given authentication settings."""
 
 from pathlib import Path
 

@@ -18,6 +18,7 @@ from flurm.core import snapshot
 from flurm.core.effects import Done, RuleFailed
 from flurm.core.federation import outbox, rules
 from flurm.core.records.cluster import Settings
+from flurm.core.records.federation import FederationPhase
 from flurm.core.records.federation_messages import LockJob
 from flurm.core.records.registry import ClusterRecord, Federation
 from flurm.sched.partition_access import admit_queue
@@ -185,3 +186,20 @@ class FederationHarness:
     def pairs(self) -> list[tuple[MemberCluster, MemberCluster]]:
         """All ordered pairs of distinct members."""
         return [(a, b) for a in self.members.values() for b in self.members.values() if a is not b]
+
+
+def start_remote_job(fed: FederationHarness, **spec) -> int:
+    """Submit a job to cluster a, start it on cluster b and return its ID."""
+    job = fed.a.submit(**spec)
+    assert fed.start_on(fed.b) == [job]
+    return job
+
+
+def submit_locked_job(fed: FederationHarness) -> int:
+    """Submit a job to cluster a, let cluster b lock it without starting it, and return its ID."""
+    job = fed.a.submit()
+    fed.deliver_all()
+    fed.b.schedule()
+    fed.deliver_all()
+    assert fed.a.job(job).federation.phase is FederationPhase.LENT
+    return job

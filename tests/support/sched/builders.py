@@ -13,6 +13,8 @@ from flurm.core.records.jobs import HIGHEST_PRIORITY, Allocation, ArrayTask, Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.resources import Resources
 from flurm.core.select.node_names import compress, node_mask
+from flurm.sched.plan import Plan, plan
+from flurm.sched.queue import queue_order
 
 
 class ClusterBuilder:
@@ -219,3 +221,19 @@ def format_node_mask(cluster: ClusterBuilder, mask: int) -> str:
 
 def _without(table, key: int):  # type: ignore[no-untyped-def]
     return table.delete(key) if key in table else table
+
+
+EASY, CONSERVATIVE = 1, 50
+
+
+def plan_cycle(cluster: ClusterBuilder, now_s: int = 0, depth: int = EASY) -> Plan:
+    """Compute one scheduling cycle without applying it."""
+    return plan(cluster.state, queue_order(cluster.state, now_s), now_s, depth=depth)
+
+
+def started_ids(result: Plan) -> list[int]:
+    return [start.job_id for start in result.starts]
+
+
+def pending_reasons(result: Plan) -> dict[int, str]:
+    return {update.job_id: update.text or str(update.reason) for update in result.outlooks}

@@ -9,6 +9,7 @@ from pathlib import Path
 from flurm.bridge import configure, requests
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall
+from flurm.client.scrontab.parser import parse_crontab
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.apply import apply
@@ -22,9 +23,13 @@ from flurm.core.records.reservations import ReservationRequest
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.diagnostics.what_if import WhatIfSimulation
 from flurm.sched.local_time import utc_offset_s
+from protocol import messages as wire
+from protocol.constants import MessageType
 from protocol.versions import NEWEST
 from tests.support.bridge.request_helpers import FakeBlobStore
 from tests.support.core.world import ALICE, BOB, EMPTY_CLUSTER
+
+SCRON_ENABLED, UPDATE_CRONTAB = "ScronParameters=enable", MessageType.REQUEST_UPDATE_CRONTAB
 
 BEGIN_S = 1_900_000_020
 USER_NAMES = {ALICE: "alice", BOB: "bob", 0: "root"}
@@ -157,3 +162,29 @@ class SchedulingSite(WhatIfSimulation):
     def explain(self, job_id):
         """Return the sentence that explains why a job is pending."""
         return explain_pending(self.cluster, self.job(job_id), self.plan.verdicts, self.now_s)
+
+
+def reconfigure(site, *lines, at_start=False):
+    site.execute(configure.build_configure_command(load_config(*lines), now_s=site.now_s, keep_changes=at_start))
+    site.wait()
+
+
+def submit_hetjob(site, *specs):
+    """Submit a heterogeneous job and return the job IDs of its components."""
+    first, *others = (c.SubmitJob(spec, now_s=site.now_s) for spec in specs)
+    return site.job(site.execute(c.decode(c.encode(first.with_(other_components=tuple(others))))).job_id).het_components
+
+
+def run_hetjob(site, *specs):
+    """Submit a heterogeneous job, run the scheduler and return the job IDs of its components."""
+    components = submit_hetjob(site, *specs)
+    site.wait()
+    return components
+
+
+def list_reservations(site, uid):
+    return site.send_rpc(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest(), uid)[1].reservation_array
+
+
+def crontab_request(text, owner=ALICE):
+    return wire.CrontabUpdateRequest(text, wire.JobDescriptionList([*parse_crontab(text, "/tmp")]), owner, owner)

@@ -1,4 +1,4 @@
-"""Helpers that `simulation/cluster/test_regressions.py` shares with other test modules."""
+"""Fake actors and node agents for tests that run one real manager on the simulator."""
 
 from actors.node_manager import NodeManager
 from flurm.config import Config

@@ -13,8 +13,8 @@ from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import INFINITE64
 from protocol.constants import DbdMessageType as Dbd
+from tests.support.accounting.fixtures import sacctmgr
 from tests.support.accounting.harness import UIDS
-from tests.support.accounting.provisioning_helpers import sacctmgr
 
 __all__ = ["sacctmgr"]  # Fixtures.
 

@@ -5,7 +5,7 @@ import pytest
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PurgeFlag
-from tests.support.accounting.provisioning_helpers import sacctmgr
+from tests.support.accounting.fixtures import sacctmgr
 
 __all__ = ["sacctmgr"]
 

@@ -29,7 +29,7 @@ from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.versions import NEWEST
 from tests.support.accounting.harness import user_filter
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 
 
 def add_accounts(harness, first, last):

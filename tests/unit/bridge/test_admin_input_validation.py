@@ -8,7 +8,7 @@ from flurm.sched.partition_access import has_allowed_group
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NodeStateFlag
 from protocol.constants import MessageType as M
-from tests.support.bridge.admin_requests_helpers import drain, nodes_with_flag, partition_nodes, update
+from tests.support.bridge.node_requests import drain, nodes_with_flag, partition_nodes, update
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite
 
 

@@ -25,7 +25,7 @@ from protocol.constants import INFINITE, NO_VAL, NodeStateFlag, SuspendOp
 from protocol.constants import MessageType as M
 from protocol.constants import NodeState as Wired
 from protocol.versions import NEWEST, Version
-from tests.support.bridge.admin_requests_helpers import drain, nodes_with_flag, partition_nodes, update
+from tests.support.bridge.node_requests import drain, nodes_with_flag, partition_nodes, update
 from tests.support.core.world import ALICE, BOB
 from tests.support.resources.gpu_site import GpuSite
 from tests.support.scheduling.site import SchedulingSite, load_config

@@ -6,7 +6,6 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import PartitionState, Refusal
 from protocol import messages as wire
 from protocol.constants import MessageType
-from tests.support.bridge.admission_helpers import make_restricted_cluster
 from tests.support.bridge.request_helpers import (
     ALICE,
     NOW_S,
@@ -16,6 +15,7 @@ from tests.support.bridge.request_helpers import (
     make_job_description,
     make_recorded_cluster,
     make_request_context,
+    make_restricted_cluster,
 )
 
 PARTITION_RESTRICTIONS = [

@@ -21,11 +21,11 @@ from tests.support.bridge.request_helpers import (
     CONFIG,
     ROOT,
     add_pending_job,
+    dispatch,
     dispatch_request,
     make_recorded_cluster,
     make_request_context,
 )
-from tests.support.bridge.requests_helpers import dispatch
 
 
 def notify_job(state: JobState, uid: int, **allocation_fields: object) -> object:

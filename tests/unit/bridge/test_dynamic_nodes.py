@@ -13,7 +13,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from protocol import messages as wire
 from protocol.constants import DynamicNode, MessageType
-from tests.support.bridge.dynamic_nodes_helpers import NODE_DEFINITION, dispatch, registration_command
+from tests.support.bridge.node_requests import NODE_DEFINITION, dispatch, registration_command
 from tests.support.bridge.request_helpers import (
     ALICE,
     CONFIG,

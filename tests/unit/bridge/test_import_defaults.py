@@ -23,7 +23,7 @@ from protocol.messages import JobDefaults, MultiCoreData, StepId
 from protocol.versions import Version
 from tests.support.bridge import import_builders
 from tests.support.bridge.import_builders import make_idle_cluster, pending_job_info, run_import, running_job_info
-from tests.support.bridge.import_special_cases_helpers import make_saved_jobs
+from tests.support.bridge.saved_jobs import make_saved_jobs
 
 ONE_GPU = {"tres_per_job": "gres/gpu:1"}
 GPU_DEFAULTS = {"mem_per_tres": "gpu:700", "cpus_per_tres": "gpu:3"}

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from flurm.bridge.info.nodes import node_info
 from flurm.core.apply import apply
 from flurm.core.records.enums import NodeFlag
-from tests.support.bridge.dynamic_nodes_helpers import NODE_DEFINITION, registration_command
 from tests.support.bridge.import_builders import make_idle_cluster, run_import
+from tests.support.bridge.node_requests import NODE_DEFINITION, registration_command
 
 
 def import_dynamic_node(**fields):

@@ -9,7 +9,7 @@ import pytest
 
 from flurm.migrate.convert import job_state_file
 from tests.support.bridge.import_builders import run_import, running_job_info
-from tests.support.bridge.import_job_state_helpers import JOB_STATE, SAVED_JOBS, SUBMITTED_S, make_job_info
+from tests.support.bridge.saved_jobs import JOB_STATE, SAVED_JOBS, SUBMITTED_S, make_job_info
 
 SCRIPT = b"#!/bin/sh\n./run $1\n"
 

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from protocol.constants import JobShared
 from tests.support.bridge.import_builders import running_job_info
-from tests.support.bridge.import_power_saving_helpers import ImportedCloudCluster
+from tests.support.bridge.imported_cloud import ImportedCloudCluster
 
 
 @pytest.mark.parametrize(("oversubscribe", "whole_nodes"), [("FORCE:2", False), ("FORCE:1", True)])

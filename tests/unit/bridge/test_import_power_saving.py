@@ -13,7 +13,7 @@ from flurm.core.records.power import SuspendExclusions
 from flurm.core.recovery import outstanding_effects
 from protocol.constants import NO_VAL, NodeStateFlag
 from tests.support.bridge.import_builders import NOW_S, running_job_info
-from tests.support.bridge.import_power_saving_helpers import ImportedCloudCluster
+from tests.support.bridge.imported_cloud import ImportedCloudCluster
 
 CLOUD_IDLE = NodeState.IDLE | NodeFlag.CLOUD
 PREEMPT_TYPE = "PreemptType=preempt/partition_prio"

@@ -30,7 +30,7 @@ from protocol.messages.stepmgr import AcctPolicyLimit
 from protocol.wire import Bits
 from tests.support.bridge import import_builders
 from tests.support.bridge.import_builders import NOW_S, make_step_info, pending_job_info, run_import, running_job_info
-from tests.support.bridge.import_special_cases_helpers import make_saved_jobs
+from tests.support.bridge.saved_jobs import make_saved_jobs
 
 HET = {"het_job_id": 70000, "het_job_id_set": "70000-70001"}
 AFTERCORR = {"array_job_id": 70010, "dependency": "aftercorr:70000_*(unfulfilled)"}

@@ -30,9 +30,9 @@ from tests.support.bridge.request_helpers import (
     dispatch_request,
     make_job_description,
     make_recorded_cluster,
+    make_registered_cluster,
     make_request_context,
 )
-from tests.support.bridge.will_run_helpers import make_registered_cluster
 
 NOBODY = 99
 SHADOW_GID = 42

@@ -30,11 +30,10 @@ from protocol.codec import unpack
 from protocol.constants import DbdMessageType, MessageType
 from protocol.versions import NEWEST
 from tests.support.bridge import import_builders
-from tests.support.bridge.import_job_state_helpers import JOB_STATE, make_job_info
 from tests.support.bridge.request_helpers import CONFIG, FakeBlobStore
+from tests.support.bridge.saved_jobs import JOB_STATE, make_job_info
 from tests.support.federation.harness import BLOBS
-from tests.support.scheduling.crontabs_helpers import SCRON_ENABLED, UPDATE_CRONTAB, crontab_request
-from tests.support.scheduling.site import ALICE, SchedulingSite
+from tests.support.scheduling.site import ALICE, SCRON_ENABLED, UPDATE_CRONTAB, SchedulingSite, crontab_request
 
 ORIGINAL, ESCAPED = "gr\udcfcn", "gr\U0010fefcn"
 

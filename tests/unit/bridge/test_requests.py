@@ -30,13 +30,13 @@ from tests.support.bridge.request_helpers import (
     ROOT,
     SLURM,
     add_pending_job,
+    dispatch,
     dispatch_request,
     make_recorded_cluster,
     make_request_context,
     recorded_message,
     releases_with_message,
 )
-from tests.support.bridge.requests_helpers import dispatch
 from tests.support.core.world import World
 
 

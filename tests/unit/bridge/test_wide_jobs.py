@@ -14,7 +14,7 @@ from flurm.core.records.cluster import Settings
 from flurm.core.records.steps import StepSpec
 from protocol.versions import NEWEST
 from tests.support.bridge.request_helpers import make_request_context
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 from tests.support.core.world import ALICE, ROOT, World
 
 

@@ -12,9 +12,9 @@ from tests.support.bridge.request_helpers import (
     NOW_S,
     dispatch_request,
     make_job_description,
+    make_registered_cluster,
     make_request_context,
 )
-from tests.support.bridge.will_run_helpers import make_registered_cluster
 
 
 def query_will_run(record: JobDescription, version: int = Version.V22_05):

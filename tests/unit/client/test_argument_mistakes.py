@@ -19,7 +19,7 @@ from flurm.client.steps.node_client import NodeClient
 from flurm.client.strigger import command as strigger
 from protocol.constants import ShowFlag
 from protocol.messages import DbJob, JobDescription, JobInfo, JobInfoResponse, PartitionDelete, PartitionUpdate
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 
 COMMANDS = {"scontrol": scontrol, "scrontab": scrontab, "sshare": sshare, "strigger": strigger}
 

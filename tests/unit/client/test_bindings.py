@@ -10,7 +10,7 @@ from protocol.constants import CpuBindType as Bind
 from protocol.constants import MemBind
 from protocol.messages import StepCreateRequest, StepCreateResponse, StepId, StepLayout
 from protocol.versions import by_name
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import run_sbatch
 
 
 def parse_cpu_bind(text):

@@ -4,7 +4,7 @@ import pytest
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.task_layout import format_cpu_freq_request
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import run_sbatch
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from flurm.client.errors import CommandError
 from flurm.client.srun.options import effective_options
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import run_sbatch
 
 JOB_OPTIONS = (
     "batch", "cpu-freq", "distribution", "kill-on-invalid-dep", "mem-bind", "mem-per-gpu", "nodefile",

@@ -11,7 +11,7 @@ from flurm.client.srun.options import effective_options
 from flurm.client.steps.diagnostics import CommandLog
 from protocol.constants import TaskDistribution
 from protocol.messages import JobInfo
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import run_sbatch
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from flurm.client.squeue.arrays import merge_pending_tasks
 from flurm.client.squeue.fields import JOB_FIELDS_BY_LETTER, FormatContext
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.messages import JobInfo, NodeInfo, NodeInfoResponse, PartitionInfo, PartitionInfoResponse
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 
 
 class GpuController(RecordingController):

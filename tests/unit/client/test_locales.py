@@ -15,7 +15,7 @@ from flurm.client.legacy_json import jobs_document, print_document
 from flurm.client.scontrol import show
 from flurm.util import utf8
 from protocol.messages import ConfigFile, ConfigResponse, JobInfo
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 from tests.thorough import thorough_only
 
 NOT_UTF8 = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}

@@ -4,7 +4,7 @@ from flurm.client.sinfo.groups import group_nodes
 from flurm.client.squeue.filters import JobFilter, parse_job_selectors
 from protocol.constants import NO_VAL
 from protocol.messages import JobInfo, NodeInfo, PartitionInfo
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 
 
 def test_squeue_filters_many_job_ids_in_linear_time():

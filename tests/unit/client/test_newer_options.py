@@ -43,8 +43,7 @@ from protocol.messages import (
     StepLayout,
 )
 from protocol.versions import Version
-from tests.support.client.newer_options_helpers import sent_by_scontrol
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import run_sbatch, sent_by_scontrol
 
 
 @pytest.mark.parametrize(("arg", "value"), [("--oom-kill-step", 1), ("--oom-kill-step=0", 0)])

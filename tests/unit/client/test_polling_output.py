@@ -12,7 +12,7 @@ from flurm.client.squeue import command as squeue
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, MessageType, NodeState
 from protocol.errno import Errno
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 from tests.support.scheduling.site import SchedulingSite
 
 NODES = [

@@ -14,7 +14,7 @@ from flurm.client.srun.options import effective_options
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.web.pages import submit
 from protocol.constants import MailFlag, MemBind
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import run_sbatch
 
 BEGIN, END, FAIL = MailFlag.JOB_BEGIN, MailFlag.JOB_END, MailFlag.JOB_FAIL
 SCRIPT = "#!/bin/sh\n#SBATCH --mail-type=begin\n#SBATCH --mail-type=end\ntrue\n"

@@ -5,7 +5,7 @@ import pytest
 from flurm.accounting import jobcomp
 from flurm.client.errors import CommandError
 from flurm.client.sacct import command as sacct
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 
 JOB_FIELDS = dict.fromkeys(("reservation_name", "tres_req", "qos", "wc_key", "cluster", "array_task_id"), "") | {
     "jobid": 7, "username": "root", "user_id": 0, "groupname": "root", "group_id": 0, "job_name": "a JobState=X b",

@@ -6,7 +6,7 @@ import pytest
 
 from flurm.client.salloc.command import _AllocationSession
 from protocol.messages import Allocation
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import run_sbatch
 
 CONTROLLER = SimpleNamespace(cluster="site", config=SimpleNamespace(slurm_conf=None), is_remote=False)
 

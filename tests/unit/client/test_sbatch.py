@@ -32,7 +32,7 @@ from protocol.messages import (
     UserJobsRequest,
     WillRunResponse,
 )
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 
 SCRIPT = Script("#!/bin/sh\ntrue\n", "job.sh", ["/x/job.sh"])
 

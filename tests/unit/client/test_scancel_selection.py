@@ -8,7 +8,7 @@ from flurm.client.errors import CommandError
 from flurm.client.scancel import command as scancel
 from protocol.constants import NO_VAL, ShowFlag
 from protocol.messages import JobInfo, UserJobsRequest
-from tests.support.client.scancel_selection_helpers import JOBS, ArrayJobController
+from tests.support.client.fake_controllers import JOBS, ArrayJobController
 
 
 def cancelled_ids(*args):

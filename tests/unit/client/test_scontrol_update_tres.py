@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.client.errors import CommandError
-from tests.support.client.newer_options_helpers import sent_by_scontrol
+from tests.support.client.fake_controllers import sent_by_scontrol
 
 
 @pytest.mark.parametrize(

@@ -24,9 +24,7 @@ from flurm.node.launch.filenames import expand_filename, srun_filename_spec
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, ShowFlag, StepFlag
 from protocol.errno import Errno
-from tests.support.client.sbatch_helpers import RecordingController
-from tests.support.client.scancel_selection_helpers import ArrayJobController
-from tests.support.client.script_compatibility_helpers import run_sbatch
+from tests.support.client.fake_controllers import ArrayJobController, RecordingController, run_sbatch
 from tests.thorough import thorough_only
 
 

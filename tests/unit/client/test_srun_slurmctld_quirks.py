@@ -14,7 +14,7 @@ from flurm.client.steps.step_ids import make_step_id
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.errno import Errno
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 
 
 class FakeSlurmctld(RecordingController):

@@ -8,7 +8,7 @@ from flurm.client.strigger import command as strigger
 from protocol.constants import NO_VAL
 from protocol.field_constants import TriggerResource, TriggerType
 from protocol.messages import TriggerMessage
-from tests.support.client.sbatch_helpers import RecordingController
+from tests.support.client.fake_controllers import RecordingController
 
 
 class TriggerController(RecordingController):

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from flurm.bridge import configure
 from flurm.cli.check_config import command
 from flurm.config import Config, ConfigError
-from tests.support.config.check_config_helpers import run_check
+from tests.support.config.config_files import run_check
 
 
 @pytest.mark.parametrize(

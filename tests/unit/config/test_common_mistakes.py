@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.support.config.check_config_helpers import run_check
-from tests.support.config.flurm_toml_helpers import load_error, load_toml
+from tests.support.config.config_files import load_error, load_toml, run_check
 
 NODE, PARTITION = '[[flurm.nodes]]\nname = "n"\n', '[[flurm.partitions]]\nname = "p"\n'
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from flurm.config import Config, ConfigError, ControllerAddress, diff_configs, load
 from flurm.config import settings as tables
 from flurm.config.toml_lines import locate_keys
-from tests.support.config.flurm_toml_helpers import HOST, USER, load_error, load_toml, write_toml
+from tests.support.config.config_files import HOST, USER, load_error, load_toml, write_toml
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from flurm.config.reference import flurm_toml, slurm_conf
 from flurm.config.reference.markdown import descriptions
 from flurm.config.slurmconf import SLURM_CONF, Support
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
-from tests.support.config.flurm_toml_helpers import HOST, USER
+from tests.support.config.config_files import HOST, USER
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / flurm_toml.PAGE
 DIFFERS_SUFFIX = " (differs)"

@@ -7,7 +7,7 @@ from flurm.config import ConfigError, Machine, load
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from protocol import hostlist
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 
 
 def load_config(directory, slurm_conf="", toml=""):

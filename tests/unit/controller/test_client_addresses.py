@@ -22,8 +22,13 @@ from flurm.net import rpc
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.versions import NEWEST
-from tests.support.bridge.admission_helpers import make_restricted_cluster
-from tests.support.bridge.request_helpers import ALICE, dispatch_request, make_job_description, make_request_context
+from tests.support.bridge.request_helpers import (
+    ALICE,
+    dispatch_request,
+    make_job_description,
+    make_request_context,
+    make_restricted_cluster,
+)
 from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import KEY
 from tests.support.controller_environment import make_controller_env

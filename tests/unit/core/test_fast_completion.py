@@ -5,7 +5,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.effects import ScheduleSoon, TerminateJob
 from flurm.core.records.cluster import Settings
-from tests.support.core.steps_helpers import RunningJob
+from tests.support.core.running_job import RunningJob
 from tests.support.core.world import World
 
 

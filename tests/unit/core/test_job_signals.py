@@ -9,7 +9,7 @@ from flurm.core.effects import Done, SignalJob
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.tables import put_node
-from tests.support.core.slurmctld_prolog_epilog_helpers import (
+from tests.support.core.controller_scripts import (
     PROLOG,
     finish_script,
     start_configuring_job,

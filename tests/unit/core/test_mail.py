@@ -14,7 +14,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.scripts.mail import MailType as M
 from flurm.core.scripts.mail import sanitize_mail_args
 from flurm.core.scripts.prolog_epilog import MAIL, MAX_MAILS_PER_USER, TRIGGER, queue_program, remove_program
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 from tests.support.core.world import World, spec_and_script
 
 MAIL_ALL = int(M.BEGIN | M.END | M.FAIL | M.REQUEUE | M.STAGE_OUT | M.INVALID_DEPEND)

@@ -24,7 +24,7 @@ from flurm.sched import results
 from flurm.sched.plan import plan
 from flurm.sched.priority import decay
 from flurm.sched.queue import queue_order
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 from tests.support.core.world import World
 
 MIN_JOB_AGE_S = Settings().min_job_age_s

@@ -6,8 +6,8 @@ from flurm.core.change_set import apply_tracked
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import Node, NodeFacts
 from protocol.constants import DbdMessageType as Dbd
+from tests.support.call_count import count_calls
 from tests.support.core.configured_site import ConfiguredSite
-from tests.support.core.many_jobs_helpers import count_calls
 from tests.support.core.world import ROOT, World
 
 

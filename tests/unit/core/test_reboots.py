@@ -10,7 +10,7 @@ from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.recovery import outstanding_effects
 from flurm.core.snapshot import dump, load
-from tests.support.core.reboots_helpers import reboot, reboot_tick, register
+from tests.support.core.node_reboots import reboot, reboot_tick, register
 from tests.support.core.world import ALICE, ROOT, World, rejection_code
 
 DRAIN, REQUESTED, ISSUED = NodeFlag.DRAIN, NodeFlag.REBOOT_REQUESTED, NodeFlag.REBOOT_ISSUED

@@ -12,9 +12,8 @@ from flurm.core.records.resources import NO_RESOURCES
 from flurm.core.records.steps import StepSpec
 from protocol.codec import decode_body, encode_body
 from protocol.versions import NEWEST, Version
-from tests.support.core.reconfigure_helpers import reconfigure
 from tests.support.core.world import ALICE
-from tests.support.scheduling.site import SchedulingSite
+from tests.support.scheduling.site import SchedulingSite, reconfigure
 
 NODE_WITHOUT_SMT = "NodeName=x CPUs=4 RealMemory=1000"
 NODE_WITH_SMT = "NodeName=x CPUs=4 Sockets=1 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=1000"

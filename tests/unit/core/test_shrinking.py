@@ -9,7 +9,7 @@ from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.steps import Srun
 from protocol.versions import NEWEST
-from tests.support.core.steps_helpers import RunningJob
+from tests.support.core.running_job import RunningJob
 from tests.support.core.world import BOB, ROOT, World, rejection_code
 
 

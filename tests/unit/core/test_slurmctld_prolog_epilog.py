@@ -9,7 +9,7 @@ from flurm.core.apply import apply
 from flurm.core.effects import LaunchBatch, ProgramsChanged
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.snapshot import dump, load
-from tests.support.core.slurmctld_prolog_epilog_helpers import (
+from tests.support.core.controller_scripts import (
     EPILOG,
     PROLOG,
     finish_script,

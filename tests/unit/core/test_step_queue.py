@@ -8,7 +8,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.steps import Srun
 from flurm.core.recovery import outstanding_effects
 from flurm.storage.state import referenced_blobs
-from tests.support.core.steps_helpers import RunningJob
+from tests.support.core.running_job import RunningJob
 from tests.support.core.world import ALICE, ROOT, rejection_code
 
 FULL_SIZE_STEP = {"nodes": 2, "tasks": 4, "launch_digests": ("what", "environment")}

@@ -33,7 +33,7 @@ from flurm.core.records.steps import Srun, Step, StepSpec
 from flurm.core.records.tables import put_job, put_node
 from flurm.core.recovery import outstanding_effects
 from flurm.core.steps import distribution as step_distribution
-from tests.support.core.steps_helpers import RunningJob
+from tests.support.core.running_job import RunningJob
 from tests.support.core.world import ALICE, BOB, ROOT, World, rejection_code
 
 

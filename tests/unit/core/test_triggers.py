@@ -13,7 +13,7 @@ from flurm.core.records.triggers import TriggerKind as K
 from flurm.core.records.triggers import TriggerResource as R
 from flurm.core.scripts import triggers
 from flurm.core.snapshot import dump, load
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 from tests.support.core.world import ALICE, BOB, ROOT, World, rejection_code
 
 

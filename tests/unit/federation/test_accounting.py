@@ -8,8 +8,7 @@ from flurm.core.records.enums import JobState
 from protocol.constants import INFINITE, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from tests.support.core.world import ALICE, EMPTY_CLUSTER
-from tests.support.federation.harness import BLOBS, SCRIPT, FederationHarness, MemberCluster
-from tests.support.federation.jobs_helpers import start_remote_job
+from tests.support.federation.harness import BLOBS, SCRIPT, FederationHarness, MemberCluster, start_remote_job
 
 
 def replay_events(member: MemberCluster, kind: int) -> list:

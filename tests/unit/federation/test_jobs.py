@@ -16,8 +16,14 @@ from flurm.sched.diagnostics.explain import explain_job
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.versions import Version
 from tests.support.core.world import ALICE, BOB, ROOT, World, rejection_code
-from tests.support.federation.harness import ACTIVE, DRAIN, INACTIVE, FederationHarness
-from tests.support.federation.jobs_helpers import start_remote_job, submit_locked_job
+from tests.support.federation.harness import (
+    ACTIVE,
+    DRAIN,
+    INACTIVE,
+    FederationHarness,
+    start_remote_job,
+    submit_locked_job,
+)
 
 
 def test_unfederated_cluster_has_plain_ids_and_no_federation_state():

@@ -18,8 +18,7 @@ from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.frame import Frame
 from protocol.versions import NEWEST, Version
 from tests.support.core.world import ALICE, ROOT
-from tests.support.federation.harness import FederationHarness
-from tests.support.federation.jobs_helpers import start_remote_job
+from tests.support.federation.harness import FederationHarness, start_remote_job
 
 
 @pytest.fixture(scope="module")

@@ -14,8 +14,7 @@ from flurm.core.restore import prepare_restored_state
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.siblings import pack_item, unpack_item
 from tests.support.core.world import ROOT, rejection_code
-from tests.support.federation.harness import FederationHarness, MemberCluster
-from tests.support.federation.jobs_helpers import start_remote_job, submit_locked_job
+from tests.support.federation.harness import FederationHarness, MemberCluster, start_remote_job, submit_locked_job
 
 
 def wipe_member(fed: FederationHarness, name: str) -> MemberCluster:

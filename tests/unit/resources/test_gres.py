@@ -15,8 +15,7 @@ from protocol.constants import NO_VAL, JobFlag, MessageType, ReservationFlag, Se
 from protocol.messages import ReservationUpdate
 from tests.support.bridge.import_builders import run_import, running_job_info
 from tests.support.resources.gpu_site import DETECTED, GPUS, GpuSite
-from tests.support.scheduling.reservations_helpers import list_reservations
-from tests.support.scheduling.site import ALICE, BOB
+from tests.support.scheduling.site import ALICE, BOB, list_reservations
 
 
 @pytest.mark.parametrize(

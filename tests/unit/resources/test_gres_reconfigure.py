@@ -4,8 +4,8 @@ import pytest
 
 from flurm.bridge.info.gres import format_gres_used
 from flurm.core.records.gres import Device, parse_node_gres
-from tests.support.core.reconfigure_helpers import reconfigure
 from tests.support.resources.gpu_site import GpuSite
+from tests.support.scheduling.site import reconfigure
 
 TWO_GPUS = (Device("gpu", 0), Device("gpu", 1))
 

@@ -19,9 +19,8 @@ from protocol.constants import NO_VAL, MessageType
 from protocol.messages import JobDescription, JobDescriptionList, KillStep, StepId
 from tests.support.bridge.request_helpers import dispatch_request
 from tests.support.bridge.steps_helpers import make_step_context
-from tests.support.resources.hetjobs_helpers import run_hetjob, submit_hetjob
-from tests.support.scheduling.properties_helpers import arrivals, assert_node_usage, deterministic_settings
-from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
+from tests.support.scheduling.properties import arrivals, assert_node_usage, deterministic_settings
+from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec, run_hetjob, submit_hetjob
 
 
 def test_component_does_not_take_node_required_by_another():

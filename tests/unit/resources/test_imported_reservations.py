@@ -9,8 +9,7 @@ from flurm.migrate.convert.reservations import convert_reservation
 from protocol.messages import ReservationInfo
 from protocol.messages.reservations import CoreSpec
 from tests.support.resources.gpu_site import GpuSite
-from tests.support.scheduling.reservations_helpers import list_reservations
-from tests.support.scheduling.site import BOB
+from tests.support.scheduling.site import BOB, list_reservations
 
 
 def import_reservation(tres: str, site: GpuSite | None = None) -> GpuSite:

@@ -14,7 +14,7 @@ from flurm.core.records.gres import sum_grants
 from flurm.core.select.gres_request import gres_requests_of
 from flurm.core.select.request import DISABLE_BINDING, ENFORCE_BINDING
 from tests.support.resources.gpu_site import DETECTED, GpuSite
-from tests.support.scheduling.properties_helpers import active_jobs, arrivals, assert_node_usage, deterministic_settings
+from tests.support.scheduling.properties import active_jobs, arrivals, assert_node_usage, deterministic_settings
 from tests.support.scheduling.site import ALICE, BEGIN_S
 
 GRES_REQUESTS = [

@@ -1,8 +1,7 @@
 """Jobs start while their licenses are available, and do not block other jobs while waiting for them."""
 
 from flurm.sched.queue import queue_order
-from tests.support.sched.builders import ClusterBuilder, cluster_of
-from tests.support.sched.plan_helpers import pending_reasons, plan_cycle, started_ids
+from tests.support.sched.builders import ClusterBuilder, cluster_of, pending_reasons, plan_cycle, started_ids
 
 
 def cluster_with_licenses(text: str, nodes: int = 4) -> ClusterBuilder:

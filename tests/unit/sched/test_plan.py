@@ -13,8 +13,17 @@ from flurm.sched.eligibility import EligibilityChecker
 from flurm.sched.plan import Plan, plan
 from flurm.sched.policies import BUILT_IN, Backfill, Fairshare, Fifo
 from flurm.sched.queue import queue_order
-from tests.support.sched.builders import ClusterBuilder, cluster_of, format_node_mask, make_node
-from tests.support.sched.plan_helpers import CONSERVATIVE, EASY, pending_reasons, plan_cycle, started_ids
+from tests.support.sched.builders import (
+    CONSERVATIVE,
+    EASY,
+    ClusterBuilder,
+    cluster_of,
+    format_node_mask,
+    make_node,
+    pending_reasons,
+    plan_cycle,
+    started_ids,
+)
 from tests.thorough import thorough_only
 
 

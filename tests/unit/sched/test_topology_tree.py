@@ -17,8 +17,7 @@ from flurm.core.select.placement import (
     resource_request_of,
 )
 from flurm.sched.plan import Plan
-from tests.support.sched.builders import ClusterBuilder, cluster_of, make_spec
-from tests.support.sched.plan_helpers import pending_reasons, plan_cycle, started_ids
+from tests.support.sched.builders import ClusterBuilder, cluster_of, make_spec, pending_reasons, plan_cycle, started_ids
 
 TREE = (
     Switch("top", 1, "n[1-6]", "s[1-3]"),

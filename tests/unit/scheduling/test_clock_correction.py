@@ -4,8 +4,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.records.reservations import DAY_S, ReservationRequest
-from tests.support.scheduling.crontabs_helpers import SCRON_ENABLED, UPDATE_CRONTAB, crontab_request
-from tests.support.scheduling.site import BEGIN_S, SchedulingSite
+from tests.support.scheduling.site import BEGIN_S, SCRON_ENABLED, UPDATE_CRONTAB, SchedulingSite, crontab_request
 
 HOUR_S, YEAR_S = 3600, 365 * DAY_S
 

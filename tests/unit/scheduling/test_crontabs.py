@@ -16,8 +16,7 @@ from protocol import messages as wire
 from protocol.constants import KillFlag, MessageType
 from protocol.errno import Errno
 from protocol.wire import Bits
-from tests.support.scheduling.crontabs_helpers import SCRON_ENABLED, UPDATE_CRONTAB, crontab_request
-from tests.support.scheduling.site import ALICE, BOB, SchedulingSite
+from tests.support.scheduling.site import ALICE, BOB, SCRON_ENABLED, UPDATE_CRONTAB, SchedulingSite, crontab_request
 
 
 @pytest.mark.parametrize(

@@ -29,8 +29,14 @@ from protocol.hostlist import expand
 from protocol.versions import NEWEST
 from tests.support.core.world import ALICE, World, rejection_code
 from tests.support.resources.gpu_site import GpuSite
-from tests.support.scheduling.crontabs_helpers import SCRON_ENABLED, UPDATE_CRONTAB, crontab_request
-from tests.support.scheduling.site import SchedulingSite, load_config, make_spec
+from tests.support.scheduling.site import (
+    SCRON_ENABLED,
+    UPDATE_CRONTAB,
+    SchedulingSite,
+    crontab_request,
+    load_config,
+    make_spec,
+)
 
 
 def purge(world, *ids):

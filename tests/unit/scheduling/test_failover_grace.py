@@ -16,8 +16,8 @@ from flurm.core.scripts.mail import MailType
 from flurm.core.scripts.prolog_epilog import MAIL
 from flurm.sched import local_time
 from flurm.sched.priority import decay
-from tests.support.core.reboots_helpers import reboot, reboot_tick, register
-from tests.support.core.steps_helpers import RunningJob
+from tests.support.core.node_reboots import reboot, reboot_tick, register
+from tests.support.core.running_job import RunningJob
 from tests.support.core.world import World
 from tests.support.scheduling.site import SchedulingSite
 

@@ -7,9 +7,8 @@ from flurm.core.jobs.targets import Target
 from flurm.core.policy.effective_limits import DENY_LIMIT
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Association
-from tests.support.core.reconfigure_helpers import reconfigure
 from tests.support.core.world import ALICE
-from tests.support.scheduling.site import SchedulingSite
+from tests.support.scheduling.site import SchedulingSite, reconfigure
 
 ENFORCE_LIMITS = "AccountingStorageEnforce=limits"
 PARTITION = "PartitionName=p Nodes=ALL"

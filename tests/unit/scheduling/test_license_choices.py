@@ -11,8 +11,7 @@ from flurm.core.select import licenses
 from flurm.migrate.convert.jobs import convert_request
 from protocol.messages import JobInfo
 from protocol.versions import NEWEST
-from tests.support.resources.hetjobs_helpers import run_hetjob
-from tests.support.scheduling.site import ALICE, SchedulingSite, make_spec
+from tests.support.scheduling.site import ALICE, SchedulingSite, make_spec, run_hetjob
 
 
 def licenses_or_reasons(site, *ids):

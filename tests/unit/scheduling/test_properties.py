@@ -12,7 +12,7 @@ from flurm.core import snapshot
 from flurm.core.records.registry import CPU, NODE
 from flurm.sched.diagnostics.will_run import Forecast, will_run
 from tests.support.resources.gpu_site import GpuSite
-from tests.support.scheduling.properties_helpers import active_jobs, arrivals, assert_node_usage, deterministic_settings
+from tests.support.scheduling.properties import active_jobs, arrivals, assert_node_usage, deterministic_settings
 from tests.support.scheduling.random_workload import CLUSTER_LINES, JOB_OPTIONS, LIMITS
 from tests.support.scheduling.site import ALICE, BEGIN_S, BOB, SchedulingSite
 from tests.thorough import THOROUGH, thorough_only

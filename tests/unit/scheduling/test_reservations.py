@@ -17,8 +17,7 @@ from flurm.sched.plan import plan
 from protocol import messages as wire
 from protocol.constants import MessageType
 from tests.support.bridge.request_helpers import make_job_description
-from tests.support.scheduling.reservations_helpers import list_reservations
-from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, load_config, make_spec
+from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, list_reservations, load_config, make_spec
 
 
 @pytest.mark.keys("ResvOverRun", "ResvProlog", "ResvEpilog", "PartitionName.ReqResv")

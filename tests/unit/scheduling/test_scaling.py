@@ -15,7 +15,7 @@ from flurm.core.records.jobs import Dependency
 from flurm.core.records.registry import Association, User
 from flurm.core.select import licenses
 from flurm.sched import eligibility, job_shapes
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 from tests.support.core.world import World
 from tests.support.scheduling.site import SchedulingSite, make_spec
 

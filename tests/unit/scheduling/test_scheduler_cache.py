@@ -21,7 +21,7 @@ from flurm.sched.eligibility import EligibilityChecker
 from flurm.sched.plan import Plan, SchedulingCycle, plan
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import PendingQueue, queue_order
-from tests.support.scheduling.properties_helpers import deterministic_settings
+from tests.support.scheduling.properties import deterministic_settings
 from tests.support.scheduling.random_workload import RandomWorkload
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
 from tests.thorough import THOROUGH

@@ -4,7 +4,7 @@ import pytest
 
 from flurm.core.jobs.targets import parse_array
 from flurm.core.select.exponential_search import first_sufficient
-from tests.support.core.many_jobs_helpers import count_calls
+from tests.support.call_count import count_calls
 from tests.support.scheduling.site import SchedulingSite
 
 URGENT_PARTITION = "PartitionName=urgent Nodes=ALL PriorityTier=2"

@@ -31,7 +31,7 @@ from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state
 from tests.support.core.world import World, spec_and_script
-from tests.support.storage.backup_helpers import SCRIPTS, write_state_directory
+from tests.support.storage.builders import SCRIPTS, write_state_directory
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.layout import Store
 from flurm.storage.state import load_latest_state
 from tests.support.core.world import World
-from tests.support.storage.backup_helpers import write_state_directory
+from tests.support.storage.builders import write_state_directory
 
 
 def load_state(directory):

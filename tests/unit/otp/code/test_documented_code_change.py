@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from flurm.otp import debug
-from tests.support.otp.upgrade_helpers import UpgradableApp
+from tests.support.otp.upgradable_app import UpgradableApp
 
 PAGE = Path(__file__).parents[4] / "docs/administration/upgrading.md"
 

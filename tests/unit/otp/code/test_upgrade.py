@@ -11,7 +11,7 @@ from flurm.otp import Child, Downgrade, debug, upgrade
 from flurm.otp.code import CodeError
 from flurm.otp.release import Instruction, Relup, build_release, diff_modules, format_relup, read_release
 from flurm.otp.upgrade import UpgradeError
-from tests.support.otp.upgrade_helpers import COUNTER, UpgradableApp
+from tests.support.otp.upgradable_app import COUNTER, UpgradableApp
 
 COUNTER_2 = '''
 """Counts, and knows by how much."""

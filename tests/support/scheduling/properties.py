@@ -1,4 +1,4 @@
-"""Helpers that `unit/scheduling/test_properties.py` shares with other test modules."""
+"""Hypothesis strategies and invariants for property tests of the scheduler."""
 
 from collections import Counter
 

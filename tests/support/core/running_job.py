@@ -1,4 +1,4 @@
-"""Helpers that `unit/core/test_steps.py` shares with other test modules."""
+"""A `World` with one running job, in which tests create steps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that `unit/core/test_many_jobs.py` shares with other test modules."""
+"""A measure of cost for scalability tests that does not depend on the speed of the machine."""
 
 from __future__ import annotations
 

@@ -1,9 +1,12 @@
-"""Helpers that `unit/config/test_flurm_toml.py` shares with other test modules."""
+"""Helpers that write configuration files and then load or check them."""
 
+import json
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from flurm.cli.check_config import command
 from flurm.config import Config, ConfigError, Machine, load
 
 HOST = Machine(
@@ -30,3 +33,11 @@ def load_error(tmp_path: Path, text: str) -> str:
     with pytest.raises(ConfigError) as error:
         load(path, machine=HOST)
     return str(error.value).removeprefix(f"{path}:")
+
+
+def run_check(directory, file, text):
+    """Write `text` to one configuration file and return the non-empty sections of the JSON report."""
+    (directory / "slurm.conf").write_text("")
+    (directory / file).write_text(f"{text}\n")
+    sections = json.loads(CliRunner().invoke(command, ["--json", str(directory / "slurm.conf")]).output)
+    return {name: rows for name, rows in sections.items() if rows}

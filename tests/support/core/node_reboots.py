@@ -1,4 +1,4 @@
-"""Helpers that `unit/core/test_reboots.py` shares with other test modules."""
+"""Helpers that take the nodes of a `World` through a reboot."""
 
 from __future__ import annotations
 

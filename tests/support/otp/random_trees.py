@@ -1,4 +1,4 @@
-"""Helpers that `simulation/otp/test_against_model.py` shares with other test modules."""
+"""A seeded generator of supervision trees."""
 
 from __future__ import annotations
 

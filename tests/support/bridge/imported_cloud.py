@@ -1,4 +1,4 @@
-"""Helpers that `unit/bridge/test_import_power_saving.py` shares with other test modules."""
+"""A cluster with power saving whose state was imported from slurmctld."""
 
 from __future__ import annotations
 

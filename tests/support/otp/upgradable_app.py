@@ -1,4 +1,4 @@
-"""Helpers that `unit/otp/code/test_upgrade.py` shares with other test modules."""
+"""A small generated application whose source the hot upgrade tests change."""
 
 from __future__ import annotations
 

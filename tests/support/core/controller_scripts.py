@@ -1,4 +1,4 @@
-"""Helpers that `unit/core/test_slurmctld_prolog_epilog.py` shares with other test modules."""
+"""Helpers that take the jobs of a `World` through PrologSlurmctld and EpilogSlurmctld."""
 
 from __future__ import annotations
 

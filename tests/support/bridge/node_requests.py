@@ -1,7 +1,9 @@
-"""Helpers that `unit/bridge/test_dynamic_nodes.py` shares with other test modules."""
+"""Helpers that send node registrations and updates through the bridge and inspect the result."""
 
+from flurm.core.records.enums import NodeFlag
 from protocol import messages as wire
-from protocol.constants import DynamicNode, MessageType
+from protocol.constants import DynamicNode, MessageType, NodeStateFlag
+from protocol.constants import MessageType as M
 from tests.support.bridge.request_helpers import (
     ROOT,
     dispatch_request,
@@ -24,3 +26,19 @@ def registration_command(line=NODE_DEFINITION, kind=DynamicNode.NORM, feature=No
         dynamic_type=kind, dynamic_conf=line, dynamic_feature=feature,
     )  # fmt: skip
     return dispatch("MESSAGE_NODE_REGISTRATION_STATUS", record, **context_args).command
+
+
+def update(site, names="n1", **fields):
+    return site.send_rpc(M.REQUEST_UPDATE_NODE, wire.NodeUpdate(node_names=names, **fields), 0)
+
+
+def drain(site, names="n1", **fields):
+    return update(site, names, node_state=NodeStateFlag.DRAIN, reason="test", **fields)
+
+
+def nodes_with_flag(site, flag=NodeFlag.DRAIN):
+    return sorted(name for name, node in site.cluster.nodes.items() if node.flags & flag)
+
+
+def partition_nodes(site, name):
+    return site.cluster.names_in(site.cluster.partitions[name].node_mask)
