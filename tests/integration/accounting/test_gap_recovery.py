@@ -11,9 +11,9 @@ from flurm.controller.accounting import embedded
 from flurm.controller.names import STATE_MANAGER
 from flurm.otp.debug import replace_state
 from tests.support.accounting.replicas import TIMEOUT_S, Replicas, database_server, start_flurmdbd
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import NAMES
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.timeout(180)

@@ -13,7 +13,7 @@ from flurm.bridge import name_service
 from flurm.config import Config
 from flurm.controller.accounting import jobcomp
 from flurm.controller.failure_tracker import FailureTracker
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ import pytest
 
 from flurm.controller.ha.membership import Membership
 from tests.support.accounting.replicas import start_flurmdbd, unfinished_job_ids
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.new_member_helpers import flurm
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

@@ -16,8 +16,9 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PersistType
 from protocol.persist import PersistClient, PersistTarget
 from protocol.versions import NEWEST
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.controller.three_controllers import KEY, ThreeControllers
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

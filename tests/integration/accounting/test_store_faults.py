@@ -17,8 +17,8 @@ from protocol.dbd_constants import AssocCondFlag
 from protocol.errno import Errno
 from protocol.wire import Bits
 from tests.support.accounting.replicas import TIMEOUT_S, Replicas, corrupt_table, job_filter, start_flurmdbd
-from tests.support.controller.in_process import wait_until
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.timeout(180)

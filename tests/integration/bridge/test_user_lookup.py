@@ -15,8 +15,9 @@ from flurm.client.accounting import connection
 from flurm.config import Config
 from flurm.sched.partition_access import has_reservation_group_access
 from protocol.versions import NEWEST
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.core.world import World
+from tests.support.waiting import wait_until
 
 
 def test_overlong_name_is_unknown_and_not_cached():

@@ -19,7 +19,8 @@ from flurm.config import ConfigError, discovery, load
 from flurm.config.discovery import CONTROL_SOCKET, discover_config, load_controller_config
 from flurm.config.drop_in import load_drop_in
 from flurm.storage.backup import create_offline
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 FILES_BY_STATE = {

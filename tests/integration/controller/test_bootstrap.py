@@ -13,9 +13,9 @@ from flurm.controller.ha import bootstrap
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft import membership
 from flurm.raft.effects import RejectReason
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.new_member_helpers import flurm
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 RELAXED_TIMINGS = {"raft_election_timeout": [500, 1000], "raft_heartbeat_interval": 100}

@@ -17,8 +17,8 @@ from flurm.controller.build_environment import attach_environment
 from flurm.controller.ha.membership import Membership
 from flurm.controller.published import ClockSkew
 from flurm.core.records.enums import JobState
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import KEY, ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

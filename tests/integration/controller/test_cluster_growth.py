@@ -17,8 +17,9 @@ from flurm.controller.names import CONSENSUS
 from flurm.otp import CallTimeout
 from flurm.raft.events import ChangeMembership
 from flurm.storage import backup
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

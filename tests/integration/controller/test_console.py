@@ -17,11 +17,12 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.console import calls
 from flurm.console.backups import Backups
 from flurm.controller.agent import node_rpcs
-from tests.support.controller.in_process import running_controller, wait_until, write_config
+from tests.support.controller.in_process import running_controller, write_config
 from tests.support.controller.lifecycle_commands_helpers import flurm
 from tests.support.core.world import World
 from tests.support.fd_polling import wait_readable
 from tests.support.power.site import CloudSite
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

@@ -13,9 +13,10 @@ from flurm.controller.peers import PeerRemoteError
 from flurm.storage import backup, diverged
 from flurm.storage.layout import Store
 from flurm.storage.state import load_latest_state
-from tests.support.controller.in_process import is_connection_refused, wait_until
+from tests.support.controller.in_process import is_connection_refused
 from tests.support.controller.three_controllers import NAMES, Submitters, ThreeControllers
 from tests.support.faults.ha_cluster import RELAXED_TIMINGS
+from tests.support.waiting import wait_until
 
 TIMEOUT_S = 60
 

@@ -13,9 +13,10 @@ from actors.prometheus_exporter import PrometheusExporter, RestartServers
 from flurm.app import application
 from flurm.cli.common import NotRunningError, control_request
 from flurm.otp import ProcessDown
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.exception_injection import InjectionPoint, find_handled_messages, inject_exceptions
 from tests.support.faults import supervision_tree
+from tests.support.waiting import wait_until
 
 EXPORTER = "flurm_prometheus_exporter"
 

@@ -4,8 +4,8 @@ import pytest
 
 from flurm.controller.ha.config_sync import ConfigSync
 from flurm.core.effects import Done
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

@@ -38,10 +38,10 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import NodeInfoRequest
 from protocol.versions import NEWEST
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import KEY, NAMES, ThreeControllers
 from tests.support.controller_environment import make_controller_env
 from tests.support.faults.daemons import RpcClient, RpcRejectedError, make_job_description
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 ALICE, PROJECT, SHADOW, BOB = 1001, 3001, 42, 1002

@@ -8,9 +8,10 @@ import pytest
 
 from flurm.net.server.listener import Listener
 from flurm.raft import election
-from tests.support.controller.in_process import is_connection_refused, wait_until
+from tests.support.controller.in_process import is_connection_refused
 from tests.support.controller.three_controllers import NAMES, Submitters, ThreeControllers
 from tests.support.fd_polling import wait_writable
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 ELECTION_MS = [2500, 5000]

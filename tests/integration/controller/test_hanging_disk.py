@@ -6,8 +6,8 @@ import pytest
 
 from flurm.controller.ha.step_down import DISK_STALL_THRESHOLD_S, DiskStallDetector
 from flurm.raft.records import MemberStatus, Role, Status
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

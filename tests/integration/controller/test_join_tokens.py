@@ -33,9 +33,10 @@ from flurm.controller.join.server import MAX_CONNECTIONS
 from flurm.controller.join.tokens import decode_unverified
 from flurm.tls.files import CA, CERTIFICATE, KEY
 from protocol.auth.tokens import TokenKey
-from tests.support.controller.in_process import free_ports, running_controller, wait_until, write_config
+from tests.support.controller.in_process import free_ports, running_controller, write_config
 from tests.support.controller.three_controllers import KEY as SHARED_KEY
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

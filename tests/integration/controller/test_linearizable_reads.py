@@ -6,9 +6,9 @@ from flurm.controller.ha.membership import Membership
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import NodeInfoRequest, PartitionInfoRequest
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
 from tests.support.faults.daemons import RpcRejectedError
+from tests.support.waiting import wait_until
 
 
 def test_isolated_leader_stops_serving_current_reads(tmp_path):

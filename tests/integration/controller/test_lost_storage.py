@@ -6,8 +6,8 @@ from flurm.controller.ha.membership import Membership
 from flurm.raft.records import Configuration
 from flurm.storage import backup
 from flurm.storage.clear import clear
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 TIMING = {"raft_election_timeout": [500, 1000], "raft_heartbeat_interval": 100}

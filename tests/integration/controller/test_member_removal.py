@@ -4,8 +4,8 @@ import pytest
 
 from flurm.controller.ha.membership import Membership, MembershipChangeError, check_remaining_quorum
 from flurm.raft.records import MemberStatus, Role, Status
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

@@ -12,7 +12,6 @@ import stat
 import subprocess
 import tempfile
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -42,6 +41,7 @@ from protocol.auth.munged import (
     MungeErrno,
     encode_request,
 )
+from tests.support.waiting import wait_until
 from tests.thorough import THOROUGH
 
 SECRET = bytes(range(128))
@@ -87,7 +87,7 @@ def munged(socket_dir: Path) -> Iterator[str]:
         stderr=subprocess.DEVNULL,
     )
     try:
-        wait_for(lambda: daemon.poll() is not None or is_serving(path))
+        wait_until(lambda: daemon.poll() is not None or is_serving(path))
         yield path
     finally:
         daemon.terminate()
@@ -109,13 +109,6 @@ def as_nobody() -> Iterator[None]:
         yield
     finally:
         os.seteuid(0)
-
-
-def wait_for(condition) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s, "did not happen in time"
-        threading.Event().wait(0.01)
 
 
 def munge(path: str, *options: str, **kwargs) -> str:
@@ -184,7 +177,7 @@ def test_error_numbers_match_munged(server, munged):
         results.append(unmunge(path, munge(path, "-n", "-g", "4242"))[0])
         results.append(unmunge(path, "hello")[0])
         results.append(unmunge(path, credential[:40] + ("A" if credential[40] != "A" else "B") + credential[41:])[0])
-        wait_for(
+        wait_until(
             lambda t=short_lived, p=path: send_request(p, DecodeRequest(t.credential)).error == MungeErrno.CRED_EXPIRED
         )
         results.append(unmunge(path, short_lived.credential.decode())[0])
@@ -226,13 +219,13 @@ def test_responses_are_counted(server):
 def test_malformed_request_closes_only_its_connection(server, data):
     with connect(server, data) as connection:
         assert connection.recv(1) == b""
-    wait_for(lambda: server.counters.dropped[MALFORMED] == 1)
+    wait_until(lambda: server.counters.dropped[MALFORMED] == 1)
     assert is_serving(server.path)
 
 
 def test_truncated_request_is_counted(server):
     connect(server, HELLO[:20]).close()
-    wait_for(lambda: server.counters.dropped[TRUNCATED] == 1)
+    wait_until(lambda: server.counters.dropped[TRUNCATED] == 1)
     assert is_serving(server.path)
 
 
@@ -262,10 +255,10 @@ def test_stalled_peer_times_out_without_blocking_others(socket_dir):
 
 def test_idle_connections_beyond_limit_evict_oldest(server):
     idle = [connect(server) for _ in range(200)]
-    wait_for(lambda: server.connection_count() == 200)
+    wait_until(lambda: server.connection_count() == 200)
     assert is_serving(server.path)
     idle += [connect(server) for _ in range(100)]
-    wait_for(lambda: server.counters.dropped[DISPLACED] == 300 - MAX_CONNECTIONS)
+    wait_until(lambda: server.counters.dropped[DISPLACED] == 300 - MAX_CONNECTIONS)
     assert is_serving(server.path)
     assert idle[0].recv(1) == b""
     for connection in idle:
@@ -279,7 +272,7 @@ def test_connection_flood_evicts_only_that_users_connections(server):
         with as_nobody():
             for _ in range(300):
                 stack.enter_context(connect(server))
-        wait_for(lambda: server.counters.dropped[DISPLACED] == 301 - MAX_CONNECTIONS)
+        wait_until(lambda: server.counters.dropped[DISPLACED] == 301 - MAX_CONNECTIONS)
         first.sendall(HELLO)
         assert b"MUNGE:" in first.recv(4096)
 
@@ -401,7 +394,7 @@ def test_standby_takes_over_when_other_server_exits(server):
     service.start()
     assert service.socket is None
     server.close()
-    wait_for(lambda: service.socket is not None)
+    wait_until(lambda: service.socket is not None)
     assert is_serving(server.path)
     service.close()
 

@@ -13,9 +13,10 @@ from flurm.cli import start
 from flurm.console import backups
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft.events import ChangeMembership
-from tests.support.controller.in_process import is_connection_refused, wait_until
+from tests.support.controller.in_process import is_connection_refused
 from tests.support.controller.new_member_helpers import flurm
 from tests.support.controller.three_controllers import ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

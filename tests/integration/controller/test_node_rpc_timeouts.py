@@ -24,10 +24,11 @@ from flurm.core.records.tables import put_job
 from flurm.net import fanout, rpc
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
-from tests.support.controller.in_process import free_ports, wait_until
+from tests.support.controller.in_process import free_ports
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import ALICE, World
 from tests.support.flurmd.fake_controller import FakeController
+from tests.support.waiting import wait_until
 
 
 @contextlib.contextmanager

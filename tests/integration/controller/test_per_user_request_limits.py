@@ -13,9 +13,9 @@ from flurm.otp import debug
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import JobInfoRequest
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.multi_user import ALICE, BOB, client_of, shared_controller, submit
 from tests.support.faults.daemons import RpcRejectedError
+from tests.support.waiting import wait_until
 
 HANDLERS, QUEUED, MEMORY = 64, 96, 1 << 20
 

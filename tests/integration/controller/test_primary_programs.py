@@ -8,8 +8,8 @@ from flurm.config import Config
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.ha.membership import Membership
 from flurm.controller.scripts import primary
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

@@ -10,8 +10,9 @@ from flurm.controller.accounting.jobcomp import JobCompWriter
 from flurm.controller.agent import node_rpcs
 from flurm.core.effects import Done
 from flurm.core.records.cluster import AccountingSettings
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.scheduling.site import load_config
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 HOUR_MS = 3_600_000

@@ -2,8 +2,9 @@
 
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.core.records.enums import JobState
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.deploy.otlp_tracing_helpers import TIMEOUT_S, client_of
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

@@ -17,8 +17,9 @@ from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import JobInfoRequest
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.faults.daemons import RpcClient, RpcRejectedError
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 KEY = b"a key for slow surroundings, too" * 2

@@ -14,10 +14,10 @@ from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.exchange import make_request
 from protocol.messages import JobIdRequest, JobInfoRequest
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.core.world import World
 from tests.support.faults.daemons import make_job_description
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

@@ -11,9 +11,9 @@ from protocol.constants import INFINITE
 from protocol.constants import MessageType as M
 from protocol.errno import Errno
 from protocol.messages import JobDescription, KillStep
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.multi_user import ALICE, client_of, shared_controller, submit
 from tests.support.faults.daemons import make_job_description
+from tests.support.waiting import wait_until
 
 REASON = "request exceeds the scheduling budget"
 

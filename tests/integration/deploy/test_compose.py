@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.controller.in_process import wait_until
 from tests.support.deploy import images
 from tests.support.deploy.dashboards import DASHBOARDS, dashboard_queries
 from tests.support.deploy.docker_host import EXPORTER, DockerHost, compose_config
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = [

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 import kubernetes_validate
 import yaml
 
-from tests.support.controller.in_process import wait_until
 from tests.support.deploy import images
 from tests.support.deploy.dashboards import DASHBOARDS
 from tests.support.deploy.docker_host import DockerHost, compose_config
 from tests.support.deploy.fake_docker import HOME
 from tests.support.deploy.kubernetes_helpers import OLDEST_KUBERNETES, SECRETS
+from tests.support.waiting import wait_until
 
 
 @functools.cache

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from tests.support import conda
-from tests.support.controller.in_process import wait_until
 from tests.support.deploy import images
 from tests.support.deploy.kubernetes_helpers import OLDEST_KUBERNETES, SECRETS, pytestmark  # noqa: F401
 from tests.support.slurm.sandbox import PATH, Sandbox
+from tests.support.waiting import wait_until
 
 TIMEOUT_S = 300
 SETUP_SCRIPT = """

@@ -28,12 +28,13 @@ from flurm.web import metrics
 from flurm.web.viewer import Viewer
 from protocol.versions import NEWEST
 from tests.support.controller.controller_helpers import http_get
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.controller.private_data_helpers import PRIVATE, controller  # noqa: F401
 from tests.support.core.world import World
 from tests.support.deploy.dashboards import DASHBOARDS, dashboard_queries
 from tests.support.deploy.images import DEPLOY, PROJECT
 from tests.support.faults.daemons import RpcClient
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 RULES = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"][0]["rules"]

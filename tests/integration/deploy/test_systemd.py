@@ -16,10 +16,10 @@ import msgspec
 import pytest
 
 from flurm.config import load
-from tests.support.controller.in_process import wait_until
 from tests.support.deploy import images
 from tests.support.deploy.docker_host import DockerHost
 from tests.support.deploy.images import DEPLOY, PROJECT
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 300

@@ -33,9 +33,9 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchComplete, EpilogComplete
 from protocol.versions import Version
-from tests.support.controller.in_process import wait_until
 from tests.support.controller_environment import make_controller_env
 from tests.support.faults.daemons import Daemons, RpcClient, RpcRejectedError
+from tests.support.waiting import wait_until
 
 BUSY = 11  # EAGAIN
 MAX_ADMITTED = 56
@@ -137,10 +137,10 @@ def test_timer_commands_do_not_pile_up_when_consensus_lags(system, monkeypatch):
     debug.suspend(system, "flurm_consensus")
     for _ in range(3 * MAX_BACKLOG):
         system.info("flurm_job_manager", "clock")
-    _wait_until(lambda: system.find("flurm_job_manager").mailbox == 0)
+    wait_until(lambda: system.find("flurm_job_manager").mailbox == 0)
     assert MAX_BACKLOG <= consensus.mailbox <= MAX_BACKLOG + 3
     debug.resume(system, "flurm_consensus")
-    _wait_until(lambda: consensus.mailbox == 0)
+    wait_until(lambda: consensus.mailbox == 0)
     while not system.env.proposed.empty():
         system.env.proposed.get()
     system.info("flurm_job_manager", "clock")
@@ -210,11 +210,11 @@ def test_request_memory_limit_evicts_largest_request(listener):
         small, large = (stack.enter_context(socket.create_connection(listener.address)) for _ in range(2))
         small.sendall(struct.pack(">I", MEMORY_LIMIT) + bytes(MEMORY_LIMIT // 4))
         with _serving(listener):
-            _wait_until(lambda: listener.memory.used_bytes == MEMORY_LIMIT // 4 + 4)
+            wait_until(lambda: listener.memory.used_bytes == MEMORY_LIMIT // 4 + 4)
             with contextlib.suppress(ConnectionError):
                 large.sendall(struct.pack(">I", MEMORY_LIMIT) + bytes(MEMORY_LIMIT - 4))
-            _wait_until(lambda: listener.counters.dropped["memory"] == 1)
-            _wait_until(lambda: listener.memory.used_bytes == MEMORY_LIMIT // 4 + 4)
+            wait_until(lambda: listener.counters.dropped["memory"] == 1)
+            wait_until(lambda: listener.memory.used_bytes == MEMORY_LIMIT // 4 + 4)
         assert small.send(b"x") == 1
     assert listener.memory.peak_bytes <= MEMORY_LIMIT + MIB
 
@@ -263,13 +263,6 @@ def _serving(listener):
     finally:
         done.set()
         thread.join()
-
-
-def _wait_until(condition, timeout_s=10.0):
-    deadline_s = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.005)
 
 
 @pytest.fixture(scope="module")

@@ -12,10 +12,10 @@ import pytest
 
 from flurm.app.flurmd import HANDLERS
 from flurm.net import rpc
-from tests.support.controller.in_process import wait_until
 from tests.support.exception_injection import InjectionPoint, MessageKind, inject_exceptions
 from tests.support.flurmd.fake_controller import TIMEOUT_S
 from tests.support.flurmd.supervision_helpers import InProcessCluster
+from tests.support.waiting import wait_until
 from tests.thorough import THOROUGH, thorough_only
 
 SAMPLE_SIZE = 3

@@ -9,8 +9,8 @@ from flurm.flurmd import job_container
 from flurm.node import private_dirs
 from protocol.constants import MessageType
 from protocol.messages.replies import ReturnCode
-from tests.support.controller.in_process import wait_until
 from tests.support.flurmd.fixtures import USER
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, pytest.mark.skipif(os.getuid() != 0, reason="only root mounts")]

@@ -8,8 +8,8 @@ import pytest
 
 from flurm.node import spool
 from protocol.constants import MessageType
-from tests.support.controller.in_process import wait_until
 from tests.support.flurmd.fake_controller import TIMEOUT_S
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 TRAP = "trap 'exit 0' TERM"

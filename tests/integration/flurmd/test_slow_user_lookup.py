@@ -11,9 +11,9 @@ from flurm.node import spool
 from flurm.node.launch.plan import resolve_user
 from flurm.node.launch.spec import LaunchSpec
 from protocol.constants import MessageType
-from tests.support.controller.in_process import wait_until
 from tests.support.flurmd.fake_controller import kill_request
 from tests.support.flurmd.supervision_helpers import InProcessCluster
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

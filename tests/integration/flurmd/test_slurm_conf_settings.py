@@ -13,7 +13,7 @@ from flurm.node.inventory import core_cpus
 from flurm.node.prolog_epilog import ProgramSettings
 from protocol.constants import JobStateFlag, MessageType
 from protocol.messages.nodes import RebootRequest
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 

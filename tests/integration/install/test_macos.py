@@ -14,9 +14,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.controller.in_process import wait_until, write_config
+from tests.support.controller.in_process import write_config
 from tests.support.install import fake_macos
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 ROOT = Path(__file__).parents[3]

@@ -19,8 +19,8 @@ from flurm.core.records.nodes import Partition
 from flurm.otp import Overloaded
 from protocol.errno import Errno
 from protocol.messages import JobDescription
-from tests.support.controller.in_process import wait_until
 from tests.support.core.world import spec_and_script
+from tests.support.waiting import wait_until
 
 LUA_MODIFY = "\nfunction slurm_job_modify(job_desc, job_rec, part_list, uid) return slurm.SUCCESS end\n"
 

@@ -9,8 +9,8 @@ import pytest
 from flurm.node import usage_history
 from flurm.node.launch.spec import StepEnded
 from flurm.node.stepd.manager import OUT_OF_MEMORY
-from tests.support.controller.in_process import wait_until
 from tests.support.node.harness import TIMEOUT_S, USER, batch_spec
+from tests.support.waiting import wait_until
 
 FORK_POOL_SCRIPT = """exec python3 -c '
 import os, signal

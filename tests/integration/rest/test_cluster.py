@@ -15,9 +15,9 @@ from flurm.client.scontrol import command as scontrol
 from flurm.client.squeue import command as squeue
 from flurm.client.sshare import command as sshare
 from flurm.rest import operations, versions
-from tests.support.controller.in_process import wait_until
 from tests.support.rest.http_client import RestClient
 from tests.support.rest.server import OTHER, SLURM, SLURMDB, USER, RestServer
+from tests.support.waiting import wait_until
 
 RESERVATION = {"users": [USER], "node_list": ["n1"], "start_time": "now+1day", "duration": 60, "flags": ["MAINT"]}
 

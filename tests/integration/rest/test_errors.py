@@ -14,10 +14,10 @@ import yaml
 
 from flurm.rest import operations, responses, versions
 from flurm.web import auth, rest
-from tests.support.controller.in_process import wait_until
 from tests.support.fd_polling import wait_readable
 from tests.support.rest.http_client import RestClient
 from tests.support.rest.server import OTHER, SLURM, SLURMDB, USER, submit_body
+from tests.support.waiting import wait_until
 
 SUBMIT = f"{SLURM}/job/submit"
 YAML = {"Content-Type": "application/yaml"}

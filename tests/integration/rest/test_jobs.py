@@ -13,11 +13,12 @@ from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
 from flurm.rest import versions
 from protocol.errno import Errno
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
-from tests.support.controller.in_process import running_controller, wait_until
+from tests.support.controller.in_process import running_controller
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.rest.http_client import RestClient
 from tests.support.rest.server import OTHER, OWNER, SCRIPT, SLURM, SLURMDB, USER, RestServer, submit_body
 from tests.support.slurm.sandbox import CLUSTER_DIR
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}

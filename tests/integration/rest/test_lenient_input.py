@@ -16,8 +16,8 @@ from flurm.rest.tables.nodes import NODE_UPDATE
 from flurm.rest.tables.partition_updates import PARTITION_UPDATE
 from flurm.rest.tables.reservations import RESERVATION_UPDATE
 from protocol.constants import INFINITE, MEM_PER_CPU, NICE_OFFSET, NO_VAL, TaskDistribution
-from tests.support.controller.in_process import wait_until
 from tests.support.rest.server import OTHER, OWNER, SLURM, SLURMDB, USER, submit_body
+from tests.support.waiting import wait_until
 
 _DELETABLE = ("ACCOUNT", "ASSOCIATION", "QOS_RECORD", "USER_RECORD", "WCKEY")
 

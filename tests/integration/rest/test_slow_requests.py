@@ -8,8 +8,8 @@ from flurm.bridge import name_service
 from flurm.web.auth import MAX_CONCURRENT_PER_USER, HttpUser
 from flurm.web.rest import THREADS
 from protocol.constants import MessageType
-from tests.support.controller.in_process import wait_until
 from tests.support.rest.server import OTHER, SLURM, USER
+from tests.support.waiting import wait_until
 
 
 def assert_reads_not_blocked(served, blocked, release, *requests):

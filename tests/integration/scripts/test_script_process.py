@@ -6,13 +6,13 @@ import os
 import queue
 import signal
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from flurm.controller.scripts.runner import ProgramResult, ScriptdClient, ScriptdExited
 from tests.support.hanging_file import hanging_program
+from tests.support.waiting import wait_until
 
 TIMEOUT_S = 20
 
@@ -40,13 +40,6 @@ def make_request(run_id, *argv, limit_s=0, env=None, names=None, login=False):
 
 def shell_request(run_id, text, **options):
     return make_request(run_id, "/bin/sh", "-c", text, **options)
-
-
-def wait_until(condition):
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.01)
 
 
 def has_exited(pid):

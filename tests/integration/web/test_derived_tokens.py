@@ -16,7 +16,7 @@ from protocol.auth.tokens import read_unverified_payload
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import TokenRequest
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 from tests.support.web.harness import WebClient, token_of
 
 ADMINISTRATOR = pwd.getpwuid(os.getuid()).pw_name

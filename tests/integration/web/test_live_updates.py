@@ -15,7 +15,7 @@ import pytest
 from flurm.web.pages import live
 from flurm.web.pages import render_queue as page_render_queue
 from flurm.web.viewer import ANONYMOUS_UID
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 from tests.support.web.harness import TIMEOUT_S, WebClient, make_site, token_of, with_many_jobs
 
 

@@ -29,8 +29,8 @@ from protocol.auth import TokenKey, make_user_token
 from protocol.auth.jwks import ProviderKeys
 from protocol.errno import Errno
 from tests.integration.config import test_identity_provider
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import ThreeControllers
+from tests.support.waiting import wait_until
 from tests.support.web.harness import WebClient, make_site, token_of
 from tests.thorough import thorough_only
 

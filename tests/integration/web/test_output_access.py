@@ -13,7 +13,7 @@ from flurm.client import job_output
 from flurm.client.errors import CommandError, RpcError
 from protocol.constants import JobState
 from protocol.messages import JobInfo
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 from tests.support.web.harness import WebClient
 from tests.support.web.local_users import TIMEOUT_S, cluster_started_by, needs_root, uid
 

@@ -30,11 +30,11 @@ from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from tests.support.accounting.sandbox import POSTGRES
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import KEY, ThreeControllers
 from tests.support.ports import free_ports
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import PATH
+from tests.support.waiting import wait_until
 
 TIMEOUT_S = 40
 

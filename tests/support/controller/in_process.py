@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -65,12 +64,3 @@ def is_connection_refused(address: tuple[str, int]) -> bool:
     except (ConnectionRefusedError, ConnectionResetError) as error:
         return isinstance(error, ConnectionRefusedError)
     return False
-
-
-def wait_until(condition: Callable[[], Any], timeout_s: float = 10.0) -> Any:
-    """Poll `condition` until it returns a truthy value, and return that value."""
-    deadline_s = time.monotonic() + timeout_s
-    while not (result := condition()):
-        assert time.monotonic() < deadline_s, "did not happen in time"
-        time.sleep(0.01)
-    return result

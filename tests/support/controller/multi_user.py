@@ -9,9 +9,9 @@ from flurm.app.application import Application
 from flurm.core import versions
 from protocol.auth import MungeKey, Signer
 from protocol.versions import Version
-from tests.support.controller.in_process import wait_until
 from tests.support.faults.daemons import RpcClient
 from tests.support.rest.server import RestServer
+from tests.support.waiting import wait_until
 
 KEY = b"a key shared by several test users" * 2
 ALICE, BOB = 5001, 5002

@@ -11,8 +11,9 @@ from flurm.app.application import Application
 from flurm.cli.common import control_request
 from protocol.auth import Signer
 from protocol.versions import Version
-from tests.support.controller.in_process import free_ports, running_controller, wait_until
+from tests.support.controller.in_process import free_ports, running_controller
 from tests.support.faults.daemons import RpcClient
+from tests.support.waiting import wait_until
 
 OWNER, FIRST_ID = 987654321, 61234567
 """Numbers that cannot appear in a page by chance."""

@@ -16,8 +16,9 @@ from flurm.config import load
 from flurm.controller.ha.membership import Membership
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
-from tests.support.controller.in_process import free_ports, wait_until
+from tests.support.controller.in_process import free_ports
 from tests.support.faults.daemons import RpcClient, RpcRejectedError
+from tests.support.waiting import wait_until
 
 NAMES = ("c1", "c2", "c3")
 KEY = b"three controllers share this key" * 2

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -125,12 +124,3 @@ def record_events(system: System) -> Recorder:
 def match_event(kind: str, name: str) -> Callable[[RuntimeEvent], bool]:
     """Return a predicate that matches runtime events by kind and process name."""
     return lambda event: event.kind == kind and event.name == name
-
-
-def eventually(condition: Callable[[], Any]) -> Any:
-    """Poll `condition` until it returns a true value, and return that value."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not (value := condition()):
-        assert time.monotonic() < deadline_s, "did not come true in time"
-        time.sleep(0.001)
-    return value

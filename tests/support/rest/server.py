@@ -15,8 +15,9 @@ from flurm.app.application import Application
 from flurm.client import connection
 from flurm.config import load
 from protocol.auth import make_user_token
-from tests.support.controller.in_process import wait_until, write_config
+from tests.support.controller.in_process import write_config
 from tests.support.rest.http_client import RestClient
+from tests.support.waiting import wait_until
 
 USER, OTHER, OWNER = "nobody", "daemon", pwd.getpwuid(os.getuid()).pw_name
 SLURM, SLURMDB = "/slurm/v0.0.45", "/slurmdb/v0.0.45"

@@ -21,7 +21,7 @@ from protocol.dbd_constants import PurgeFlag
 from protocol.errno import Errno
 from protocol.versions import NEWEST, Version
 from tests.support.accounting.harness import ANN, BEN, AccountingHarness, user_filter
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 
 
 def error_code(client, *request):

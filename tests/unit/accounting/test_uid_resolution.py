@@ -22,7 +22,7 @@ from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.versions import NEWEST
 from tests.support.accounting.harness import AccountingHarness
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 OPERATOR = 2

@@ -29,9 +29,9 @@ from tests.support.bridge.request_helpers import (
     make_request_context,
     make_restricted_cluster,
 )
-from tests.support.controller.in_process import wait_until
 from tests.support.controller.three_controllers import KEY
 from tests.support.controller_environment import make_controller_env
+from tests.support.waiting import wait_until
 
 SEPARATE_HOSTS = ("192.0.2.1", "192.0.2.2")
 

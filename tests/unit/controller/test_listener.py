@@ -2,13 +2,13 @@
 
 import contextlib
 import socket
-import time
 
 import pytest
 
 from flurm.controller.rpc import acceptor
 from flurm.controller.rpc.acceptor import SERVE, Acceptor
 from flurm.otp.runtime.run_queue import RunQueue
+from tests.support.waiting import wait_until
 
 FRAME = b"\0\0\0\4ping"
 
@@ -27,14 +27,6 @@ def listener():
     yield listener
     listener.close()
     turns.close()
-
-
-def wait_until(condition):
-    deadline_s = time.monotonic() + 30
-    while not (value := condition()):
-        assert time.monotonic() < deadline_s
-        time.sleep(0.001)
-    return value
 
 
 def test_complete_frame_wakes_one_handler_then_next_if_it_exits(listener):

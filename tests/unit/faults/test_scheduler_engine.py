@@ -19,9 +19,9 @@ from flurm.core.records.nodes import Node
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, NoReply, Ok, Reply, Supervisor, System
 from flurm.raft.effects import RejectReason
 from flurm.sched.plan import Plan
-from tests.support.controller.in_process import wait_until
 from tests.support.controller_environment import make_controller_env
 from tests.support.scheduling.site import SchedulingSite
+from tests.support.waiting import wait_until
 
 STORAGE_FULL = m.Unavailable(RejectReason.STORAGE_FULL, "no room")
 

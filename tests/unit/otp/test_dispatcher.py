@@ -3,7 +3,6 @@
 import os
 import socket
 import threading
-import time
 
 import pytest
 
@@ -12,6 +11,7 @@ from flurm.otp.runtime import run_queue
 from flurm.otp.runtime.dispatcher import MAX_MESSAGES_PER_TURN
 from flurm.otp.runtime.threads import KILLED_THREAD_PURPOSE
 from flurm.util.threads import background_thread, hand_off_dispatcher
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 30.0
 
@@ -47,13 +47,6 @@ def system():
 @pytest.fixture
 def no_watchdog(monkeypatch):
     monkeypatch.setattr(run_queue.RunQueue, "_run_watchdog", lambda self: None)
-
-
-def wait_until(condition):
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.001)
 
 
 def spawn_idle(system, *classes):

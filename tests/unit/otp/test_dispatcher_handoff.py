@@ -4,7 +4,7 @@ import threading
 
 from flurm.otp.runtime.run_queue import RunQueue
 from flurm.util.threads import hand_off_dispatcher
-from tests.support.controller.in_process import wait_until
+from tests.support.waiting import wait_until
 
 
 def test_work_runs_if_replaced_thread_consumes_successors_wakeup(monkeypatch):

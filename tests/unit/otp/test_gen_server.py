@@ -27,7 +27,8 @@ from flurm.otp import (
     Timeout,
     debug,
 )
-from tests.support.otp.actors import Counter, Recorder, eventually, running_system
+from tests.support.otp.actors import Counter, Recorder, running_system
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -139,7 +140,7 @@ def test_reply_from_another_thread(system):
     system.spawn(Counter, name="a")
 
     def send_reply():
-        system.reply(eventually(lambda: debug.get_state(system, "a"))[0], "late")
+        system.reply(wait_until(lambda: debug.get_state(system, "a"))[0], "late")
 
     helper = threading.Thread(target=send_reply)
     helper.start()
@@ -326,7 +327,7 @@ def test_exit_signal_interrupts_pending_call(system):
     system.spawn(Counter, name="b")
     process = system.find("a")
     system.cast("a", ("run", lambda actor: actor.call("b", "never", timeout_s=60)))
-    eventually(lambda: process.waiting)
+    wait_until(lambda: process.waiting)
     system.exit("a", "shutdown")
     assert process.actor_stopped.wait(10)
     assert ended.seen == [("a", "shutdown")]
@@ -335,7 +336,7 @@ def test_exit_signal_interrupts_pending_call(system):
 def test_long_running_handler_can_poll_for_exit_request(system):
     system.spawn(Counter, name="a")
     process = system.find("a")
-    system.cast("a", ("run", lambda actor: eventually(actor.told_to_exit)))
+    system.cast("a", ("run", lambda actor: wait_until(actor.told_to_exit)))
     system.exit("a", "shutdown")
     assert process.actor_stopped.wait(10)
 

@@ -7,6 +7,7 @@ import pytest
 from flurm.otp import Child, GenServer, NoReply, Ok, Supervisor, System
 from flurm.otp.runtime.threads import KILLED_THREAD_PURPOSE
 from flurm.util.threads import background_thread, create_thread_pool
+from tests.support.waiting import wait_until
 
 
 class ThreadOwner(GenServer):
@@ -42,16 +43,6 @@ def threads_of(system, name):
     """Return the thread counts that the tree lists under the named child and under the root."""
     (root,) = system.tree()
     return next(row["threads"] for row in root["children"] if row["id"] == name), root["threads"]
-
-
-def wait_until(condition):
-    """Poll `condition` for about 10 seconds, and return whether it became true."""
-    timer = threading.Event()
-    for _ in range(1000):
-        if condition():
-            return True
-        timer.wait(0.01)
-    return False
 
 
 def test_process_owns_direct_and_nested_helper_threads(owner_system):

@@ -22,15 +22,8 @@ from flurm.otp import (
     Supervisor,
     System,
 )
-from tests.support.otp.actors import (
-    Counter,
-    Recorder,
-    SlowToTerminate,
-    eventually,
-    match_event,
-    record_events,
-    running_system,
-)
+from tests.support.otp.actors import Counter, Recorder, SlowToTerminate, match_event, record_events, running_system
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 COUNTER = "tests.support.otp.actors:Counter"
@@ -311,7 +304,7 @@ def test_tree_recovers_when_each_process_is_killed_under_load(inject_fault):
             for name in names:
                 old = system.whereis(name)
                 inject_fault(system, name)
-                eventually(
+                wait_until(
                     lambda name=name, old=old: (
                         system.whereis(name) not in (None, old) and are_all_running(system, names)
                     )

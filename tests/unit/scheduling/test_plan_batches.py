@@ -13,9 +13,9 @@ from flurm.core.records.enums import Reason
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, Ok, Reply, Supervisor, System
 from flurm.otp.debug import get_state
 from flurm.sched import plan_batches
-from tests.support.controller.in_process import wait_until
 from tests.support.controller_environment import make_controller_env
 from tests.support.scheduling.site import SchedulingSite, make_spec
+from tests.support.waiting import wait_until
 
 
 class FakeStateManager(GenServer):

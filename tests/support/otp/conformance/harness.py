@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Any
 
 from flurm.otp import Child, Dispatcher, GenServer, Ignore, NoReply, Ok, Pid, Reply, Stop, StopInit, Supervisor, System
 from flurm.otp.runtime.sim import Simulation
+from tests.support.waiting import wait_until
 
 DEADLINE_S = 10.0
 NEVER_S = 3600.0
@@ -86,11 +86,7 @@ class ThreadHarness(RuntimeHarness):
         self.record_events()
 
     def until(self, condition: Callable[[], Any]) -> Any:
-        deadline_s = time.monotonic() + DEADLINE_S
-        while not (value := condition()):
-            assert time.monotonic() < deadline_s, "did not come true in time"
-            time.sleep(0.001)
-        return value
+        return wait_until(condition, DEADLINE_S)
 
 
 class SimHarness(RuntimeHarness):
