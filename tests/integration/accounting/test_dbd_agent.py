@@ -29,7 +29,7 @@ def test_unencodable_event_does_not_block_others():
 
     events = [(Dbd.DBD_JOB_START, w.DbdJobStart(job_id=n, priority=1 << 40 if n == 2 else 1)) for n in (1, 2, 3)]
     with capture_logs() as logs:
-        DbdAgent._send(SimpleNamespace(_inherited={}), SimpleNamespace(version=NEWEST, ask=fake_request), events)
+        DbdAgent._send(SimpleNamespace(_db_index_map={}), SimpleNamespace(version=NEWEST, ask=fake_request), events)
     assert sent == [1, 3]
     assert [entry["job"] for entry in logs if entry["event"] == "accounting record cannot be encoded; dropping it"] == [
         2

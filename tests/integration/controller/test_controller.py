@@ -82,7 +82,8 @@ def test_supervision_tree_matches_documentation(tmp_path):
 
 def test_every_actor_class_has_a_supervisor():
     """An actor outside the supervision trees would never be started or restarted."""
-    sources = {path: path.read_text() for path in (ROOT / "actors").rglob("*.py")}
+    packages = ("actors", "flurm/app", "flurm/controller", "flurm/dbd", "flurm/flurmd", "flurm/net")
+    sources = {path: path.read_text() for package in packages for path in (ROOT / package).rglob("*.py")}
     kinds = {name for text in sources.values() for name in re.findall(r"^class (\w+)\(Gen\w+", text, re.MULTILINE)}
     supervisor_source = "".join(path.read_text() for path in (ROOT / "supervisors").glob("*.py"))
     assert {kind for kind in kinds if f":{kind}" not in supervisor_source} == set()

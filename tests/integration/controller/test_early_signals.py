@@ -22,13 +22,13 @@ PROGRAMS = [
 DEFERRED_SIGNAL_SCRIPT = """
 import signal, threading
 from flurm.cli.daemons import daemon, early_signals
-early_signals.put_off()
+early_signals.defer_signals()
 signal.raise_signal(signal.SIGHUP)
-obeyed = threading.Semaphore(0)
-daemon.on_signals({signal.SIGUSR2: lambda: print("not sent")})
-daemon.on_signals({signal.SIGHUP: obeyed.release})
-daemon.on_signals({signal.SIGHUP: lambda: print("twice")})
-assert obeyed.acquire(timeout=20)
+handled = threading.Semaphore(0)
+daemon.install_signal_handlers({signal.SIGUSR2: lambda: print("not sent")})
+daemon.install_signal_handlers({signal.SIGHUP: handled.release})
+daemon.install_signal_handlers({signal.SIGHUP: lambda: print("twice")})
+assert handled.acquire(timeout=20)
 """
 CONTROLLER_SCRIPT = """
 import signal, sys, threading
@@ -99,8 +99,8 @@ def test_sighup_during_shutdown_logs_no_error(tmp_path):
 def test_stop_waits_for_controller_without_control_socket(tmp_path, continuation):
     path = str(write_config(tmp_path))
     patch = (
-        "from flurm import preparing; start = preparing.read\n"
-        f"preparing.read = lambda self: (print('reads', flush=True), input(), {continuation})[2]"
+        "from flurm.app import startup; start = startup.read_config_files\n"
+        f"startup.read_config_files = lambda self: (print('reads', flush=True), input(), {continuation})[2]"
     )
     argv = [sys.executable, "-c", CONTROLLER_SCRIPT.format(change=patch), "foreground", "--config", path]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
@@ -119,8 +119,8 @@ def test_stop_waits_for_controller_without_control_socket(tmp_path, continuation
 BLOCK_IMPORT_SCRIPT = """
 import os, sys
 
-def halt(event, given):
-    if event == "import" and given[0] == {module!r} and "foreground" in sys.argv:
+def halt(event, args):
+    if event == "import" and args[0] == {module!r} and "foreground" in sys.argv:
         with open({gate!r}) as gate:
             "waiting" in gate.read() or os._exit(1)
 
@@ -131,18 +131,18 @@ import sys
 from flurm.cli import start
 from flurm.cli.main import main
 
-begin = start._begun
-start._begun = lambda *given: (print("begins", flush=True), input(), {goes_on})[2]
+begin = start._spawn_controller
+start._spawn_controller = lambda *args: (print("begins", flush=True), input(), {continuation})[2]
 sys.exit(main())
 """
 
 
 @thorough_only
-@pytest.mark.parametrize("continuation", ["begin(*given)", "sys.exit(1)", "start.os._exit(1)"])
+@pytest.mark.parametrize("continuation", ["begin(*args)", "sys.exit(1)", "start.os._exit(1)"])
 def test_stop_waits_for_start_whose_controller_has_no_lock_yet(tmp_path, continuation):
     path = str(write_config(tmp_path, embedded_node=True))
     stop_args = [sys.executable, "-m", "flurm.cli.main", "stop", "--config", path]
-    argv = [sys.executable, "-c", START_SCRIPT.format(goes_on=continuation), "start", "--config", path]
+    argv = [sys.executable, "-c", START_SCRIPT.format(continuation=continuation), "start", "--config", path]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
     try:
         with subprocess.Popen(argv, stdin=subprocess.PIPE, **pipes) as start:

@@ -3,8 +3,9 @@
 from pathlib import Path
 
 import actors
+import flurm
 from flurm.cli.status import list_problems
-from flurm.util.health_keys import KEY_BY_TASK
+from flurm.util import health_keys
 from tests.support.controller.in_process import running_controller
 
 
@@ -17,5 +18,6 @@ def test_json_has_the_released_key_and_status_shows_the_task(tmp_path):
 
 
 def test_every_listed_task_exists():
-    source = "".join(path.read_text() for path in Path(actors.__file__).parent.rglob("*.py"))
-    assert [task for task in KEY_BY_TASK if f'"{task}"' not in source] == []
+    paths = {path for package in (actors, flurm) for path in Path(package.__file__).parent.rglob("*.py")}
+    source = "".join(path.read_text() for path in paths - {Path(health_keys.__file__)})
+    assert [task for task in health_keys.KEY_BY_TASK if f'"{task}"' not in source] == []

@@ -97,13 +97,13 @@ def test_dbd_agent_reconnects_to_new_accounting_host(monkeypatch, tmp_path):
     sender = object.__new__(dbd_agent.DbdAgent)
     vars(sender).update(
         _env=env,
-        own_cluster="here",
-        is_missed=False,
+        local_cluster="here",
+        must_announce=False,
         _connection=None,
         _addresses=[],
-        _registered=None,
-        _to_send=SimpleNamespace(pending_batches=0, seal_batch=lambda: None, oldest_batches=dict),
-        books=SimpleNamespace(directory=tmp_path),
+        _registered_at=None,
+        _dbd_outbox=SimpleNamespace(pending_batches=0, seal_batch=lambda: None, oldest_batches=dict),
+        store=SimpleNamespace(directory=tmp_path),
     )
     for host in ("old", "old", "new", "new"):
         env.config = load_config("AccountingStoragePort=6819", f"AccountingStorageHost={host}")
@@ -113,5 +113,5 @@ def test_dbd_agent_reconnects_to_new_accounting_host(monkeypatch, tmp_path):
 
 def test_queued_completions_are_dropped_quietly_when_jobcomp_is_disabled():
     failures = []
-    completions = JobCompWriter(load_config, SimpleNamespace(tell=lambda *args: failures.append(args)))
+    completions = JobCompWriter(load_config, SimpleNamespace(report=lambda *args: failures.append(args)))
     assert completions._try_write({"jobid": 1}) and not failures

@@ -124,7 +124,7 @@ def test_spans_are_retried_on_503_and_dropped_on_400(collector, tmp_path):
 def test_no_endpoint_loads_no_opentelemetry_and_starts_no_thread(tmp_path):
     program = f"""
 import sys, threading, pathlib
-from tests.support.controller.in_process import running
+from tests.support.controller.in_process import running_controller
 with running_controller(pathlib.Path({str(tmp_path)!r})) as application:
     found = [name for name in (*sys.modules, *(each.name for each in threading.enumerate())) if "telemetry" in name
         or "protobuf" in name or "spans" in name]

@@ -294,7 +294,7 @@ def overfill_mailbox(cluster, process):
 
 def is_admission_closed(cluster):
     """Return whether new requests are being rejected immediately."""
-    return cluster.evaluate("system.env.service.door.is_shut")
+    return cluster.evaluate("system.env.service.admission.is_stalled")
 
 
 @contextlib.contextmanager

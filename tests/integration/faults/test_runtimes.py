@@ -23,7 +23,7 @@ def test_clients_are_served_while_a_manager_hangs_on_the_shared_thread(monkeypat
         os.mkfifo(gate)
         before = cluster.metric("flurm_dispatcher_overruns_total")
         hang = f"lambda state, open=open: (open({str(gate)!r}).read(), state)[1]"
-        cluster.evaluate(f"bool(system.sys_post('flurm_partition_manager', 'replace_state', {hang}))")
+        cluster.evaluate(f"bool(system.send_sys_request('flurm_partition_manager', 'replace_state', {hang}))")
         with gate.open("w"):
             assert cluster.client.submit("true", priority=0) in cluster.client.jobs()
         assert cluster.metric("flurm_dispatcher_overruns_total") > before

@@ -26,7 +26,7 @@ def test_launch_with_complete_identity_needs_no_user_lookup(monkeypatch):
 
 
 @thorough_only
-@pytest.mark.parametrize(("module", "name"), [(pwd, "getpwuid"), (spool, "create")])
+@pytest.mark.parametrize(("module", "name"), [(pwd, "getpwuid"), (spool, "create_step")])
 def test_node_responds_while_blocked_launches_outnumber_handlers(monkeypatch, module, name):
     cluster, released, waiting, original = InProcessCluster(), threading.Event(), [], getattr(module, name)
 

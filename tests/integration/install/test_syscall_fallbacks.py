@@ -47,7 +47,7 @@ def test_anonymous_file_is_a_non_inheritable_memfd():
 
 def test_only_fallback_module_uses_optional_apis():
     sources = (path for package in ("flurm", "actors", "protocol") for path in (ROOT / package).rglob("*.py"))
-    assert [path.name for path in sources if re.search(OPTIONAL_APIS, path.read_text())] == ["newer_calls.py"]
+    assert [path.name for path in sources if re.search(OPTIONAL_APIS, path.read_text())] == ["syscalls.py"]
 
 
 def test_signal_and_wait_work_on_kernel_without_pidfd(monkeypatch):

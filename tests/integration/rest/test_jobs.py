@@ -15,6 +15,7 @@ from protocol.errno import Errno
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.support.controller.in_process import running_controller
 from tests.support.controller.three_controllers import ThreeControllers
+from tests.support.rest import http_client
 from tests.support.rest.http_client import RestClient
 from tests.support.rest.server import OTHER, OWNER, SCRIPT, SLURM, SLURMDB, USER, RestServer, submit_body
 from tests.support.slurm.sandbox import CLUSTER_DIR
@@ -230,7 +231,7 @@ def test_slurmdbd_is_queried_as_the_socket_peer_user():
     if reason := accounting_skip_reason("22.05"):
         pytest.skip(reason)
     with AccountingSandbox(Deployment("slurmdbd", "mariadb", "flurm"), nodes=()) as sandbox:
-        sandbox.write("/mnt/http_client.py", Path(__file__).with_name("http_client.py").read_text())
+        sandbox.write("/mnt/http_client.py", Path(http_client.__file__).read_text())
         sandbox.write("/mnt/ask.py", _SOCKET_CLIENT_SCRIPT)
 
         def status(user, body=""):
@@ -248,7 +249,8 @@ import sys
 from pathlib import Path
 from http_client import RestClient
 path, body = sys.argv[1:]
-print(RestClient(Path("{CLUSTER_DIR}/flurm/{REST_SOCKET}")).request("POST" if body else "GET", path, body.encode()).status)
+client = RestClient(Path("{CLUSTER_DIR}/flurm/{REST_SOCKET}"))
+print(client.request("POST" if body else "GET", path, body.encode()).status)
 """
 
 

@@ -58,13 +58,13 @@ def test_flurm_srun_ignores_messages_from_other_users(site):
     site.check_output(f"flurm srun {SLEEP_TASK} > said 2>&1 & {WAIT_FOR_TASK}")
     program = """
 import getpass, sys
-from flurm.client.connection import VERSION, configured
+from flurm.client.connection import VERSION, client_from_config
 from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.messages import SrunUserMessage
 message = SrunUserMessage(msg=f"from {getpass.getuser()}")
 srun = ("127.0.0.1", int(sys.argv[2]))
-rpc.call(srun, MessageType.SRUN_USER_MSG, message, version=VERSION, signer=configured().signer)
+rpc.call(srun, MessageType.SRUN_USER_MSG, message, version=VERSION, signer=client_from_config().signer)
 """
     site.write("/mnt/say.py", program)
     assert "NoResponseError" in site.try_run("python /mnt/say.py $(cat /mnt/alice/up)", "bob").stderr

@@ -1,5 +1,5 @@
 # Input for `promtool test rules`. Checks that each alert fires on time, not earlier, and once per cluster.
-rule_files: [../../deploy/prometheus/alerts.yml]
+rule_files: [../../../deploy/prometheus/alerts.yml]
 evaluation_interval: 1m
 tests:
   - name: a cluster that is well

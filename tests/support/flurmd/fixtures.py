@@ -38,7 +38,7 @@ class FlurmdCluster:
         self.signer = Signer(MungeKey(secret), os.getuid(), os.getgid())
         self.name = "n1"
         self.hardware = ("--cpus", "2", "--memory", "512")
-        self.controller = FakeController(self.signer, **({} if max_version is None else {"newest": max_version}))
+        self.controller = FakeController(self.signer, **({} if max_version is None else {"max_version": max_version}))
         self.controllers = [self.controller.address]
         self.config = self.directory / "flurm.toml"
         self.config.write_text(f'[flurm]\nstate_dir = "{self.directory}/state"\nkill_wait = 1\n')
