@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.flurmd.registrar import REGISTER
 from flurm.flurmd import messages as m
 from flurm.flurmd.authorization import RpcAccess
 from flurm.flurmd.client_connection import ClientConnection
@@ -161,7 +160,7 @@ class Handler(GenServer[NodeEnvironment]):
         except CredentialError:
             return
         if identity.uid in self.system.env.settings.trusted_uids:
-            self.cast(m.REGISTRAR, REGISTER)
+            self.cast(m.REGISTRAR, m.REGISTER)
 
 
 def _serve_and_forward(

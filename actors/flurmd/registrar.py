@@ -37,8 +37,7 @@ from protocol.errors import ProtocolError
 from protocol.hostlist import HostlistError
 from protocol.messages import BuildInfoResponse, LastUpdate, PartitionInfoRequest, PartitionInfoResponse, ReturnCodeText
 
-REGISTER, HEARTBEAT, PARTITIONS, PROGRAMS = "register", "heartbeat", "partitions", "programs"
-PROLOG_FAILED = "prolog failed"
+HEARTBEAT, PARTITIONS, PROGRAMS = "heartbeat", "partitions", "programs"
 MAX_RETRY_DELAY_S = 10.0
 PROPAGATION_DELAY_S = 1.0
 """The time after which every controller has applied a registration."""
@@ -86,7 +85,7 @@ class Registrar(GenServer[NodeEnvironment]):
             effective_hardware(env.settings, inventory.detect_hardware(env.settings.tmp_fs)),
         )
         self.send_after(state.settings.heartbeat_s, HEARTBEAT)
-        return Ok(state, continue_=REGISTER)
+        return Ok(state, continue_=m.REGISTER)
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
         self.system.env.maintenance.run_health_check()
@@ -94,10 +93,10 @@ class Registrar(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
-        if message == PROLOG_FAILED:
+        if message == m.PROLOG_FAILED:
             state.status, state.due_to_silence = Errno.ESLURMD_PROLOG_FAILED, False
             self._register(state)
-        if message == REGISTER:
+        if message == m.REGISTER:
             state.settings = self.system.env.settings
             state.hardware = effective_hardware(state.settings, inventory.detect_hardware(state.settings.tmp_fs))
             state.should_join, state.due_to_silence = True, False
@@ -216,7 +215,7 @@ class Registrar(GenServer[NodeEnvironment]):
         state.failures += 1
         delay_s = retry_delay_s(state.failures, MAX_RETRY_DELAY_S)
         log.warning("node registration failed; will retry", reason=reason, retry_s=round(delay_s, 1))
-        state.retry = self.send_after(delay_s, REGISTER)
+        state.retry = self.send_after(delay_s, m.REGISTER)
 
     def format_status(self, state: State) -> Any:
         return {"registered": state.registered, "failures": state.failures}

@@ -53,10 +53,6 @@ from protocol.constants import Signal
 SWEEP_INTERVAL_S = 600.0
 SHUTDOWN_NOTICE_S = 2.0
 """The result of an interrupted step is withheld this long, in case the daemon is about to be stopped as well."""
-LAUNCH_REPLY_TIMEOUT_S = 2.0
-"""How long a launch reply waits for the prolog's result. srun would give up on a later reply, so it then gets a success
-and learns of any failure as a task event.
-"""
 
 log = structlog.get_logger(__name__)
 
@@ -100,7 +96,7 @@ class StepTracker(GenServer[NodeEnvironment]):
                 if request.reply_fallback and state.scripts.is_prolog_running(request.spec.job_id):
                     self._start_reply_fallback(request.reply_fallback, state)
                 state.srun_events.defer_launch_reply(request.spec.key, sender)
-                self.send_after(LAUNCH_REPLY_TIMEOUT_S, ("answer", request.spec.key))
+                self.send_after(m.LAUNCH_REPLY_TIMEOUT_S, ("answer", request.spec.key))
                 return NoReply(state)
             case m.LaunchProlog():
                 return Reply(step_launch.launch_prolog(self, request, state), state)

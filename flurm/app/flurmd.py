@@ -17,7 +17,6 @@ from pathlib import Path
 import structlog
 from msgspec import structs
 
-from actors.flurmd.registrar import REGISTER
 from flurm.bridge.name_service import uid_and_gid
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
 from flurm.config.auth import reload_keys
@@ -246,7 +245,7 @@ class NodeDaemon:
         self.system.env.controllers.reconfigure(settings.controllers, settings.message_timeout_s, settings.connect_s)
         for pool in (self.system.env.slow_requests, self.system.env.srun_launches, self.system.env.job_requests):
             pool.trusted_uids = settings.trusted_uids
-        self.system.cast(m.REGISTRAR, REGISTER)
+        self.system.cast(m.REGISTRAR, m.REGISTER)
         log.info("node daemon reconfigured")
 
     def _build_settings(self, config: Config) -> FlurmdSettings:

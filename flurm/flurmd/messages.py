@@ -14,6 +14,16 @@ from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
 
+REGISTER = "register"
+"""A cast that makes the registrar register the node again."""
+PROLOG_FAILED = "prolog failed"
+"""A cast that makes the registrar report a failed prolog, so that the controller drains the node."""
+LAUNCH_REPLY_TIMEOUT_S = 2.0
+"""How long the reply to `Launch` waits for the prolog's result.
+
+srun would give up on a later reply, so it then gets a success and learns of any failure as a task event.
+"""
+
 
 class ReplyFallback(msgspec.Struct, frozen=True):
     """The zygote request and sockets for answering srun if flurmd dies during the prolog."""

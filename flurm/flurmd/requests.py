@@ -13,7 +13,6 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from actors.flurmd.registrar import REGISTER
 from flurm.bridge.accounting import to_wire
 from flurm.config.debug_levels import from_slurm_level
 from flurm.core.records.registry import INITIAL_REGISTRY, STANDARD_TRES
@@ -99,7 +98,7 @@ def _ping(exchange: RpcExchange, system: NodeSystem) -> Response:
 
 def _register(exchange: RpcExchange, system: NodeSystem) -> Response:
     """Reply like a ping and trigger a registration, which is sent as a separate message."""
-    system.cast(m.REGISTRAR, REGISTER)
+    system.cast(m.REGISTRAR, m.REGISTER)
     return _ping(exchange, system)
 
 

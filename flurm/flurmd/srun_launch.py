@@ -14,7 +14,6 @@ from collections.abc import Iterator
 import msgspec
 import structlog
 
-from actors.flurmd.steps import LAUNCH_REPLY_TIMEOUT_S
 from flurm.flurmd import allocation_check, x11
 from flurm.flurmd import messages as m
 from flurm.flurmd.environment import NodeSystem
@@ -115,7 +114,7 @@ def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) 
     nodes = expand(credential.step_hostlist or "")
     system.env.completion_tree.add_step(credential.step_id, nodes, exchange.frame.version, settings, record.stepmgr)
     request = m.Launch(try_resolve_user(spec), credential.ctime, prolog, wait)
-    timeout_s = CALL_TIMEOUT_S + (LAUNCH_REPLY_TIMEOUT_S if wait else 0)
+    timeout_s = CALL_TIMEOUT_S + (m.LAUNCH_REPLY_TIMEOUT_S if wait else 0)
     if record.flags & LaunchFlag.LOCAL_IO:  # No srun is attached.
         return allocation_check.launch_if_allocated(request, spec.job_id, exchange, system, timeout_s)
     with _reply_fallback(exchange, system) if wait else contextlib.nullcontext() as fallback:

@@ -10,7 +10,6 @@ from pathlib import Path
 import structlog
 from msgspec import Struct, structs
 
-from actors.flurmd.registrar import PROLOG_FAILED
 from flurm.bridge.nodes.return_codes import NODE_FAULT_REASONS
 from flurm.flurmd import allocation_check, reports, step_completion
 from flurm.flurmd import messages as m
@@ -190,7 +189,7 @@ def _release_waiting_steps(steps: StepsActor, result: PrologFinished, state: Sta
     failed = result.failure is not None and not job.is_terminating
     waiting = [key for key in job.waiting if key.restart_count == result.restart_count]
     if drains := result.failure is not None and result.is_node_fault:
-        steps.cast(m.REGISTRAR, PROLOG_FAILED)
+        steps.cast(m.REGISTRAR, m.PROLOG_FAILED)
     if failed and not any(key.is_batch for key in waiting):  # A batch step's own result triggers the requeue.
         _requeue_after_prolog_failure(steps, result, waiting, state)
     if should_report:
