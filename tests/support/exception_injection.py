@@ -59,7 +59,7 @@ def describe_message(message: Any) -> str:
         first = fields[0] if fields else None
         if isinstance(first, msgspec.Struct):
             return f"{name}({type(first).__name__})"
-        if isinstance(first, str) and name in ("Response", "ResponseDown", "Admin"):
+        if isinstance(first, str) and name in ("Response", "ResponseDown", "AdminRequest"):
             return f"{name}({first})"
     return name
 

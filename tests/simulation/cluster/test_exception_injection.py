@@ -56,7 +56,7 @@ def test_scenario_covers_every_message_kind_of_every_actor():
     known = {(actor, *handler) for actor in actor_classes(TREE_SPEC) for handler in find_handled_messages(actor)}
     # Needs 10,000 jobs; see test_many_jobs.py.
     unseen = {handler for handler in known - seen if handler[2] != SNAPSHOT_COOLDOWN_ENDED}
-    assert known and unseen == set(), "have the story in raised.py bring these about, or take another seed"
+    assert known and unseen == set(), "extend SCENARIO or EXTRA_MESSAGES to cover these, or change the seed"
 
 
 @thorough_only

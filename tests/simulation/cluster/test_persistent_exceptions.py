@@ -29,12 +29,12 @@ class FaultyControllerChecker(InjectionTolerantChecker):
     """An invariant checker that lets the one faulty controller crash any number of times."""
 
     def on_process_event(self, controller: Any, event: Any) -> None:
-        if controller is not self._world.sick:
+        if controller is not self._world.faulty:
             super().on_process_event(controller, event)
 
     def on_tree_exit(self, controller: Any, reason: Any) -> None:
-        if controller is self._world.sick:
-            controller.start_error = "it falls whenever it is started"
+        if controller is self._world.faulty:
+            controller.start_error = "crashes at every start"
         else:
             super().on_tree_exit(controller, reason)
 
@@ -42,14 +42,14 @@ class FaultyControllerChecker(InjectionTolerantChecker):
 class FaultyLeaderSimulation(ClusterWorld):
     """A simulation whose leader at `FAULT_START_S` raises at every message of `kind`, unless that is None.
 
-    `sick` is that controller.
+    `faulty` is that controller.
     """
 
     def __init__(self, directory: Path, kind: MessageKind | None) -> None:
         super().__init__(Plan(3, seconds=FAULT_END_S + 5, programs=True), directory)
         self.checker = FaultyControllerChecker(self)
         self.kind = kind
-        self.sick: SimController | None = None
+        self.faulty: SimController | None = None
         self.seen_kinds: set[MessageKind] = set()
         self.started_before = self.started_late = 0
         self.scheduler.call_at(FAULT_START_S, self._begin_raising)
@@ -57,7 +57,7 @@ class FaultyLeaderSimulation(ClusterWorld):
         self.scheduler.call_at(FAULT_END_S, self._end_raising)
 
     def _begin_raising(self) -> None:
-        self.sick = next(
+        self.faulty = next(
             controller for controller in self.controllers.values() if controller.published.is_active_leader
         )
 
@@ -72,7 +72,7 @@ class FaultyLeaderSimulation(ClusterWorld):
 
     def choose(self, process: Process, kind: MessageKind) -> InjectionPoint | None:
         """Return when the handler of this message must raise, or None if it must not."""
-        if self.sick is None or process.system is not self.sick.system:
+        if self.faulty is None or process.system is not self.faulty.system:
             return None
         self.seen_kinds.add(kind)
         return InjectionPoint.BEFORE if kind == self.kind else None
@@ -95,7 +95,7 @@ def run_with_faulty_leader(directory: Path, kind: MessageKind | None) -> FaultyL
 @thorough_only
 @pytest.mark.parametrize("kind", [
     MessageKind("flurm_state_manager", "cast", "Committed"),
-    MessageKind("flurm_node_manager", "info", "Sent(Task)"),
+    MessageKind("flurm_node_manager", "info", "TaskResult(AgentTask)"),
     MessageKind("ConnectionHandler", "info", "Response"),
     MessageKind("flurm_sched_fifo", "call", "MakePlan(Cluster)"),
 ], ids=str)  # fmt: skip
@@ -110,7 +110,7 @@ def test_jobs_start_although_leader_actor_always_raises(kind, tmp_path):
 @pytest.mark.timeout(1800)
 def test_no_message_kind_stops_cluster_by_always_raising(tmp_path):
     failed = {}
-    for number, kind in enumerate(sorted(run_with_faulty_leader(tmp_path / "well", None).seen_kinds)):
+    for number, kind in enumerate(sorted(run_with_faulty_leader(tmp_path / "baseline", None).seen_kinds)):
         world = run_with_faulty_leader(tmp_path / str(number), kind)
         if world.checker.violations or not world.started_late:
             failed[str(kind)] = world.checker.violations or "no job starts"

@@ -26,18 +26,18 @@ FAULT_END_S = 65.0 if THOROUGH else 20.0
 FAILURE_POINTS = {
     "checking job time limits and deadlines": (job_manager, "find_due_work"),
     "applying the cluster configuration": (job_manager.JobManager, "_configure"),
-    "running controller hook programs": (ProgramRunner, "follow"),
-    "resuming node requests after a leader change": (node_manager, "outstanding"),
-    "sending requests to nodes": (node_rpcs, "tasks_of"),
-    "checking node heartbeats": (node_manager, "_is_watched"),
-    "processing node replies": (node_manager.NodeManager, "_heard"),
-    "processing node registrations": (node_manager.NodeManager, "_registered"),
-    "scheduling node health checks": (node_manager, "health_checks"),
-    "sorting the pending job queue": (queue_manager.PendingQueue, "_places_of"),
-    "scheduling cycles": (scheduler_engine, "admitted"),
-    "counting nodes and jobs": (health_checker, "census"),
+    "running controller hook programs": (ProgramRunner, "reconcile"),
+    "resuming node requests after a leader change": (node_manager, "outstanding_effects"),
+    "sending requests to nodes": (node_rpcs, "tasks_for_effect"),
+    "checking node heartbeats": (node_manager, "_is_monitored"),
+    "processing node replies": (node_manager.NodeManager, "_mark_responding"),
+    "processing node registrations": (node_manager.NodeManager, "_record_registration"),
+    "scheduling node health checks": (node_manager, "health_check_schedule"),
+    "sorting the pending job queue": (queue_manager.PendingQueue, "_compute_sort_keys"),
+    "scheduling cycles": (scheduler_engine, "admit_queue"),
+    "counting nodes and jobs": (health_checker, "count_nodes_and_jobs"),
     "pruning the cache of encoded job records": (ResponseCache, "sweep"),
-    "handling client requests": (dispatch.RpcService, "open"),
+    "handling client requests": (dispatch.RpcService, "decode_request"),
     "the policy": (Fifo, "plan"),
 }
 SCHEDULING_TASKS = ("scheduling cycles", "the policy")
@@ -55,7 +55,7 @@ class FailingTaskSimulation(ClusterWorld):
 
         def fail_until_end(*args: Any, **kwargs: Any) -> Any:
             if self.scheduler.now_s < FAULT_END_S:
-                raise InjectedError("of what all controllers have")
+                raise InjectedError("caused by the replicated state")
             return original(*args, **kwargs)
 
         patch.setattr(*failure_point, fail_until_end)
@@ -71,6 +71,10 @@ class FailingTaskSimulation(ClusterWorld):
             )
 
 
+def test_every_failure_point_exists():
+    assert [name for owner, name in FAILURE_POINTS.values() if not hasattr(owner, name)] == []
+
+
 @pytest.mark.parametrize("task", FAILURE_POINTS if THOROUGH else ["checking job time limits and deadlines"])
 def test_task_failing_everywhere_is_reported_and_takes_down_no_leader(task, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
@@ -82,6 +86,6 @@ def test_task_failing_everywhere_is_reported_and_takes_down_no_leader(task, tmp_
             world.close()
     assert world.checker.violations == []
     max_leaders = 4 if task in SCHEDULING_TASKS else 1
-    assert len(world.checker.leaders) <= max_leaders, "who led goes on to lead"
+    assert len(world.checker.leaders) <= max_leaders, "the leader must not change"
     assert world.reported_tasks == {task}
-    assert set(world.checker.injected_deaths.values()) <= {1}, "a process ends once, and its successor knows"
+    assert set(world.checker.injected_deaths.values()) <= {1}, "a restarted process must skip the task"

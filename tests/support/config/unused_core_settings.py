@@ -8,8 +8,18 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 CONFIGURE_MODULE = ROOT / "flurm/bridge/configure.py"
-LOGIC_PATHS = ("flurm/core", "flurm/sched", "flurm/bridge", "actors")
-COPY_ONLY_PATHS = ("flurm/bridge/configure.py", "flurm/bridge/administration.py", "flurm/migrate/convert")
+LOGIC_PATHS = (
+    "flurm/core",
+    "flurm/sched",
+    "flurm/bridge",
+    "flurm/app",
+    "flurm/controller",
+    "flurm/dbd",
+    "flurm/flurmd",
+    "flurm/net/server",
+    "actors",
+)
+COPY_ONLY_PATHS = ("flurm/bridge/configure.py", "flurm/bridge/administration.py")
 DISPLAY_PATH = "flurm/bridge/info"
 """In this package, only reads that decide whether something is displayed count as uses."""
 USED_BY_CLIENTS = {"bcast_address"}

@@ -54,7 +54,7 @@ SCENARIO = (
     Fault(at_s=9, kind="full_disk", target="c2", for_s=1.5),
     Fault(at_s=9, kind="node_cut", target="n1", for_s=4),
     Fault(at_s=10.5, kind="campaign", target="c2"),
-    Fault(at_s=12, kind="said", target="c1"),
+    Fault(at_s=12, kind="extra_messages", target="c1"),
 )
 """Additional faults, which cause messages that a healthy cluster never sends."""
 NOT_SIMULATED = {
@@ -232,7 +232,7 @@ class InjectionSimulation(ClusterWorld):
     """A simulated cluster that counts handled messages and injects exceptions at the chosen ones."""
 
     checker: RestartChecker
-    fault_injectors = ClusterWorld.fault_injectors | {"said": _inject_extra_messages}
+    fault_injectors = ClusterWorld.fault_injectors | {"extra_messages": _inject_extra_messages}
 
     def __init__(self, directory: Path, injections: tuple[Injection, ...]) -> None:
         super().__init__(Plan(8, seconds=15, programs=True, faults=SCENARIO), directory)
@@ -254,7 +254,7 @@ class InjectionSimulation(ClusterWorld):
             if missing:
                 self.checker.record_violation(f"{controller.name} lacks {sorted(missing)}")
         if not any(controller.published.is_active_leader for controller in self.controllers.values()):
-            self.checker.record_violation("nobody is in charge")
+            self.checker.record_violation("no controller is the active leader")
 
     def choose(self, process: Process, kind: MessageKind) -> InjectionPoint | None:
         """Count a message, and return when its handler must raise, or None if it must not."""

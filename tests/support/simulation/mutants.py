@@ -95,7 +95,7 @@ def skips_deduplication(patch: Patch) -> None:
 def snapshots_without_dedup_table(patch: Patch) -> None:
     """Make snapshots lose the table of requests that were already answered."""
     original = snapshot.load
-    empty = {"answers": snapshot.Map(), "answered": snapshot.Map(), "answers_given": 0}
+    empty = {"replies": snapshot.Map(), "reply_order": snapshot.Map(), "reply_count": 0}
     patch.setattr(snapshot, "load", lambda data: original(data).with_(**empty))
 
 

@@ -197,7 +197,9 @@ def test_sreport_sums_cluster_hours_once_for_all_lines():
             w.DbAssocMembers(cluster="c", id=n + 1, accounting_list=[w.DbAccounting(5, cpu)]) for n in range(lines)
         ]
         replies = {Dbd.DBD_GET_CLUSTERS: [cluster], Dbd.DBD_GET_ASSOCS: assocs}
-        client = Mock(cluster="c", tres={1: "cpu"}, items=lambda number, _: replies[number], id_of=lambda *_: 1)
+        client = Mock(
+            cluster="c", tres={1: "cpu"}, fetch_items=lambda number, _: replies[number], resolve_id=lambda *_: 1
+        )
         return count_calls(UsageReports(ReportQuery(client, {"unit": "percent"}, [], ["accounts"], None)).by_account)
 
     assert count_calls_with(50, 200) < 1.5 * count_calls_with(1, 200) + count_calls_with(50, 1)

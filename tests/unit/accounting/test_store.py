@@ -246,7 +246,7 @@ def test_returning_controller_copies_only_missed_usage(tmp_path, monkeypatch):
         while store.roll_up(MARCH_30 + until_day * 86400):
             pass
 
-    monkeypatch.setattr(pages, "MAX_ROWS_SCANNED", 3, raising=False)
+    monkeypatch.setattr(pages, "MAX_ROWS_SCANNED", 3)
     online, offline = (AccountingStore(tmp_path / name, cluster="c") for name in ("stays", "away"))
     for store in (online, offline):
         for index, day in enumerate((0, 5, 8), 1):

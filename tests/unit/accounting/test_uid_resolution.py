@@ -41,7 +41,7 @@ class FakeAgent(DbdAgent):
 
     def __init__(self):
         idle = SimpleNamespace(pending_batches=0, seal_batch=lambda: None)
-        store = SimpleNamespace(outbox=idle, is_open=False, url=None, add_up=lambda _: False, purge=lambda *_: False)
+        store = SimpleNamespace(outbox=idle, is_open=False, url=None, roll_up=lambda _: False, purge=lambda *_: False)
         AccountingBackend.__init__(self, store)
         cluster = SimpleNamespace(accounting=SimpleNamespace(tracked=()))
         self._env, self._synced = SimpleNamespace(published=SimpleNamespace(cluster=cluster)), threading.Event()

@@ -166,7 +166,7 @@ def test_with_deferbatch_the_script_waits_for_the_prologs_of_all_nodes(flags, wa
     world, job = start_two_node_job()
     complete_prolog(world, job, "n1")
     monkeypatch.setattr(node_rpcs.owner, "check_job_group", lambda *_: None)
-    monkeypatch.setattr(node_rpcs.output_folder, "should_wait_for_directory", lambda *_: True)  # The next check.
+    monkeypatch.setattr(node_rpcs.output_directory, "should_wait_for_directory", lambda *_: True)  # The next check.
     env = SimpleNamespace(clock=time, config=Config(prolog_flags=frozenset({flags.lower()})), node_uids={})
     node_rpcs.TaskRun(
         node_rpcs.AgentTask(TaskKind.LAUNCH, "n1", job), 0, world.cluster, env, (results := []).append

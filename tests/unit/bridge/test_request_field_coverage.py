@@ -22,7 +22,7 @@ from tests.support.scheduling.site import SchedulingSite
 
 PACKAGE_DIR = Path(unsupported.__file__).parents[1]
 READERS = {
-    wire.JobDescription: "jobs/fields jobs/asked jobs/submission jobs/allocations jobs/control jobs/owner",
+    wire.JobDescription: "jobs/fields jobs/job_desc jobs/submission jobs/allocations jobs/control jobs/owner",
     wire.StepCreateRequest: "jobs/steps nodes/step_launch",
     wire.NodeUpdate: "administration",
     wire.RebootRequest: "administration",
@@ -37,14 +37,14 @@ UNREAD_FIELDS = {
     },
     wire.StepCreateRequest: {
         "the credential says it": "user_id",
-        "read by the names in asks.TEXTS": "cpus_per_tres mem_per_tres tres_per_node tres_per_socket tres_per_step",
+        "read by the names in gres_request.TRES_FIELDS": "cpus_per_tres mem_per_tres tres_per_node tres_per_socket tres_per_step",
         "srun tells the nodes": "container_type cwd std_err std_in std_out tres_freq",
         "each part is asked for by itself": "step_het_comp_cnt",
     },
     wire.NodeUpdate: {"the credential says it": "reason_uid"},
 }
 FLAG_READERS = {
-    JobFlag: "jobs/submission jobs/control ../core/places/wanted",
+    JobFlag: "jobs/submission jobs/control ../core/select/request",
     StepFlag: "jobs/steps nodes/step_launch",
     PartitionFlag: "administration",
     ReservationFlag: "reservations",
@@ -100,7 +100,7 @@ def test_every_request_field_is_read_rejected_or_exempt(kind):
 
 @pytest.mark.parametrize("kind", FLAG_READERS, ids=lambda kind: kind.__name__)
 def test_every_request_flag_is_read_rejected_or_exempt(kind):
-    read = {*re.findall(r"\w+", read_sources(f"{FLAG_READERS[kind]} unbuilt"))}
+    read = {*re.findall(r"\w+", read_sources(f"{FLAG_READERS[kind]} unsupported"))}
     assert kind.__members__.keys() - read == exempt_names(UNREAD_FLAGS[kind])
 
 

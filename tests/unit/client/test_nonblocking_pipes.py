@@ -11,17 +11,17 @@ import pytest
 WRITERS = {
     "print": "print('x' * 9_999_999)",
     "bytes": "sys.stdout.buffer.write(b'x' * 10_000_000) and None",
-    "srun": "Voice('srun', 0).complain('x' * 9_999_986)",
-    "daemon": "StandardError().write('x' * 10_000_000)",
+    "srun": "CommandLog('srun', 0).error('x' * 9_999_986)",
+    "daemon": "StderrSink().write('x' * 10_000_000)",
 }
 
 
 def make_program(expression: str) -> str:
     """Return Python source that evaluates `expression` with a FLURM command's stream handling."""
-    imports = "import os, sys; from flurm.util.output_errors import to_the_end; "
-    imports += "from flurm.client.steps.diagnostics import Voice; " * ("Voice" in expression)
-    imports += "from flurm.cli.daemons.logs import StandardError; " * ("StandardError" in expression)
-    return f"{imports}sys.exit(to_the_end(lambda: {expression}))"
+    imports = "import os, sys; from flurm.util.output_errors import run_and_flush; "
+    imports += "from flurm.client.steps.diagnostics import CommandLog; " * ("CommandLog" in expression)
+    imports += "from flurm.cli.daemons.logs import StderrSink; " * ("StderrSink" in expression)
+    return f"{imports}sys.exit(run_and_flush(lambda: {expression}))"
 
 
 @pytest.mark.parametrize(("writer", "flag"), [*((each, "-E") for each in WRITERS), ("print", "-u"), ("bytes", "-u")])

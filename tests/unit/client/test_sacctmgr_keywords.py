@@ -13,7 +13,9 @@ from protocol.versions import NEWEST
 
 @pytest.fixture
 def accounting():
-    return Mock(cluster="tux", version=NEWEST, tres={1: "cpu"}, **{"items.return_value": [], "id_of.return_value": 1})
+    return Mock(
+        cluster="tux", version=NEWEST, tres={1: "cpu"}, **{"fetch_items.return_value": [], "resolve_id.return_value": 1}
+    )
 
 
 def parse_sacctmgr(line, accounting):
@@ -82,7 +84,7 @@ def test_rawusage_as_condition_is_rejected(accounting, line):
 )
 def test_modify_job_accepts_legacy_keys(accounting, key, field):
     jobs.modify(["7", "set", f"{key}=3"], accounting)
-    assert str(getattr(accounting.ask.call_args.args[1].rec, field)) == "3"
+    assert str(getattr(accounting.call.call_args.args[1].rec, field)) == "3"
 
 
 def test_bare_number_is_association_id(accounting):
@@ -126,7 +128,7 @@ def test_reservations_span_all_clusters_with_default_start_only_if_unfiltered(ac
 
 def test_flag_is_not_parsed_as_resource_name(accounting):
     resources.show(["withdeleted"], accounting, {})
-    cond = accounting.items.call_args.args[1]
+    cond = accounting.fetch_items.call_args.args[1]
     assert (cond.with_deleted, cond.name_list, cond.with_clusters) == (1, None, 0)
 
 

@@ -29,7 +29,7 @@ def test_getaddrs_prints_node_addresses(harness):
 def test_delete_accepts_abbreviated_nodename():
     controller = Mock()
     assert entities.delete(["node", "n1"], lambda: controller) == 0
-    assert controller.ask.call_args.args[1].node_names == "n1"
+    assert controller.request.call_args.args[1].node_names == "n1"
 
 
 @pytest.mark.parametrize("key", ["CPUCnt", "CPUCount"])

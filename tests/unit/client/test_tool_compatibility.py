@@ -57,7 +57,7 @@ def test_sacct_lists_arrays_last_among_jobs_submitted_in_same_second():
 def test_newer_sacct_columns_do_not_change_all_or_abbreviations():
     job = DbJob(jobid=7, eligible=10, start=70, req_cpus=2, restart_cnt=1, std_out="o.%j", licenses="solver:1")
     columns = table.select_columns("planned,PlannedCPURAW,restarts,stdout,licenses,st,p", COLUMNS, NEWER_COLUMNS)
-    line = SimpleNamespace(job=job, it=job, step=None)
+    line = SimpleNamespace(job=job, record=job, step=None)
     assert [str(column.value(line)) for column in columns[:5]] == ["00:01:00", "120", "1", "o.%j", "solver:1"]
     assert [column.title for column in columns[5:]] == ["Start", "Partition"]
     assert table.select_columns("all", COLUMNS, NEWER_COLUMNS) == COLUMNS

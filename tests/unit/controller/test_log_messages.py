@@ -8,9 +8,15 @@ import pytest
 from flurm.simulation.tree.invariants import BUG_EVENTS
 
 ROOT = Path(__file__).parents[3]
-SOURCES = ("actors/**/*.py", "flurm/*.py", "flurm/node/**/*.py", "flurm/storage/*.py")
+SOURCES = (
+    "actors/**/*.py",
+    *(
+        f"flurm/{package}/**/*.py"
+        for package in ("app", "controller", "dbd", "flurmd", "net", "node", "storage", "util")
+    ),
+)
 # `RateLimitedLog.warn` and `ReadinessGate._refuse_clients` log their first argument.
-LOG_METHODS = {"warning", "error", "exception", "tell", "_shut"}
+LOG_METHODS = {"warning", "error", "exception", "warn", "_refuse_clients"}
 
 
 @pytest.fixture(scope="module")

@@ -102,7 +102,8 @@ def test_a_second_switch_to_the_same_version_changes_nothing():
 def test_unsupported_version_is_rejected_with_advice():
     with pytest.raises(
         versions.UnsupportedVersionError,
-        match=f"at version {NEXT_VERSION}, but this release supports only versions 1 to {NEXT_VERSION - 1}: run the newer",
+        match=f"at version {NEXT_VERSION}, but this release supports only "
+        f"versions 1 to {NEXT_VERSION - 1}: run the newer",
     ):
         versions.switch_version(World().cluster, NEXT_VERSION)
     with pytest.raises(

@@ -1,6 +1,6 @@
 """An operation on one node does not scan all other nodes."""
 
-from flurm.accounting.events import nodes as chronicle
+from flurm.accounting.events.nodes import node_events
 from flurm.core import commands as c
 from flurm.core.change_set import apply_tracked
 from flurm.core.records.gres import Device
@@ -31,7 +31,7 @@ def test_registration_with_configured_gpus_emits_no_accounting_event():
             site.cluster, c.RegisterNode("g1", NodeFacts(cpus=1, real_memory_mib=1), reported_gres=devices, now_s=1)
         )
         assert change.outcome.cluster.shape_version > site.cluster.shape_version
-        return count_calls(lambda: events.extend(chronicle.node_events(change))), events
+        return count_calls(lambda: events.extend(node_events(change))), events
 
     (few, _), (many, events) = register_and_measure(2, 2), register_and_measure(2, 200)
     assert (events, many < few + 200) == ([], True)
@@ -40,7 +40,7 @@ def test_registration_with_configured_gpus_emits_no_accounting_event():
 def test_dynamic_node_join_emits_cluster_tres_event():
     node = Node("d1", 0, cpus=4)
     command = c.RegisterNode("d1", NodeFacts(cpus=4, real_memory_mib=1), dynamic_node=node, now_s=1)
-    (kind, event), *_ = chronicle.node_events(apply_tracked(ConfiguredSite("MaxNodeCount=3").cluster, command))
+    (kind, event), *_ = node_events(apply_tracked(ConfiguredSite("MaxNodeCount=3").cluster, command))
     assert (kind, event.cluster_nodes, event.tres_str.partition(",")[0]) == (Dbd.DBD_CLUSTER_TRES, "n[1-2],d1", "1=8")
 
 

@@ -68,7 +68,7 @@ def test_sharing_rules_hold_for_random_workloads(scenario):
     while running := [job_id for job_id in job_ids if job_id in world.cluster.active]:
         world.end(running[0])
         world.schedule()
-    assert not world.cluster.pending, "everybody has had his turn"
+    assert not world.cluster.pending, "every job must have started"
     for node in world.cluster.nodes.values():
         assert (node.used_cores, node.shared_cores, node.owner, node.used.cpus, node.used.memory_mib) == (
             0, 0, None, 0, 0,

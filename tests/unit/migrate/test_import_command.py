@@ -118,8 +118,9 @@ def test_a_missing_slurm_conf_is_named(conf, capsys, tmp_path):
 @pytest.fixture
 def slurmctld(monkeypatch):
     """Return a mock client for a slurmctld that has no jobs and no nodes."""
-    client = mock.Mock(where="ctl:6817")
-    client.all.return_value, client.unreported.return_value = SlurmSnapshot(NEWEST, 1, "site", "26.05", 0), 0
+    client = mock.Mock(import_.SlurmctldClient, endpoint="ctl:6817")
+    client.fetch_snapshot.return_value = SlurmSnapshot(NEWEST, 1, "site", "26.05", 0)
+    client.wait_for_dbd_queue.return_value = 0
     monkeypatch.setattr(import_, "SlurmctldClient", lambda *_: client)
     monkeypatch.setattr(import_, "set_safe_umask", lambda: None)
     return client
@@ -138,7 +139,7 @@ def test_failure_after_shutdown_advises_restarting_slurmctld(conf, slurmctld, ca
 
 
 def test_shutdown_is_refused_while_slurmdbd_records_are_queued(conf, slurmctld, capsys):
-    slurmctld.unreported.return_value = 16
+    slurmctld.wait_for_dbd_queue.return_value = 16
     assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
     assert "16 records that it has not sent to slurmdbd" in capsys.readouterr().err
     slurmctld.shut_down.assert_not_called()
@@ -153,7 +154,7 @@ def test_unsupported_slurm_conf_settings_are_reported(conf, slurmctld, capsys, f
 
 
 def test_shutdown_is_refused_if_select_type_would_break_nodes(conf, slurmctld, capsys):
-    slurmctld.all.return_value = replace(slurmctld.all.return_value, version=Version.V22_05)
+    slurmctld.fetch_snapshot.return_value = replace(slurmctld.fetch_snapshot.return_value, version=Version.V22_05)
     assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
     assert "add SelectType=select/linear" in capsys.readouterr().err
     slurmctld.shut_down.assert_not_called()

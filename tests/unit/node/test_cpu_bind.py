@@ -29,8 +29,18 @@ def test_tasks_are_bound_as_srun_requests(bind_type, bind_list, cpu_ids, tasks, 
     assert compute_cpu_binding(bind_type, bind_list, cpu_ids, tasks, cpus_per_task).cpu_ids == tuple(expected)
 
 
-@pytest.mark.parametrize(("bind_type", "bind_list"), [(Bind.MAP, "1"), (Bind.MASK, "0x2"), (Bind.MASK, "0"), (Bind.MAP, "x"),
-                                             (Bind.MAP, ""), (Bind.MAP, "-1"), (Bind.MASK, "f" * 99)])  # fmt: skip
+@pytest.mark.parametrize(
+    ("bind_type", "bind_list"),
+    [
+        (Bind.MAP, "1"),
+        (Bind.MASK, "0x2"),
+        (Bind.MASK, "0"),
+        (Bind.MAP, "x"),
+        (Bind.MAP, ""),
+        (Bind.MAP, "-1"),
+        (Bind.MASK, "f" * 99),
+    ],
+)
 def test_binding_outside_step_cpus_is_rejected(bind_type, bind_list):
     with pytest.raises(CpuBindError):
         compute_cpu_binding(bind_type, bind_list, [0], 1, 1)

@@ -166,6 +166,6 @@ def test_step_with_expensive_expressions_is_rejected(fields):
 
 
 def test_job_ids_of_one_request_have_bounded_bitmaps(monkeypatch):
-    monkeypatch.setattr("flurm.bridge.jobs.control._MAX_TARGET_BITS", 2500, raising=False)
+    monkeypatch.setattr("flurm.bridge.jobs.control._MAX_TARGET_BITS", 2500)
     request = wire.KillJobs(jobs_array=["1_1000", "2_1000", "3_1000"])
     assert SchedulingSite().send_rpc(M.REQUEST_KILL_JOBS, request) == Rejected(Refusal.INVALID_JOB_ID)

@@ -81,7 +81,7 @@ def test_job_shapes_are_computed_once_even_if_all_differ(monkeypatch):
     for minutes in range(10, 30):
         site.submit(minutes=minutes)
     site.wait()
-    monkeypatch.setattr(job_shapes, "build_shape", lambda *_: pytest.fail("anew"))
+    monkeypatch.setattr(job_shapes, "build_shape", lambda *_: pytest.fail("the shape was rebuilt"))
     site.wait(1)
 
 

@@ -9,5 +9,5 @@ from flurm.node.stepd.task_process import TaskProcess
 def test_script_missed_by_process_scan_is_still_killed():
     script = TaskProcess({})
     script.pid = 4711
-    stepd = SimpleNamespace(tasks=[script], _host=TaskProcess({}), ending=SimpleNamespace(all_pids=list))
+    stepd = SimpleNamespace(tasks=[script], _host=TaskProcess({}), terminator=SimpleNamespace(all_pids=list))
     assert SpankStepd._task_pids(stepd) == [4711]

@@ -378,7 +378,7 @@ class BrokenFormatStatus(Server):
 def test_crash_in_format_status(harness):
     pid = harness.system.spawn(BrokenFormatStatus, {"state": "secret"})
     formatted = debug.get_status(harness.system, pid).state
-    assert formatted.endswith("Shy.format_status failed: ValueError")
+    assert formatted.endswith("BrokenFormatStatus.format_status failed: ValueError")
     harness.system.crash(pid)
     harness.exit_reason(pid)
     assert "secret" not in str(harness.reports("terminate")[0]["state"])
