@@ -241,9 +241,8 @@ def _resolve_module_name(system: ControllerSystem, name: str) -> str:
     short = name.removeprefix("flurm_")
     if "." in short:
         return nesting.resolve_module_name(short)
-    actor = nesting.runtime_module_name(
-        "actors." + {"protocol": "net", "scheduler": "scheduler_engine"}.get(short, short)
-    )
+    short = {"protocol": "net", "scheduler": "scheduler_engine"}.get(short, short)
+    actor = nesting.runtime_module_name("actors." + short)
     return actor if _module_exists(actor) else nesting.resolve_module_name(name)
 
 

@@ -1,5 +1,7 @@
 """The resource usage of a step's tasks, as measured on the nodes."""
 
+import msgspec
+
 from flurm.core.records.record import Record
 
 Extreme = tuple[int, int, int]
@@ -13,10 +15,10 @@ class TresUsage(Record, frozen=True, array_like=True):
     """
 
     tres: int
-    direction: str
+    direction: str = msgspec.field(name="way")
     total: int
-    maximum: Extreme
-    minimum: Extreme
+    maximum: Extreme = msgspec.field(name="most")
+    minimum: Extreme = msgspec.field(name="least")
 
 
 class StepUsage(Record, frozen=True):

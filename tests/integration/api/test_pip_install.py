@@ -31,11 +31,17 @@ python -c 'import flurm; print(flurm.map(lambda word: word.upper(), ["hello"]))'
 DOCUMENTED_IMPORTS = """
 from protocol.codec import decode_body, encode_body
 from protocol.messages.job_info import JobIdRequest
-import flurm.controller.peers.wire as wire, supervisors.flurm_sup
+import actors.net.peers.wire as wire, supervisors.flurm_sup
 import flurm.protocol.messages, flurm.controller.peers.wire, flurm.actors.tracer, flurm.otp.specs
 assert JobIdRequest is flurm.protocol.messages.JobIdRequest and wire is flurm.controller.peers.wire
 assert flurm.otp.specs.resolve_start("actors.tracer:Tracer") is flurm.actors.tracer.Tracer
 assert wire.__spec__.name == "flurm.controller.peers.wire" and supervisors.flurm_sup.SPEC
+import actors.flurmd.steps as steps, flurm.actors.flurmd.steps, flurm.actors.net.peers.wire
+assert steps is flurm.actors.flurmd.steps and steps.__spec__.name == "flurm.actors.flurmd.steps"
+assert wire is flurm.actors.net.peers.wire
+from actors.net.peers import PeerGone
+from protocol.auth import Authenticator, Authority
+assert Authority is Authenticator and PeerGone is flurm.controller.peers.PeerUnreachableError
 """
 
 
@@ -224,7 +230,7 @@ def test_installed_controller_upgrades_to_checkout_and_rolls_back(installed, tmp
         flurm upgrade --rollback > /dev/null
         flurm eval 'scheduler.debug_job(77)'; flurm run echo back
         flurm reload actors.tracer
-        flurm eval 'log.set_module_level("flurm.controller", "debug")'
+        flurm eval 'log.set_module_level("actors.net", "debug")'
     """
     output = installed.run_script(script, tmp_path / "work")
     expected = ["No job has the number 77", "upgraded", "There is no job 77", "back", "tracer has not changed"]

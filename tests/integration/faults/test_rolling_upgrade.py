@@ -26,10 +26,11 @@ OLDEST, CURRENT = supported_range()
 NEXT = CURRENT + 1
 NEW_MACHINE = {
     "flurm/core/versions.py": (
-        (f"{CURRENT}: Version()}}", f"{CURRENT}: Version(), {NEXT}: Version(migrate=_note)}}"),
+        (f"{CURRENT}: MachineVersion()}}", f"{CURRENT}: MachineVersion(), {NEXT}: MachineVersion(migrate=_note)}}"),
         (
-            "class Version(",
-            'def _note(cluster: Cluster) -> Cluster:\n    return cluster.with_(fingerprint="next")\n\n\nclass Version(',
+            "class MachineVersion(",
+            'def _note(cluster: Cluster) -> Cluster:\n    return cluster.with_(fingerprint="next")\n\n\n'
+            "class MachineVersion(",
         ),
     )
 }

@@ -14,7 +14,13 @@ from flurm.config import load
 from flurm.otp.release import PACKAGES, build_release
 from protocol.constants import JobState
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
-from tests.support.upgrade.releases import CURRENT_SOURCE, SECOND_RELEASE, pythonpath_prefix, unpack_release
+from tests.support.upgrade.releases import (
+    CURRENT_SOURCE,
+    LAST_WITH_OLD_NAMES,
+    SECOND_RELEASE,
+    pythonpath_prefix,
+    unpack_release,
+)
 
 LOADED_ENUM_MODULES = "sorted({each.__module__ for each in __import__('enum').Enum.__subclasses__()})"
 
@@ -43,8 +49,8 @@ def assert_job_completes(cluster: Daemons) -> None:
 
 
 def test_release_with_a_renamed_module_is_refused(cluster, tmp_path):
-    # A second copy of an enum is what breaks the controller, so rename any loaded actor module that defines one.
-    module = next(name for name in cluster.evaluate(LOADED_ENUM_MODULES) if name.startswith("actors."))
+    # A second copy of an enum is what breaks the controller, so rename any loaded module of it that defines one.
+    module = next(name for name in cluster.evaluate(LOADED_ENUM_MODULES) if name.startswith("flurm.controller."))
     nesting.copy(CURRENT_SOURCE, tmp_path, nested=False)
     rename_module(tmp_path, module)
     build_release(tmp_path, "flurm", "9.0", PACKAGES)
@@ -61,17 +67,20 @@ def test_rejected_upgrade_is_not_treated_as_a_timeout(cluster, tmp_path):
     assert not isinstance(failure.value, OutcomeUnknownError)
 
 
-def test_second_release_refuses_to_load_the_current_code(tmp_path_factory):
+@pytest.mark.parametrize(
+    ("commit", "reason"), [(SECOND_RELEASE, "is a record, message or enum"), (LAST_WITH_OLD_NAMES, "the loaded module")]
+)
+def test_earlier_release_refuses_to_load_the_current_code(tmp_path_factory, commit, reason):
     """Release 95a7e4d2 does not detect moved modules, so every later release must fail one of the checks that it has.
 
     A changed record in a module that keeps its name is enough.
     """
-    old, new = unpack_release(tmp_path_factory.mktemp("old"), SECOND_RELEASE), tmp_path_factory.mktemp("new")
+    old, new = unpack_release(tmp_path_factory.mktemp("old"), commit), tmp_path_factory.mktemp("new")
     nesting.copy(CURRENT_SOURCE, new, nested=False)
     build_release(new, "flurm", "9.0", PACKAGES)
     with Daemons(command_prefix=pythonpath_prefix(old)) as cluster:
         assert cluster.evaluate("__import__('flurm').__file__").startswith(str(old))
         result = cluster.run("upgrade", str(new))
         assert result.returncode == 1
-        assert "is a record, message or enum" in result.stderr
+        assert reason in result.stderr
         assert_job_completes(cluster)

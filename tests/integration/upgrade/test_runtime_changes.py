@@ -46,10 +46,16 @@ partitions = [{ name = "debug", nodes = "n1" }]
 """
 WRITE_SNAPSHOTS = """
 import json, sys
-from flurm.bridge import configure
 from flurm.config import ConfigError, load
-from flurm.core import commands as c, machine, snapshot
+from flurm.core import commands as c, snapshot
 from flurm.core.apply import apply
+
+try:
+    from flurm.bridge.configure import build_configure_command
+    from flurm.core.versions import VERSIONS, switch_version
+except ImportError:  # The earlier releases use other names.
+    from flurm.bridge.configure import command as build_configure_command
+    from flurm.core.machine import VERSIONS, switch as switch_version
 
 found = {}
 for path in sys.argv[1:]:
@@ -57,8 +63,8 @@ for path in sys.argv[1:]:
         config = load(path) if path.endswith(".toml") else load(None, overrides={"slurm_conf": path})
     except ConfigError:
         continue
-    cluster = machine.switch(snapshot.Cluster(), max(machine.VERSIONS))
-    cluster = apply(cluster, configure.command(config, now_s=1, keep_changes=True)).cluster
+    cluster = switch_version(snapshot.Cluster(), max(VERSIONS))
+    cluster = apply(cluster, build_configure_command(config, now_s=1, keep_changes=True)).cluster
     for name in cluster.partitions:
         cluster = apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name=name, changes={"max_time_min": 77})).cluster
     try:

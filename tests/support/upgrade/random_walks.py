@@ -138,7 +138,7 @@ class RandomWalk:
         planned = plan(self.cluster, queue_order(self.cluster, self.now_s), self.now_s)
         if self.rng.random() < 0.2:
             self.choose([self.update, self.hold, self.kill, self.node_event])()  # makes the plan stale
-        self.execute(c.ApplyPlan, starts=planned.starts, pending_updates=planned.outlooks)
+        self.execute(c.ApplyPlan, starts=planned.starts, outlooks=planned.outlooks)
         for job in self.jobs():
             if job.launch == "wanted" and self.rng.random() < 0.9:
                 self.execute(
@@ -242,9 +242,9 @@ class RandomWalk:
             (c.ExpireJobs, {"ids": due.timed_out}, due.timed_out),
             (c.ExpireJobs, {"ids": due.past_deadline, "state": JobState.DEADLINE}, due.past_deadline),
             (c.PurgeJobs, {"ids": due.purgeable}, due.purgeable),
-            (c.WakeJobs, {}, due.wake),
+            (c.Wake, {}, due.wake),
             (c.RunTriggers, {}, due.triggers),
-            (c.RebootTick, {}, due.reboots),
+            (c.LookAtReboots, {}, due.reboots),
         ]:
             if is_due:
                 self.execute(kind, **fields)

@@ -2,6 +2,8 @@
 
 Copy this file into a checkout of that release and run it as a module, with the archive (such as `13b9d49.tar.xz`) as
 its argument. The controller is killed, so log entries follow the last snapshot and one job is still running.
+
+It uses the checkout's own test helpers. For 0b2c18ba and earlier, copy `tests/upgrade/record.py` of 0b2c18ba instead.
 """
 
 import os

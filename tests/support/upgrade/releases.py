@@ -18,6 +18,8 @@ from tests.support.faults.daemons import Daemons, is_running
 
 FIRST_RELEASE = "13b9d49"
 SECOND_RELEASE = "95a7e4d2"
+LAST_WITH_OLD_NAMES = "0b2c18ba"
+"""The last commit that has the module and symbol names which `flurm.aliases` preserves."""
 CURRENT_SOURCE = Path(__file__).parents[3]
 PACKAGES = ("flurm", "protocol", "actors", "supervisors")
 # Each log event in its current wording, then in that of earlier releases.

@@ -51,7 +51,9 @@ def controller(monkeypatch):
     monkeypatch.setattr(job_monitor, "_fetch_from_controller", lambda job_id, _: LIVE_JOBS.get(job_id, []))
     monkeypatch.setattr(purged_jobs, "_query_accounting", lambda job_id, _: PURGED_JOBS.get(job_id, []))
     monkeypatch.setattr(
-        job_output.OutputReader, "read_new", lambda _, job, stream, must: [b"%d\n" % job.job_id] * (stream == "stdout")
+        job_output.OutputReader,
+        "read_new",
+        lambda _, job, stream, must_exist: [b"%d\n" % job.job_id] * (stream == "stdout"),
     )
     monkeypatch.setattr(
         controller, "fetch", lambda _, __, job: wire.WillRunResponse(job_submit_user_msg=f"of {job.job_id}")

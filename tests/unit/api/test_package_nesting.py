@@ -18,8 +18,8 @@ SHORT_NAMES = "|".join(nesting.SIBLING_PACKAGES)
     ("in_tree", "installed"),
     [
         ("from protocol import messages as wire", "from flurm.protocol import messages as wire"),
-        ("    from flurm.controller.agent.node_rpcs import (", "    from flurm.controller.agent.node_rpcs import ("),
-        ("import flurm.controller.peers.wire as wire", "import flurm.controller.peers.wire as wire"),
+        ("    from actors.flurmd.steps import (", "    from flurm.actors.flurmd.steps import ("),
+        ("import actors.flurmd.steps as steps", "import flurm.actors.flurmd.steps as steps"),
         ('Child("a", "actors.tracer:Tracer")', 'Child("a", "flurm.actors.tracer:Tracer")'),
         ('f"supervisors.{ROOT}:SPEC"', 'f"flurm.supervisors.{ROOT}:SPEC"'),
         ("from protocols import x", None),
@@ -33,9 +33,7 @@ def test_only_imports_and_class_paths_are_rewritten(in_tree, installed):
 
 
 def test_all_sources_round_trip_without_leftover_short_names():
-    """To fix a failure, wrap the name in `flurm.nesting.runtime_module_name` on the same line, or use a `from`
-    import.
-    """
+    """To fix a failure, wrap the name in `nesting.runtime_module_name` on the same line, or use a `from` import."""
     leftovers = []
     for path in (file for package in nesting.packages(False) for file in (TREE / package).rglob("*.py")):
         nested = nesting.convert_source(source := path.read_text(), nested=True)

@@ -11,12 +11,22 @@ from flurm.core import versions
 from tests.support.upgrade.frozen import capture, corpus, directory_of, installation, schema
 
 SOURCES = (
-    "core", "sched", "scheduling", "bridge", "federation", "power", "buffers", "resources",
-    "unit/accounting/test_events.py", "unit/accounting/test_raw_usage_reset.py",
-    "unit/accounting/test_sacct_pending_jobs.py",
-    "integration/web/test_login.py",
+    "core", "sched", "scheduling", "bridge", "federation", "power", "burst_buffer", "resources",
+    "accounting/test_events.py", "accounting/test_raw_usage_reset.py", "accounting/test_sacct_pending_jobs.py",
+    "web/test_login.py",
 )  # fmt: skip
-"""The tests whose commands become the corpus."""
+"""The tests whose commands become the corpus, in any of the `SUITES`."""
+SUITES = ("unit", "integration", "compat", "simulation")
+
+
+def source_paths() -> list[Path]:
+    """Return the paths of `SOURCES`. Exit if one is missing, because the corpus would silently shrink."""
+    paths = []
+    for source in SOURCES:
+        if not (matches := [path for suite in SUITES if (path := Path("tests", suite, source)).exists()]):
+            sys.exit(f"no test suite has {source}; update SOURCES")
+        paths += matches
+    return paths
 
 
 def main() -> None:
@@ -30,7 +40,7 @@ def main() -> None:
         installation.record(recorded)
         pytest = [sys.executable, "-m", "pytest", "-q", "-p", capture.__name__, "-m", "not slurm"]
         environment = os.environ | {capture.OUTPUT_VARIABLE: str(captured), "CI": "true"}
-        subprocess.run([*pytest, *(f"tests/{source}" for source in SOURCES)], env=environment, check=True)
+        subprocess.run([*pytest, *source_paths()], env=environment, check=True)
         corpus.record(captured, recorded)
         shutil.copytree(recorded, target)
 
