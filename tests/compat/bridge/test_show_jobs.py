@@ -19,7 +19,7 @@ from protocol.constants import MEM_PER_CPU, NO_VAL
 from protocol.messages import JobInfo
 from protocol.versions import Version
 from tests.support.bridge import recorded, recorded_state
-from tests.support.bridge.show_jobs_helpers import CASES, UNTRACKED_FIELDS
+from tests.support.bridge.recorded_jobs import CASES, UNTRACKED_FIELDS
 from tests.support.core.world import World
 
 

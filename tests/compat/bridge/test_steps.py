@@ -26,7 +26,7 @@ from protocol.errno import Errno
 from protocol.versions import Version
 from tests.support.bridge.recorded import diff_fields
 from tests.support.bridge.request_helpers import dispatch_request
-from tests.support.bridge.steps_helpers import (
+from tests.support.bridge.step_requests import (
     KEY,
     NOW_S,
     decode_hex_frame,

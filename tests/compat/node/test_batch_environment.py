@@ -7,7 +7,7 @@ from flurm.node.launch import environment
 from flurm.node.launch.from_wire import launch_spec
 from flurm.node.launch.spec import LaunchSpec
 from protocol.versions import Version
-from tests.support.node.batch_environment_helpers import RECORDED_LAUNCHES, decode_launch
+from tests.support.node.recorded_launches import RECORDED_LAUNCHES, decode_launch
 
 WORKING_CLUSTER = "tb:ctl1:6817:9728:109"
 

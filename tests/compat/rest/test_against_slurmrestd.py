@@ -8,10 +8,10 @@ import re
 import pytest
 import yaml
 
-from tests.support.rest.against_slurmrestd_helpers import (
+from tests.support.rest.json_diff import diff_json
+from tests.support.rest.known_differences import (
     is_known_difference,
 )
-from tests.support.rest.json_diff import diff_json
 from tests.support.rest.slurmrestd_sandbox import VERSIONS
 from tests.thorough import thorough_only
 

@@ -7,9 +7,9 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.support.rest.against_slurmrestd_helpers import is_known_difference
 from tests.support.rest.http_client import HttpResponse, RestClient
 from tests.support.rest.json_diff import diff_json
+from tests.support.rest.known_differences import is_known_difference
 from tests.support.rest.server import OWNER
 from tests.support.rest.slurmrestd_sandbox import VERSIONS
 from tests.thorough import thorough_only

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import flurm
-from tests.support.slurm.builtin_munge_socket_helpers import (
+from tests.support.slurm.auth_sandboxes import (
     checked_stdout,
     sandbox_without_munge,
     wait_for_output,

@@ -11,7 +11,7 @@ import zlib
 
 import pytest
 
-from tests.support.slurm.clients_helpers import ClusterCache, assert_scenario_matches_golden, clusters
+from tests.support.slurm.scenario_checks import ClusterCache, assert_scenario_matches_golden, clusters
 from tests.support.slurm.scenarios import Scenario, load_scenarios
 from tests.thorough import THOROUGH, thorough_only
 

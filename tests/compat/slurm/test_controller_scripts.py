@@ -12,7 +12,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmDaemons, spawn_daemon, start_flurm
 from tests.support.slurm.real_slurmd import (
     kill_slurmd,
@@ -23,6 +22,7 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
+from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
-from tests.support.config.identity_provider_helpers import provider_token, public_jwks
+from tests.support.config.jwks import provider_token, public_jwks
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bridge.permissions_helpers import USER_RETURN_CODES
-from tests.support.slurm.clients_helpers import skip_reason
+from tests.support.bridge.recorded_permissions import USER_RETURN_CODES
 from tests.support.slurm.flurm_cluster import start_flurm
 from tests.support.slurm.permissions_scenario import (
     ADMIN_COMMANDS,
@@ -22,6 +21,7 @@ from tests.support.slurm.permissions_scenario import (
     wait_for_controller,
 )
 from tests.support.slurm.sandbox import MUNGE_KEY, USERS, Sandbox
+from tests.support.slurm.scenario_checks import skip_reason
 
 pytestmark = pytest.mark.slurm
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from protocol.constants import MessageType
-from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import start_flurm
 from tests.support.slurm.real_slurmd import (
     get_job_field,
@@ -23,6 +22,7 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import MUNGE_KEY, Sandbox
+from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

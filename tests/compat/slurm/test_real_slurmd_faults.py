@@ -10,7 +10,6 @@ from dataclasses import dataclass
 import pytest
 
 from tests.support.slurm import chroots
-from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import FlurmDaemons, spawn_daemon, start_flurm
 from tests.support.slurm.real_slurmd import (
     get_job_field,
@@ -22,6 +21,7 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
+from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

@@ -13,7 +13,7 @@ from flurm.config.auth import reload_keys
 from flurm.core.effects import Done
 from protocol.auth import CredentialError, TokenKey, make_user_token
 from tests.support.config.auth_helpers import load_config, write_key
-from tests.support.config.identity_provider_helpers import NOW_S, private_key, provider_token, public_jwks
+from tests.support.config.jwks import NOW_S, private_key, provider_token, public_jwks
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only

@@ -10,8 +10,8 @@ import pytest
 
 from flurm.cli import demo
 from flurm.cli.main import main
+from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import write_config
-from tests.support.controller.lifecycle_commands_helpers import flurm
 from tests.thorough import thorough_only
 
 FAILED, USAGE_ERROR = 1, 2

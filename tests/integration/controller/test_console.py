@@ -17,8 +17,8 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.console import calls
 from flurm.console.backups import Backups
 from flurm.controller.agent import node_rpcs
+from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import running_controller, write_config
-from tests.support.controller.lifecycle_commands_helpers import flurm
 from tests.support.core.world import World
 from tests.support.fd_polling import wait_readable
 from tests.support.power.site import CloudSite

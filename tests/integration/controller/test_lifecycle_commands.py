@@ -22,8 +22,8 @@ from flurm.cli.start import _child_environment
 from flurm.cli.start import command as start_command
 from flurm.config import Config, load
 from flurm.config.discovery import CONTROL_SOCKET
+from tests.support.controller.command_line import TIMEOUT_S, flurm
 from tests.support.controller.in_process import write_config
-from tests.support.controller.lifecycle_commands_helpers import TIMEOUT_S, flurm
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only

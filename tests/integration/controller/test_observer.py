@@ -9,9 +9,9 @@ import sys
 
 import pytest
 
+from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import write_config
-from tests.support.controller.lifecycle_commands_helpers import flurm
-from tests.support.controller.observer_helpers import Terminal
+from tests.support.controller.terminal import Terminal
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 

@@ -14,7 +14,7 @@ from flurm.app.application import Application
 from flurm.cli.common import control_request
 from flurm.controller.messages import SnapshotStats
 from flurm.web import app
-from tests.support.controller.private_data_helpers import FIRST_ID, OWNER, PRIVATE, controller
+from tests.support.controller.private_data import FIRST_ID, OWNER, PRIVATE, controller
 from tests.support.faults.daemons import ControlConnection
 
 __all__ = ["controller"]  # Fixtures.

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import write_config
-from tests.support.controller.lifecycle_commands_helpers import flurm
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 

@@ -12,7 +12,7 @@ from tests.support.deploy import images
 from tests.support.deploy.dashboards import DASHBOARDS
 from tests.support.deploy.docker_host import DockerHost, compose_config
 from tests.support.deploy.fake_docker import HOME
-from tests.support.deploy.kubernetes_helpers import OLDEST_KUBERNETES, SECRETS
+from tests.support.deploy.kubernetes import OLDEST_KUBERNETES, SECRETS
 from tests.support.waiting import wait_until
 
 

@@ -15,7 +15,7 @@ import pytest
 
 from tests.support import conda
 from tests.support.deploy import images
-from tests.support.deploy.kubernetes_helpers import OLDEST_KUBERNETES, SECRETS, pytestmark  # noqa: F401
+from tests.support.deploy.kubernetes import OLDEST_KUBERNETES, SECRETS, pytestmark  # noqa: F401
 from tests.support.slurm.sandbox import PATH, Sandbox
 from tests.support.waiting import wait_until
 

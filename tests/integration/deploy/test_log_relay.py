@@ -9,8 +9,8 @@ import pytest
 import structlog
 
 from flurm.cli.daemons import log_writer, logs
+from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import write_config
-from tests.support.controller.lifecycle_commands_helpers import flurm
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 

@@ -29,7 +29,7 @@ from flurm.web.viewer import Viewer
 from protocol.versions import NEWEST
 from tests.support.controller.controller_helpers import http_get
 from tests.support.controller.in_process import running_controller
-from tests.support.controller.private_data_helpers import PRIVATE, controller  # noqa: F401
+from tests.support.controller.private_data import PRIVATE, controller  # noqa: F401
 from tests.support.core.world import World
 from tests.support.deploy.dashboards import DASHBOARDS, dashboard_queries
 from tests.support.deploy.images import DEPLOY, PROJECT

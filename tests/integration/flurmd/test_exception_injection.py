@@ -14,7 +14,7 @@ from flurm.app.flurmd import HANDLERS
 from flurm.net import rpc
 from tests.support.exception_injection import InjectionPoint, MessageKind, inject_exceptions
 from tests.support.flurmd.fake_controller import TIMEOUT_S
-from tests.support.flurmd.supervision_helpers import InProcessCluster
+from tests.support.flurmd.in_process import InProcessCluster
 from tests.support.waiting import wait_until
 from tests.thorough import THOROUGH, thorough_only
 

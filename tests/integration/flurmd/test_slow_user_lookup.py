@@ -12,7 +12,7 @@ from flurm.node.launch.plan import resolve_user
 from flurm.node.launch.spec import LaunchSpec
 from protocol.constants import MessageType
 from tests.support.flurmd.fake_controller import kill_request
-from tests.support.flurmd.supervision_helpers import InProcessCluster
+from tests.support.flurmd.in_process import InProcessCluster
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 

@@ -16,7 +16,7 @@ from flurm.flurmd.controllers import retry_delay_s
 from flurm.node.launch.spec import StepKey
 from protocol.messages.nodes import PingResponse
 from tests.support.flurmd.fake_controller import TIMEOUT_S
-from tests.support.flurmd.supervision_helpers import InProcessCluster
+from tests.support.flurmd.in_process import InProcessCluster
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from flurm.config.load import load
 from flurm.config.machine import Machine
 from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node.inventory import detect_hardware
-from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.flurm_cluster import FlurmCluster
+from tests.support.slurm.scenario_checks import skip_reason
 from tests.thorough import thorough_only
 
 HOST = Machine(hostname="n1", tmp_disk_mib=5)

@@ -12,7 +12,7 @@ import pytest
 from flurm.cli.command_catalog import describe_command
 from flurm.cli.completion import cluster_names
 from flurm.cli.main import main
-from tests.support.controller.observer_helpers import Terminal
+from tests.support.controller.terminal import Terminal
 from tests.thorough import thorough_only
 
 SHELLS = {

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import flurm
-from tests.support.slurm.builtin_munge_socket_helpers import checked_stdout, sandbox_without_munge, wait_for_output
+from tests.support.slurm.auth_sandboxes import checked_stdout, sandbox_without_munge, wait_for_output
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import CommandResult, Sandbox
 from tests.thorough import thorough_only

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.faults.daemons import Daemons
 from tests.support.web.harness import WebClient
-from tests.support.web.jobs_helpers import CURRENT_USER, await_page_text, log_in_as, submit_form
+from tests.support.web.user_actions import CURRENT_USER, await_page_text, log_in_as, submit_form
 from tests.thorough import thorough_only
 
 

@@ -23,7 +23,7 @@ from protocol.messages import ForwardData, NodeInfoRequest
 from tests.support.controller.in_process import running_controller
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient, RpcRejectedError
 from tests.support.web.harness import WebClient, token_of
-from tests.support.web.jobs_helpers import CURRENT_USER, await_page_text, log_in_as, submit_form
+from tests.support.web.user_actions import CURRENT_USER, await_page_text, log_in_as, submit_form
 from tests.thorough import thorough_only
 
 

@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 import flurm
 from tests.support.slurm import chroots
-from tests.support.slurm.clients_helpers import skip_reason as why_no_slurm
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import start_real_slurmd
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, PATH, CommandResult, Sandbox
+from tests.support.slurm.scenario_checks import skip_reason as why_no_slurm
 from tests.support.slurm.slurm_conf import slurm_conf
 
 REPO = Path(__file__).parents[3]

@@ -6,8 +6,8 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
+from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import write_config
-from tests.support.controller.lifecycle_commands_helpers import flurm
 
 
 @contextlib.contextmanager

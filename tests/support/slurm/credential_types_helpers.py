@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 from tests.support.slurm import chroots
-from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.sandbox import Sandbox
+from tests.support.slurm.scenario_checks import skip_reason
 
 
 def sandbox_for(release: str) -> Sandbox:

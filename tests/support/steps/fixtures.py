@@ -1,6 +1,6 @@
 import pytest
 
-from tests.support.slurm.clients_helpers import skip_reason
+from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.steps.two_node_cluster import TwoNodeCluster
 
 

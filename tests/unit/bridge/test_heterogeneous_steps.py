@@ -20,7 +20,7 @@ from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, MessageType, StepFlag
 from protocol.versions import Version
 from tests.support.bridge.request_helpers import dispatch_request
-from tests.support.bridge.steps_helpers import make_step_context, make_step_request, make_two_node_job
+from tests.support.bridge.step_requests import make_step_context, make_step_request, make_two_node_job
 from tests.support.core.world import ALICE, BOB
 
 

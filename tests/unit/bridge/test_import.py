@@ -26,7 +26,7 @@ from protocol.constants import JobFlag as BitFlag
 from protocol.messages import AllocationComplete, NodeInfo, ReservationInfo
 from tests.support.bridge import import_builders, recorded
 from tests.support.bridge.import_builders import NOW_S, make_step_info, pending_job_info, run_import, running_job_info
-from tests.support.bridge.show_jobs_helpers import CASES, UNTRACKED_FIELDS
+from tests.support.bridge.recorded_jobs import CASES, UNTRACKED_FIELDS
 
 
 @pytest.mark.parametrize(("release", "version", "moment"), CASES)

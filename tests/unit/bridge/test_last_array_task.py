@@ -13,7 +13,7 @@ from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType
 from protocol.versions import Version
 from tests.support.bridge.request_helpers import dispatch_request
-from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.bridge.step_requests import make_step_context
 from tests.support.core.world import ALICE, ROOT, World
 
 ARRAY_ID = 1

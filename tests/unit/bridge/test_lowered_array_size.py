@@ -10,7 +10,7 @@ from flurm.core.jobs.targets import parse_target
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from tests.support.bridge.request_helpers import dispatch_request
-from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.bridge.step_requests import make_step_context
 from tests.support.core.world import ALICE, World
 
 

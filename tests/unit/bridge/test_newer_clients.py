@@ -19,7 +19,7 @@ from protocol.constants import MessageType as M
 from protocol.versions import NEWEST, Version
 from tests.support.bridge import request_helpers
 from tests.support.bridge.request_helpers import make_job_description
-from tests.support.bridge.steps_helpers import AUTHORITY
+from tests.support.bridge.step_requests import AUTHORITY
 from tests.support.core.world import ALICE, World
 from tests.support.resources.gpu_site import GpuSite
 from tests.support.scheduling.site import SchedulingSite

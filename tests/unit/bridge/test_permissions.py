@@ -15,7 +15,7 @@ from flurm.core.records.nodes import Node, Partition
 from protocol import messages as wire
 from protocol.codec import body_class
 from protocol.constants import MessageType
-from tests.support.bridge.permissions_helpers import USER_RETURN_CODES
+from tests.support.bridge.recorded_permissions import USER_RETURN_CODES
 from tests.support.bridge.request_helpers import dispatch_request
 
 ALICE, SLURM, ROOT = 1001, 64030, 0

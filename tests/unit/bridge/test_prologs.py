@@ -26,7 +26,7 @@ from protocol.constants import MessageType, ReadyBit
 from protocol.errno import Errno
 from protocol.job_reasons import JobReason
 from protocol.versions import Version
-from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.bridge.step_requests import make_step_context
 from tests.support.core.world import ROOT, World
 
 

@@ -13,7 +13,7 @@ from protocol.constants import MessageType
 from protocol.messages import StepComplete
 from protocol.versions import Version
 from tests.support.bridge.request_helpers import dispatch_request
-from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.bridge.step_requests import make_step_context
 from tests.support.core.world import ALICE, ROOT, World
 
 

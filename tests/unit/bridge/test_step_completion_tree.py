@@ -17,7 +17,7 @@ from protocol.flurm_extensions import encode_run_marker
 from protocol.messages import JobAccounting, StepComplete, StepId
 from protocol.versions import Version
 from tests.support.bridge.request_helpers import dispatch_request
-from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.bridge.step_requests import make_step_context
 from tests.support.core.running_job import RunningJob
 from tests.support.core.world import ROOT
 

@@ -14,7 +14,7 @@ from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.messages import AcctGatherEnergy, AcctGatherNodeResponse, PingResponse
 from protocol.versions import NEWEST
-from tests.support.bridge.steps_helpers import make_two_node_job
+from tests.support.bridge.step_requests import make_two_node_job
 
 SENSORS = AcctGatherNodeResponse("n1", [AcctGatherEnergy(current_watts=200, ave_watts=150)])
 ENERGY_RESPONSE = rpc.RpcResponse(None, MessageType.RESPONSE_ACCT_GATHER_UPDATE, SENSORS)

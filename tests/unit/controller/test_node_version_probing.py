@@ -19,7 +19,7 @@ from protocol.errno import Errno
 from protocol.errors import DecodeError
 from protocol.messages import ReturnCode
 from protocol.versions import NEWEST, Version
-from tests.support.bridge.steps_helpers import make_two_node_job
+from tests.support.bridge.step_requests import make_two_node_job
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from protocol.messages.credentials import CredentialBody, LaunchCredential
 from protocol.messages.launch import BatchLaunch
 from protocol.versions import Version
 from protocol.wire import Bits
-from tests.support.node.batch_environment_helpers import RECORDED_LAUNCHES, decode_launch
+from tests.support.node.recorded_launches import RECORDED_LAUNCHES, decode_launch
 
 FOUR_CORES = ((0, 4), (1, 5), (2, 6), (3, 7))
 

@@ -18,7 +18,7 @@ from flurm.sched.plan import plan
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import JobDescription, JobDescriptionList, KillStep, StepId
 from tests.support.bridge.request_helpers import dispatch_request
-from tests.support.bridge.steps_helpers import make_step_context
+from tests.support.bridge.step_requests import make_step_context
 from tests.support.scheduling.properties import arrivals, assert_node_usage, deterministic_settings
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec, run_hetjob, submit_hetjob
 

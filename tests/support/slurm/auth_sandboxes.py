@@ -7,8 +7,8 @@ import time
 import pytest
 
 from tests.support.slurm import chroots
-from tests.support.slurm.clients_helpers import skip_reason
 from tests.support.slurm.sandbox import CommandResult, Sandbox
+from tests.support.slurm.scenario_checks import skip_reason
 
 JOB_TIMEOUT_S = 20.0
 
