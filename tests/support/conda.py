@@ -1,6 +1,7 @@
 """Install programs that Debian does not package from conda-forge, using micromamba.
 
-An environment is created when a test first needs it, and is cached beside the root file systems of `tests.support.slurm.chroots`.
+An environment is created when a test first needs it, and is cached beside the root file systems of
+`tests.support.slurm.chroots`.
 """
 
 from __future__ import annotations

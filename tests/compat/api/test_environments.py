@@ -10,8 +10,8 @@ import flurm
 from tests.support.api import doc_examples
 from tests.support.slurm.cluster import ALL_RELEASES, RealCluster
 from tests.support.slurm.flurm_cluster import PROGRAMS
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CommandResult, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.steps.two_node_cluster import LOCAL_DIR, TwoNodeCluster
 from tests.thorough import thorough_only
 

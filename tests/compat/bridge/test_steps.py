@@ -343,8 +343,10 @@ def test_step_is_created_in_requested_array_task_including_0(version, task, expe
     assert steps._find_job(record, world.cluster, version).array.task_id == expected
 
 
-@pytest.mark.parametrize(("task", "expected"), [(0, 0), (1, 1), (NO_VAL, "ESLURM_JOB_PENDING"), (4, "ESLURM_JOB_PENDING"),
-                                             (9, "ESLURM_INVALID_JOB_ID")])  # fmt: skip
+@pytest.mark.parametrize(
+    ("task", "expected"),
+    [(0, 0), (1, 1), (NO_VAL, "ESLURM_JOB_PENDING"), (4, "ESLURM_JOB_PENDING"), (9, "ESLURM_INVALID_JOB_ID")],
+)
 def test_newest_srun_selects_array_task_through_step_id_field(task, expected):
     world = World()
     array = world.submit(array="0-4%2")

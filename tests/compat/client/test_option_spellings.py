@@ -17,8 +17,8 @@ from flurm.config import Config
 from tests.support.client.getopt_tables import read_option_spellings
 from tests.support.slurm import chroots
 from tests.support.slurm.cluster import ALL_RELEASES
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

@@ -8,7 +8,7 @@ from flurm.client import main
 from protocol.messages import BuildInfoResponse, NodeInfo, NodeInfoResponse
 from tests.support.client.getopt_tables import read_option_spellings
 from tests.support.slurm.cluster import ALL_RELEASES, RealCluster
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.thorough import thorough_only
 
 REJECTED_ARGS = {"sbatch": "-p none --wrap true", "srun": "-p none true", "salloc": "-p none true"}

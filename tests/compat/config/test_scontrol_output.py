@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.config import conf_summary, scontrol_output
 from tests.support.slurm.flurm_cluster import PROGRAMS
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.thorough import THOROUGH, thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.timeout(900 if THOROUGH else 120)]

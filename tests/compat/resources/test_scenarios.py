@@ -4,8 +4,7 @@ import pytest
 
 from tests.support.accounting.sandbox import Deployment
 from tests.support.resources.allocation_table import SCENARIO_DIR
-from tests.support.scheduling.scenario import REAL_SLURM
-from tests.support.scheduling.scenarios_helpers import assert_matches_golden
+from tests.support.scheduling.scenario import REAL_SLURM, assert_matches_golden
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm

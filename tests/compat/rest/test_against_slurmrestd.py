@@ -184,14 +184,14 @@ def body_fields(section, spec):
 
 
 KNOWN_SPEC_GAPS = {
-    r".* query (format|update_time)$|post .* query": "they mean nothing to slurmrestd either",
-    r".*/cluster/.* query|.* query (No)?UsersAreCoords": "FLURM has no such things to choose by, and warns",
-    r".* body \.(meta|errors|warnings)\b": "keys of answers",
+    r".* query (format|update_time)$|post .* query": "slurmrestd ignores them too",
+    r".*/cluster/.* query|.* query (No)?UsersAreCoords": "FLURM lacks these filters and returns a warning",
+    r".* body \.(meta|errors|warnings)\b": "used only in responses",
     r".* body .*\.(crontab|step_id)\.": "the first is refused, and the path names the job",
     r".* body .* the word (POWER_DOWN_(ASAP|FORCE)|REOCCURRING|FRONT_END)$": "they are refused",
     r"post /slurm/partitions/ .* the word (UNKNOWN|CR_NO_DIST_TOPO_BLOCK|MULTIPLE_SHARING_GRES_PJ)$": "the same",
-    r"post /slurmdb/config body \.instances": "it is passed over, as by slurmrestd",
-    r".*/jobs/state/ answer": "slurmrestd describes another answer than it gives",
+    r"post /slurmdb/config body \.instances": "ignored, as by slurmrestd",
+    r".*/jobs/state/ answer": "slurmrestd does not follow its own schema",
     r".* answer (.*\.tres\..*\.(task|node) |.*\.cores_per_socket |.*\.rollups\[\]|\.instances\[\])": "it writes more",
 }
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.accounting.sandbox import Deployment
 from tests.support.scheduling import scenario
-from tests.support.scheduling.scenarios_helpers import assert_matches_golden
+from tests.support.scheduling.scenario import assert_matches_golden
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import flurm
-from tests.support.slurm.credential_types_helpers import sandbox_for
+from tests.support.slurm.auth_sandboxes import sandbox_for
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import wait_for_file_text, wait_for_node_state
 from tests.support.slurm.sandbox import CLUSTER_DIR

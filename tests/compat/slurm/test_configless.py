@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.slurm.flurm_cluster import start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import submit, wait_for_file_text, wait_for_job_state, wait_for_node_state
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 
 pytestmark = pytest.mark.slurm

@@ -10,9 +10,9 @@ import pytest
 from flurm.bridge.replies import STANDBY
 from tests.support.slurm import chroots
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import wait_for_file_text, wait_for_job_state
 from tests.support.slurm.sandbox import MUNGE_KEY, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

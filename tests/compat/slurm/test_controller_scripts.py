@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmDaemons, spawn_daemon, start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import (
     kill_slurmd,
     start_real_slurmd,
@@ -22,7 +23,6 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

@@ -16,9 +16,9 @@ import pytest
 
 import flurm
 from tests.support.slurm.flurm_cluster import PROGRAMS
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import wait_for_file_text
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.thorough import THOROUGH, thorough_only
 
 ROUNDS = 50 if THOROUGH else 3

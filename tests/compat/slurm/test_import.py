@@ -15,8 +15,8 @@ import pytest
 
 from tests.support.slurm import chroots
 from tests.support.slurm.migration_site import CONF, MigrationSite
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CLUSTER_DIR, CommandResult, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.timeout(300), thorough_only]

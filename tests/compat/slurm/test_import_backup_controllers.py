@@ -12,8 +12,8 @@ import pytest
 from tests.support.slurm import migration_site
 from tests.support.slurm.hosts import add_bridge, add_host
 from tests.support.slurm.migration_site import SBIN, MigrationSite
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CLUSTER_DIR, CommandResult, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.thorough import thorough_only
 
 ADDRESSES = {"c1": "10.78.0.1", "c2": "10.78.0.2", "c3": "10.78.0.3"}

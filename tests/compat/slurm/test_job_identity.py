@@ -18,6 +18,7 @@ import pytest
 
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.permissions_scenario import wait_for_controller
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import (
     get_job_field,
     start_real_slurmd,
@@ -27,7 +28,6 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

@@ -9,8 +9,8 @@ import pytest
 from tests.support.slurm.flurm_cluster import start_flurm
 from tests.support.slurm.job_submit_scenario import CONF, LUA, RECORDED, SCRIPT, run_job_submit_scenario
 from tests.support.slurm.permissions_scenario import wait_for_controller
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 
 pytestmark = pytest.mark.slurm
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
-from tests.support.config.slurm_jwks_helpers import make_jwk, make_jwks
+from tests.support.config.jwks import make_jwk, make_jwks
 from tests.support.slurm.real_slurmd import start_real_slurmd, wait_for_node_state
 from tests.thorough import thorough_only
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.slurm.flurm_cluster import start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import (
     get_job_field,
     start_real_slurmd,
@@ -17,7 +18,6 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

@@ -4,9 +4,9 @@ import pytest
 
 from tests.support.slurm.cluster import ALL_RELEASES, SandboxCluster
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import start_real_slurmd
 from tests.support.slurm.sandbox import CLUSTER_DIR
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

@@ -20,8 +20,8 @@ from tests.support.slurm.permissions_scenario import (
     run_permissions_scenario,
     wait_for_controller,
 )
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import MUNGE_KEY, USERS, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 
 pytestmark = pytest.mark.slurm
 

@@ -13,6 +13,7 @@ import pytest
 
 from protocol.constants import MessageType
 from tests.support.slurm.flurm_cluster import start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import (
     get_job_field,
     start_real_slurmd,
@@ -22,7 +23,6 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import MUNGE_KEY, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

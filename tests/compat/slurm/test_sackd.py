@@ -12,9 +12,9 @@ import pytest
 
 from tests.support.slurm import chroots
 from tests.support.slurm.flurm_cluster import start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import wait_for_file_text
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

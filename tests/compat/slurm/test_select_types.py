@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import (
     start_real_slurmd,
     submit,
@@ -15,7 +16,6 @@ from tests.support.slurm.real_slurmd import (
     wait_for_node_state,
 )
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 

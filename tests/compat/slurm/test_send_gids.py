@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.slurm.credential_types_helpers import sandbox_for
+from tests.support.slurm.auth_sandboxes import sandbox_for
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import start_real_slurmd, wait_for_node_state
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox

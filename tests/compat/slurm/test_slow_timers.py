@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.slurm.cluster import RealCluster, SandboxCluster
 from tests.support.slurm.flurm_cluster import FlurmCluster
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.slurm.cluster import RELEASES
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.spank.spank_cluster import SpankCluster
 from tests.thorough import thorough_only
 

@@ -5,7 +5,10 @@ from dataclasses import replace
 import pytest
 
 from tests.support.slurm.cluster import ALL_RELEASES
-from tests.support.slurm.scenario_checks import assert_scenario_matches_golden, clusters  # noqa: F401 a fixture
+from tests.support.slurm.scenario_checks import (
+    assert_scenario_matches_golden,
+    clusters,  # noqa: F401 a fixture
+)
 from tests.support.slurm.scenarios import load_scenarios
 from tests.thorough import thorough_only
 

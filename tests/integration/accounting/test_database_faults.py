@@ -17,9 +17,16 @@ from flurm.dbd.backend import DbdBackend
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
-from tests.support.accounting.flurmdbd_helpers import PID, await_completed, kill_and_wait
 from tests.support.accounting.harness import AccountingHarness
-from tests.support.accounting.sandbox import POSTGRES, AccountingSandbox, Deployment, accounting_skip_reason
+from tests.support.accounting.sandbox import (
+    DBD_PID,
+    POSTGRES,
+    AccountingSandbox,
+    Deployment,
+    accounting_skip_reason,
+    await_completed,
+    kill_and_wait,
+)
 from tests.support.slurm.flurm_cluster import spawn_daemon
 from tests.thorough import thorough_only
 
@@ -192,13 +199,13 @@ def test_dbd_that_lost_its_database_receives_cluster_and_running_jobs(backend, r
         sacct_shows = '[ "$(sacct -nXDP -S now-1hour -o jobname,state | xargs)" = "{}" ]'.format
         sandbox.check_output("sbatch -J long --wrap 'sleep 600'")
         sandbox.wait_until(sacct_shows("long|RUNNING"))
-        kill_and_wait(sandbox, PID)
+        kill_and_wait(sandbox, DBD_PID)
         sandbox.check_output("srun --overlap --jobid $(squeue -ho %i) true; srun true")
         sandbox.check_output(f"{MARIADB} -e 'drop database slurm_acct_db; create database slurm_acct_db'", host=True)
         sandbox.start_dbd(backend)
         sandbox.wait_until(sacct_shows("long|RUNNING true|COMPLETED"))
         assert "cpu=" in sandbox.check_output("sacctmgr -nP list cluster format=tres")
-        kill_and_wait(sandbox, PID)
+        kill_and_wait(sandbox, DBD_PID)
         sandbox.start_dbd(backend)
         sandbox.check_output("srun true")
         sandbox.wait_until(sacct_shows("long|RUNNING true|COMPLETED true|COMPLETED"))

@@ -8,15 +8,17 @@ import time
 
 import pytest
 
-from tests.support.accounting.flurmdbd_helpers import PID, await_completed, kill_and_wait
 from tests.support.accounting.sandbox import (
     DBD_ENV,
+    DBD_PID,
     MARIADB_URL,
     POSTGRES,
     REPO,
     AccountingSandbox,
     Deployment,
     accounting_skip_reason,
+    await_completed,
+    kill_and_wait,
 )
 from tests.support.slurm.cluster import ALL_RELEASES
 from tests.support.slurm.flurm_cluster import spawn_daemon
@@ -39,13 +41,13 @@ with multiprocessing.Pool(4) as daemons:
 def test_flurmdbd_starts_reloads_and_stops_like_slurmdbd():
     with AccountingSandbox(Deployment("flurmdbd")) as sandbox:
         assert "killing old daemon" in sandbox.try_run(f"{EXPORT_CONF}; flurm slurmdbd -Rtestc -n 5 -v").stderr
-        assert sandbox.check_output(f"ps -o ni=,comm= {PID}; readlink /proc/{PID}/cwd").split() == [
+        assert sandbox.check_output(f"ps -o ni=,comm= {DBD_PID}; readlink /proc/{DBD_PID}/cwd").split() == [
             str(min(os.nice(0) + 5, 19)),
             "slurmdbd",
             "/mnt/cluster",
         ]
         sandbox.check_output(
-            f"echo PurgeJobAfter=3days >> /etc/slurm/slurmdbd.conf; rm /mnt/cluster/dbd.log; kill -HUP {PID}"
+            f"echo PurgeJobAfter=3days >> /etc/slurm/slurmdbd.conf; rm /mnt/cluster/dbd.log; kill -HUP {DBD_PID}"
         )
         sandbox.wait_until("sacctmgr show config | grep -q 'PurgeJobAfter *= 3 days' && [ -e /mnt/cluster/dbd.log ]")
         assert "DBD_GET_CONFIG" in sandbox.check_output("sacctmgr show stats")
@@ -66,7 +68,7 @@ def test_jobs_run_during_database_outage_and_are_recorded_once(backend, database
         assert "database cannot be used now" in sandbox.try_run("sacct").stderr
         if backend == "flurmdbd":
             sandbox.wait_until("sdiag | grep -q 'DBD Agent queue size: 0'")
-            kill_and_wait(sandbox, PID, "KILL")
+            kill_and_wait(sandbox, DBD_PID, "KILL")
             sandbox.check_output(f"{EXPORT_CONF}; flurmdbd")
         sandbox.start_database()
         await_completed(sandbox, 3)
@@ -111,7 +113,7 @@ def test_controller_queues_events_until_backup_dbd_starts():
         Deployment("flurmdbd", "sqlite", "flurm"), conf=("AccountingStorageBackupHost=127.0.0.2",)
     ) as sandbox:
         sandbox.check_output("srun true")
-        kill_and_wait(sandbox, PID, "KILL")
+        kill_and_wait(sandbox, DBD_PID, "KILL")
         sandbox.check_output("srun true")
         sandbox.wait_until("flurm status --config /mnt/cluster/flurm.toml | grep -q 'accounting daemon'")
         kill_and_wait(sandbox, "$(pgrep -f 'flurm [f]oreground')", "KILL")

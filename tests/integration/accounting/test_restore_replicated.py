@@ -7,7 +7,7 @@ import pytest
 
 from flurm.controller.ha.membership import Membership
 from tests.support.accounting.replicas import start_flurmdbd, unfinished_job_ids
-from tests.support.controller.new_member_helpers import flurm
+from tests.support.controller.command_line import invoke_flurm
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
@@ -23,12 +23,12 @@ class RestoredCluster:
     def __init__(self, cluster, port):
         self.cluster, self.port, path = cluster, port, cluster.controllers["c1"].config_path
         self.backed_up_job = self.submit("c1")
-        assert flurm(f"backup create {cluster.directory}/backup", path).exit_code == 0
+        assert invoke_flurm(f"backup create {cluster.directory}/backup", path).exit_code == 0
         self.lost_jobs = [self.submit("c1") for _ in range(30)]
         wait_until(lambda: len({cluster.applied_index(name) for name in cluster.controllers}) == 1)
         for controller in cluster.controllers.values():
             controller.stop()
-        assert flurm(f"backup restore --force {cluster.directory}/backup", path).exit_code == 0
+        assert invoke_flurm(f"backup restore --force {cluster.directory}/backup", path).exit_code == 0
         self.start()
 
     def start(self):

@@ -131,15 +131,29 @@ def test_hung_function_is_killed(tmp_path):
     ("function", "result", "fields"),
     [
         (BufferFunction.TEST_DATA_OUT, script_calls.ScriptResult(False, "busy"), {"is_busy": True}),
-        (BufferFunction.REAL_SIZE, script_calls.ScriptResult(False, "9" * 5000), {"size": script_calls.MAX_BUFFER_BYTES}),
+        (
+            BufferFunction.REAL_SIZE,
+            script_calls.ScriptResult(False, "9" * 5000),
+            {"size": script_calls.MAX_BUFFER_BYTES},
+        ),
         (BufferFunction.REAL_SIZE, script_calls.ScriptResult(False, "much"), {"size": 0}),
-        (BufferFunction.PATHS, script_calls.ScriptResult(False, None, "A=b=c\n\n=x\nword\nB=\0C=d"), {"variables": ("A=b=c", "B=")}),
-        (BufferFunction.POOLS, script_calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": 4, "granularity": 2, "free": 1}]}'),
-         {"pools": (BufferPool("a", 8, 2, 6),)}),
-        (BufferFunction.POOLS, script_calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": -1}]}'),
-         {"failure": "expected JSON with pools: Expected `int` >= 0 - at `$.pools[0].quantity`"}),
+        (
+            BufferFunction.PATHS,
+            script_calls.ScriptResult(False, None, "A=b=c\n\n=x\nword\nB=\0C=d"),
+            {"variables": ("A=b=c", "B=")},
+        ),
+        (
+            BufferFunction.POOLS,
+            script_calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": 4, "granularity": 2, "free": 1}]}'),
+            {"pools": (BufferPool("a", 8, 2, 6),)},
+        ),
+        (
+            BufferFunction.POOLS,
+            script_calls.ScriptResult(False, '{"pools": [{"id": "a", "quantity": -1}]}'),
+            {"failure": "expected JSON with pools: Expected `int` >= 0 - at `$.pools[0].quantity`"},
+        ),
     ],
-)  # fmt: skip
+)
 def test_function_result_is_converted_to_command(function, result, fields):
     command = script_calls.result_to_command(function, 1, result, 0)
     assert command == type(command)(1, now_s=0, **fields)

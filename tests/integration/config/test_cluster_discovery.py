@@ -225,7 +225,9 @@ NODE_ENV = f"{SALLOC_ENV} SLURMD_NODENAME=n1"
         pytest.param(SALLOC_ENV, "7", "own", id="started in that shell"),
         pytest.param("SLURM_JOB_ID=7", None, "own", id="a job named by hand"),
         pytest.param("SLURMD_NODENAME=n1", None, "own", id="a job that has unset SLURM_*"),
-        pytest.param(f"{NODE_ENV} SLURM_CLUSTER_NAME=own", None, "own", id="his own job, whose profile names the site"),
+        pytest.param(
+            f"{NODE_ENV} SLURM_CLUSTER_NAME=own", None, "own", id="job of a personal cluster with a site profile"
+        ),
     ],
 )
 def test_inside_site_job_personal_cluster_is_used_only_if_job_started_it(

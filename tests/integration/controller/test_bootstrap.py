@@ -13,7 +13,7 @@ from flurm.controller.ha import bootstrap
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft import membership
 from flurm.raft.effects import RejectReason
-from tests.support.controller.new_member_helpers import flurm
+from tests.support.controller.command_line import invoke_flurm
 from tests.support.controller.three_controllers import NAMES, ThreeControllers
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
@@ -75,22 +75,22 @@ def test_member_with_changed_address_is_shown_how_to_move(tmp_path, monkeypatch)
         path.write_text(path.read_text().replace("127.0.0.3", "127.0.0.9"))
         steps = ["cluster remove c3", f"cluster add c3 127.0.0.9:{three.raft_port}"]
         try:
-            output = flurm("start", path).output
+            output = invoke_flurm("start", path).output
             assert f"knows this controller at {old}" in output and all(step in output for step in steps)
             assert (
                 f"at {old}; to change its address, run `flurm cluster remove c3` first"
-                in flurm(steps[1], leader_config).output
+                in invoke_flurm(steps[1], leader_config).output
             )
-            assert [flurm(step, leader_config).exit_code for step in steps] == [0, 0]
-            wait_until(lambda: flurm("status", path).exit_code == 0)
+            assert [invoke_flurm(step, leader_config).exit_code for step in steps] == [0, 0]
+            wait_until(lambda: invoke_flurm("status", path).exit_code == 0)
         finally:
-            flurm("stop", path)
+            invoke_flurm("stop", path)
 
 
 @thorough_only
 def test_cluster_status_keeps_column_order_when_first_member_is_down(tmp_path):
     def heading():
-        return flurm("cluster status", three.controllers["c2"].config_path).output.splitlines()[1].split()
+        return invoke_flurm("cluster status", three.controllers["c2"].config_path).output.splitlines()[1].split()
 
     with ThreeControllers(tmp_path, **RELAXED_TIMINGS) as three:
         Membership(three.controllers["c2"].system).take_over()
@@ -139,12 +139,12 @@ def test_certificate_from_other_ca_is_not_reported_as_members_down(tmp_path, mon
         )
         (tls_dir / "ca.pem").write_text((tls_dir / "ca.pem").read_text() + cluster_ca * trusts_cluster_ca)
         try:
-            flurm("start", path)
-            wait_until(lambda: "for TLS certificates that it and" in flurm("status", path).output)
-            output = flurm("status", path).output
+            invoke_flurm("start", path)
+            wait_until(lambda: "for TLS certificates that it and" in invoke_flurm("status", path).output)
+            output = invoke_flurm("status", path).output
             assert "c1" in output and "start c1" not in output and "cluster add" not in output
         finally:
-            flurm("stop", path)
+            invoke_flurm("stop", path)
 
 
 def test_advice_names_both_down_member_and_untrusted_certificate():

@@ -135,10 +135,10 @@ def test_daemon_error_names_full_unusable_path(workdir):
 
 
 def test_demo_reports_conflicting_file(workdir):
-    Path(".demo").write_text("somebody's")
+    Path(".demo").write_text("user data")
     with pytest.raises(SystemExit, match=r"cannot recreate .*/\.demo \(.*Not a directory.*\); remove it"):
         demo.main([])
-    assert Path(".demo").read_text() == "somebody's"
+    assert Path(".demo").read_text() == "user data"
 
 
 @thorough_only

@@ -20,8 +20,7 @@ from flurm.storage.errors import StateDirLockedError
 from flurm.util.log_levels import LEVELS
 from protocol.constants import MessageType
 from protocol.versions import Version
-from tests.support.controller.controller_helpers import http_get
-from tests.support.controller.in_process import running_controller, write_config
+from tests.support.controller.in_process import http_get, running_controller, write_config
 from tests.support.faults import supervision_tree
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only

@@ -13,8 +13,8 @@ from flurm.cli import start
 from flurm.console import backups
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft.events import ChangeMembership
+from tests.support.controller.command_line import invoke_flurm
 from tests.support.controller.in_process import is_connection_refused
-from tests.support.controller.new_member_helpers import flurm
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
@@ -104,7 +104,7 @@ def test_returning_member_finds_leader_added_during_its_absence(cluster):
 def test_start_reports_that_controller_is_waiting_to_be_added(cluster):
     path = cluster.make_new_member("c4", "127.0.0.4").config_path
     add_command = f"flurm cluster add c4 {cluster.raft_address('c4')}"
-    started = flurm("start", path)
+    started = invoke_flurm("start", path)
     try:
         assert started.exit_code == 0, started.output
         assert (
@@ -112,23 +112,23 @@ def test_start_reports_that_controller_is_waiting_to_be_added(cluster):
             and "is waiting to be added" in started.output
             and add_command in started.output
         )
-        assert add_command in flurm("status", path).output
-        assert flurm(add_command.removeprefix("flurm "), cluster.controllers["c3"].config_path).exit_code == 0
-        wait_until(lambda: flurm("status", path).exit_code == 0)
-        assert "waiting" not in flurm("status", path).output
+        assert add_command in invoke_flurm("status", path).output
+        assert invoke_flurm(add_command.removeprefix("flurm "), cluster.controllers["c3"].config_path).exit_code == 0
+        wait_until(lambda: invoke_flurm("status", path).exit_code == 0)
+        assert "waiting" not in invoke_flurm("status", path).output
     finally:
-        flurm("stop", path)
+        invoke_flurm("stop", path)
 
 
 def test_start_of_first_controller_names_missing_members(tmp_path, monkeypatch):
     monkeypatch.setattr(start, "ELECTION_WAIT_S", 0.5)
     path = ThreeControllers(tmp_path).controllers["c1"].config_path
-    started = flurm("start", path)
+    started = invoke_flurm("start", path)
     try:
         assert started.exit_code == 0, started.output
         assert "is waiting for a majority of the controllers: start c2, c3, too" in started.output
     finally:
-        flurm("stop", path)
+        invoke_flurm("stop", path)
 
 
 def test_start_waits_for_slow_controller_and_reports_progress(tmp_path, monkeypatch, capsys):
@@ -176,10 +176,12 @@ def test_non_member_reports_unhealthy_and_rejects_backup(cluster, tmp_path):
     wait_until(lambda: refuses_clients(cluster, "c2"))
     for name in ("c2", "c4"):
         path = cluster.controllers[name].config_path
-        assert "(unhealthy)" in flurm("status", path).output
-        assert "other release" not in flurm("cluster status", path).output
-        assert f"{name} is not a member" in flurm(f"backup create {tmp_path}/b.tar.gz", path).output
-    assert "but not a cluster member: c2." in flurm("cluster status", cluster.controllers["c1"].config_path).output
+        assert "(unhealthy)" in invoke_flurm("status", path).output
+        assert "other release" not in invoke_flurm("cluster status", path).output
+        assert f"{name} is not a member" in invoke_flurm(f"backup create {tmp_path}/b.tar.gz", path).output
+    assert (
+        "but not a cluster member: c2." in invoke_flurm("cluster status", cluster.controllers["c1"].config_path).output
+    )
 
 
 @thorough_only
@@ -193,19 +195,19 @@ def test_lone_survivor_rejects_backup_that_would_miss_logged_jobs(cluster, tmp_p
         controller.stop()
     cluster.start_again("c1")
     args, path = f"backup create {tmp_path}/b.tar.gz", cluster.controllers["c1"].config_path
-    refused = flurm(args, path)
+    refused = invoke_flurm(args, path)
     assert refused.exit_code == 1 and "stop this one" in refused.output
     cluster.controllers["c1"].stop()
-    assert "contains  1 jobs" in flurm(args, path).output
+    assert "contains  1 jobs" in invoke_flurm(args, path).output
 
 
 @thorough_only
 def test_restore_warns_about_controllers_still_running(cluster, tmp_path):
     path = cluster.controllers["c1"].config_path
-    flurm(f"backup create {tmp_path}/b.tar.gz", path)
+    invoke_flurm(f"backup create {tmp_path}/b.tar.gz", path)
     for stopped, warning in (("c1", "still running: c2, c3."), ("c2", "still running: c3."), ("c3", "")):
         cluster.controllers[stopped].stop()
-        restored = flurm(f"backup restore --force {tmp_path}/b.tar.gz", path)
+        restored = invoke_flurm(f"backup restore --force {tmp_path}/b.tar.gz", path)
         assert (
             restored.exit_code == 0 and warning in restored.output and ("Warning" in restored.output) == bool(warning)
         )
@@ -214,12 +216,12 @@ def test_restore_warns_about_controllers_still_running(cluster, tmp_path):
 @thorough_only
 def test_status_reports_expiring_and_expired_certificate(cluster):
     authority, path = tls.read_authority(cluster.directory / "ca"), cluster.controllers["c2"].config_path
-    assert "certificate expires in 8 days" in flurm("status", path).output
+    assert "certificate expires in 8 days" in invoke_flurm("status", path).output
     expired = tls.issue(authority, "c2", now_s=time.time() - 2 * 86400, days=1)
     tls.write_bundle(
         cluster.directory / "c2/state/tls", tls.CertificateBundle.for_controller(authority, expired), force=True
     )
-    assert "certificate has expired" in flurm("status", path).output
+    assert "certificate has expired" in invoke_flurm("status", path).output
     cluster.controllers["c2"].stop()
     cluster.start_again("c2")
-    assert "waiting     for a new TLS certificate" in flurm("status", path).output
+    assert "waiting     for a new TLS certificate" in invoke_flurm("status", path).output

@@ -2,10 +2,11 @@
 
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.core.records.enums import JobState
-from tests.support.controller.in_process import running_controller
-from tests.support.deploy.otlp_tracing_helpers import TIMEOUT_S, client_of
+from tests.support.controller.in_process import client_of, running_controller
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
+
+TIMEOUT_S = 100
 
 
 @thorough_only

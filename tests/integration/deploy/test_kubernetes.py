@@ -12,8 +12,10 @@ from tests.support.deploy import images
 from tests.support.deploy.dashboards import DASHBOARDS
 from tests.support.deploy.docker_host import DockerHost, compose_config
 from tests.support.deploy.fake_docker import HOME
-from tests.support.deploy.kubernetes import OLDEST_KUBERNETES, SECRETS
+from tests.support.deploy.kubernetes import KUBERNETES_MARKS, OLDEST_KUBERNETES, SECRETS
 from tests.support.waiting import wait_until
+
+pytestmark = KUBERNETES_MARKS
 
 
 @functools.cache

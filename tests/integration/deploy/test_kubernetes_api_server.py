@@ -15,9 +15,11 @@ import pytest
 
 from tests.support import conda
 from tests.support.deploy import images
-from tests.support.deploy.kubernetes import OLDEST_KUBERNETES, SECRETS, pytestmark  # noqa: F401
+from tests.support.deploy.kubernetes import KUBERNETES_MARKS, OLDEST_KUBERNETES, SECRETS
 from tests.support.slurm.sandbox import PATH, Sandbox
 from tests.support.waiting import wait_until
+
+pytestmark = KUBERNETES_MARKS
 
 TIMEOUT_S = 300
 SETUP_SCRIPT = """

@@ -27,8 +27,7 @@ from flurm.storage.writer import WriterStats
 from flurm.web import metrics
 from flurm.web.viewer import Viewer
 from protocol.versions import NEWEST
-from tests.support.controller.controller_helpers import http_get
-from tests.support.controller.in_process import running_controller
+from tests.support.controller.in_process import http_get, running_controller
 from tests.support.controller.private_data import PRIVATE, controller  # noqa: F401
 from tests.support.core.world import World
 from tests.support.deploy.dashboards import DASHBOARDS, dashboard_queries
@@ -98,7 +97,7 @@ def test_metrics_report_when_nodes_are_hidden(controller):  # noqa: F811
 def test_lagging_controller_flags_it_and_omits_job_and_node_metrics(controller, monkeypatch):  # noqa: F811
     cluster_metrics = {"flurm_jobs_pending", "flurm_jobs_running", "flurm_nodes_down", "flurm_usable_cpus"}
     monkeypatch.setattr(controller.system.env.published, "recent_until_s", 0)
-    assert (values := public_metrics(controller))["flurm_consensus_is_behind"] == 0, "the one in charge never is"
+    assert (values := public_metrics(controller))["flurm_consensus_is_behind"] == 0, "the leader is never behind"
     assert cluster_metrics <= values.keys()
     monkeypatch.setattr(controller.system.env.published, "is_active_leader", False)
     assert (values := public_metrics(controller))["flurm_consensus_is_behind"] == 1

@@ -21,10 +21,11 @@ from flurm.controller.tracing import export
 from flurm.controller.tracing.job_spans import JobStageTracker, job_trace_id
 from flurm.controller.tracing.spans import Span
 from flurm.core.change_set import apply_tracked
-from tests.support.controller.in_process import running_controller, write_config
+from tests.support.controller.in_process import client_of, running_controller, write_config
 from tests.support.core.world import World
-from tests.support.deploy.otlp_tracing_helpers import TIMEOUT_S, client_of
 from tests.support.waiting import wait_until
+
+TIMEOUT_S = 100
 
 
 class FakeCollector(ThreadingHTTPServer):

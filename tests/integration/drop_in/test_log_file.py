@@ -59,7 +59,7 @@ def test_rotated_log_is_written_until_reopened(tmp_path):
     assert log.path.read_text().endswith("the new one\n")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root works in a directory of somebody else")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to use another user's directory")
 @pytest.mark.parametrize("make_link", [os.symlink, os.link])
 def test_link_created_by_log_directory_owner_is_rejected(tmp_path, make_link):
     target, logs = tmp_path / "elsewhere", tmp_path / "logs"

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from flurm.storage import backup
-from tests.support.faults.daemons import Daemons
-from tests.support.faults.storage_helpers import last_segment, used_bytes
+from tests.support.faults.daemons import Daemons, last_segment, used_bytes
 from tests.thorough import thorough_only
 
 

@@ -16,8 +16,15 @@ import pytest
 
 from flurm.net import rpc
 from protocol.constants import JobState
-from tests.support.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient, RpcRejectedError, is_running
-from tests.support.faults.storage_helpers import last_segment, used_bytes
+from tests.support.faults.daemons import (
+    BASE_STATE_MASK,
+    Daemons,
+    RpcClient,
+    RpcRejectedError,
+    is_running,
+    last_segment,
+    used_bytes,
+)
 from tests.thorough import thorough_only
 
 TMPFS_SIZE = "4m"

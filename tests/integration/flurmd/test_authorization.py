@@ -20,8 +20,8 @@ from protocol.messages import NetworkCallerid
 from protocol.messages.common import StepId
 from protocol.messages.launch import PrologLaunch
 from protocol.versions import Version
+from tests.support.flurmd.cluster import USER, FlurmdCluster
 from tests.support.flurmd.fake_controller import BATCH_STEP, TIMEOUT_S, NodeClient, launch_request, make_step_id
-from tests.support.flurmd.fixtures import USER, FlurmdCluster
 
 JOB = 7
 OTHER_UID = 4711
@@ -129,10 +129,17 @@ def ping_in_old_version(cluster, uid):
 @pytest.mark.parametrize(
     ("access_rule", "uid", "owner", "expected"),
     [
-        (RpcAccess.CONTROLLER, 0, None, None), (RpcAccess.CONTROLLER, 5, 5, USER_ID_MISSING), (RpcAccess.ANYBODY, 5, None, None),
-        (RpcAccess.OWNER, 0, None, None), (RpcAccess.OWNER, 5, 5, None), (RpcAccess.OWNER, 5, 6, USER_ID_MISSING), (RpcAccess.OWNER, 5, None, NO_JOB),
-        (RpcAccess.CREDENTIAL_HOLDER, 5, 5, None), (RpcAccess.CREDENTIAL_HOLDER, 5, 6, USER_ID_MISSING), (RpcAccess.CREDENTIAL_HOLDER, 5, None, UNSIGNED),
+        (RpcAccess.CONTROLLER, 0, None, None),
+        (RpcAccess.CONTROLLER, 5, 5, USER_ID_MISSING),
+        (RpcAccess.ANYBODY, 5, None, None),
+        (RpcAccess.OWNER, 0, None, None),
+        (RpcAccess.OWNER, 5, 5, None),
+        (RpcAccess.OWNER, 5, 6, USER_ID_MISSING),
+        (RpcAccess.OWNER, 5, None, NO_JOB),
+        (RpcAccess.CREDENTIAL_HOLDER, 5, 5, None),
+        (RpcAccess.CREDENTIAL_HOLDER, 5, 6, USER_ID_MISSING),
+        (RpcAccess.CREDENTIAL_HOLDER, 5, None, UNSIGNED),
     ],
-)  # fmt: skip
+)
 def test_access_rules_match_observed_slurmd_behaviour(access_rule, uid, owner, expected):
     assert authorization_error(access_rule, uid, {0, 64030}, lambda: owner) == expected

@@ -12,8 +12,8 @@ from protocol.messages.job_control import JobNotify
 from protocol.messages.launch import SignalTasks, SuspendStep
 from protocol.messages.nodes import PingResponse
 from protocol.versions import Version
+from tests.support.flurmd.cluster import USER
 from tests.support.flurmd.fake_controller import BATCH_STEP, TIMEOUT_S, kill_request, launch_request, make_step_id
-from tests.support.flurmd.fixtures import USER
 from tests.thorough import thorough_only
 
 WAIT_FOR_USR1 = "trap 'echo got USR1; exit 7' USR1; echo ready > up; while :; do sleep 0.05; done"

@@ -20,9 +20,8 @@ from protocol.errno import Errno
 from protocol.messages import BatchComplete, ReturnCode, ReturnCodeText
 from tests.support.bridge.request_helpers import make_request_context
 from tests.support.core.world import World
-from tests.support.flurmd.fake_srun import FakeSrun, srun_step_id
+from tests.support.flurmd.fake_srun import FakeSrun, launch_tasks, srun_step_id
 from tests.support.flurmd.in_process import InProcessCluster
-from tests.support.flurmd.srun_launch_helpers import launch_tasks
 from tests.support.waiting import wait_until
 
 REGISTRATION = MessageType.MESSAGE_NODE_REGISTRATION_STATUS

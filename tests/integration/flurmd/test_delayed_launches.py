@@ -15,9 +15,9 @@ from protocol.errno import Errno
 from protocol.exchange import make_request
 from protocol.messages import Allocation, ReturnCode
 from protocol.messages.launch import PrologLaunch
+from tests.support.flurmd.cluster import USER
 from tests.support.flurmd.fake_controller import launch_request
 from tests.support.flurmd.fake_srun import FakeSrun, srun_step_id
-from tests.support.flurmd.fixtures import USER
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 

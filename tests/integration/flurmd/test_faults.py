@@ -16,8 +16,8 @@ from protocol.messages.config import ShutdownRequest
 from protocol.messages.nodes import SlurmdStatus
 from protocol.messages.replies import ReturnCode
 from protocol.versions import Version
+from tests.support.flurmd.cluster import FlurmdCluster
 from tests.support.flurmd.fake_controller import TIMEOUT_S, FakeController, NodeClient, kill_request
-from tests.support.flurmd.fixtures import FlurmdCluster
 from tests.thorough import thorough_only
 
 
@@ -250,7 +250,7 @@ def test_the_help_explains_what_a_stop_does_to_jobs(stopped_cluster):
 @thorough_only
 def test_harness_kills_daemon_that_does_not_start_in_time(stopped_cluster, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("tests.support.flurmd.fixtures.TIMEOUT_S", 0)
+        patch.setattr("tests.support.flurmd.cluster.TIMEOUT_S", 0)
         with pytest.raises(AssertionError):
             stopped_cluster.start()
     assert stopped_cluster.process.poll() is not None
@@ -261,7 +261,7 @@ def test_harness_kills_daemon_that_does_not_stop_in_time(monkeypatch):
     cluster = FlurmdCluster()
     cluster.start()
     cluster.process.send_signal(signal.SIGSTOP)
-    monkeypatch.setattr("tests.support.flurmd.fixtures.TIMEOUT_S", 0)
+    monkeypatch.setattr("tests.support.flurmd.cluster.TIMEOUT_S", 0)
     try:
         with pytest.raises(subprocess.TimeoutExpired):
             cluster.close()

@@ -18,7 +18,7 @@ from protocol.exchange import make_request
 from protocol.frame import Forward, Frame
 from protocol.messages.nodes import NodeAliasAddrs
 from protocol.wire import Address
-from tests.support.flurmd.fixtures import FlurmdCluster, free_port
+from tests.support.flurmd.cluster import FlurmdCluster, free_port
 from tests.thorough import thorough_only
 
 

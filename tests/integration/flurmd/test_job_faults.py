@@ -4,8 +4,8 @@ import os
 
 from flurm.node.run_program import run_site_program
 from protocol.constants import JobStateFlag, MessageType
+from tests.support.flurmd.cluster import USER
 from tests.support.flurmd.fake_controller import launch_request
-from tests.support.flurmd.fixtures import USER
 
 
 def test_prolog_runs_without_a_variable_that_is_too_long_for_execve():

@@ -5,8 +5,8 @@ import time
 
 from protocol.constants import MessageType
 from protocol.messages import SetDebugFlags, SetDebugLevel
+from tests.support.flurmd.cluster import FlurmdCluster
 from tests.support.flurmd.fake_controller import TIMEOUT_S
-from tests.support.flurmd.fixtures import FlurmdCluster
 from tests.thorough import thorough_only
 
 

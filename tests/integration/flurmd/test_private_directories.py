@@ -9,7 +9,7 @@ from flurm.flurmd import job_container
 from flurm.node import private_dirs
 from protocol.constants import MessageType
 from protocol.messages.replies import ReturnCode
-from tests.support.flurmd.fixtures import USER
+from tests.support.flurmd.cluster import USER
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 

@@ -21,9 +21,9 @@ from protocol.frame import Forward
 from protocol.messages.launch import PrologLaunch, SuspendStep
 from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCode
+from tests.support.flurmd.cluster import USER
 from tests.support.flurmd.fake_controller import FakeController, NodeClient, kill_request, launch_request
 from tests.support.flurmd.fake_srun import VERSION, FakeSrun, srun_step_id
-from tests.support.flurmd.fixtures import USER
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 

@@ -22,8 +22,8 @@ from protocol.messages.common import StepId, UserIdentity
 from protocol.messages.credentials import SbcastCredential
 from protocol.messages.launch import FileBcast
 from protocol.versions import Version
+from tests.support.flurmd.cluster import USER, FlurmdCluster
 from tests.support.flurmd.fake_controller import NodeClient
-from tests.support.flurmd.fixtures import USER, FlurmdCluster
 
 INVALID = Errno.ESLURMD_INVALID_JOB_CREDENTIAL
 LAST, FORCE = BroadcastFlag.LAST_BLOCK, BroadcastFlag.FORCE

@@ -25,9 +25,9 @@ from protocol.errno import Errno
 from protocol.exchange import make_request
 from protocol.frame import Forward, Frame, FrameReader, decode_frame
 from protocol.messages.steps import StepPids
+from tests.support.flurmd.cluster import USER as OWNER
+from tests.support.flurmd.cluster import FlurmdCluster, free_port
 from tests.support.flurmd.fake_controller import BATCH_STEP, kill_request, make_step_id
-from tests.support.flurmd.fixtures import USER as OWNER
-from tests.support.flurmd.fixtures import FlurmdCluster, free_port
 from tests.thorough import thorough_only
 
 pytestmark = thorough_only

@@ -18,10 +18,9 @@ from protocol.constants import CpuBindType, MessageType
 from protocol.errno import Errno
 from protocol.messages.launch import ForwardData, NodeTasks, SignalTasks
 from protocol.stdio import OutputReceived, PacketType
+from tests.support.flurmd.cluster import USER, FlurmdCluster
 from tests.support.flurmd.fake_controller import NodeClient
-from tests.support.flurmd.fake_srun import FakeSrun, srun_step_id
-from tests.support.flurmd.fixtures import USER, FlurmdCluster
-from tests.support.flurmd.srun_launch_helpers import launch_tasks
+from tests.support.flurmd.fake_srun import FakeSrun, launch_tasks, srun_step_id
 from tests.support.node.harness import wait_until
 from tests.thorough import thorough_only
 

@@ -10,7 +10,7 @@ from flurm.config.machine import Machine
 from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node.inventory import detect_hardware
 from tests.support.slurm.flurm_cluster import FlurmCluster
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.thorough import thorough_only
 
 HOST = Machine(hostname="n1", tmp_disk_mib=5)

@@ -26,8 +26,14 @@ from flurm.node.launch.spec import (
     WaitingStep,
 )
 from flurm.portable.machine import boot_id
-from tests.support.node.harness import TIMEOUT_S, LauncherHarness, batch_spec, make_node_directory, wait_until
-from tests.support.node.recovery_helpers import wait_for_exit
+from tests.support.node.harness import (
+    TIMEOUT_S,
+    LauncherHarness,
+    batch_spec,
+    make_node_directory,
+    wait_for_exit,
+    wait_until,
+)
 
 ROOT = Path(flurm.__file__).parent.parent
 

@@ -13,8 +13,7 @@ from flurm.node import spool
 from flurm.node.idle_stepds import IdleStepdPool
 from flurm.node.launch.spec import StepEnded, StepKey, StepStarted
 from flurm.node.stepd import main
-from tests.support.node.harness import batch_spec, wait_until
-from tests.support.node.recovery_helpers import wait_for_exit
+from tests.support.node.harness import batch_spec, wait_for_exit, wait_until
 from tests.thorough import thorough_only
 
 DUMP_PROCESS_STATE = "ls /proc/self/fd; grep -E '^(Sig[BIC]|Umask)' /proc/self/status; ulimit -a; env | grep -c SECRET"

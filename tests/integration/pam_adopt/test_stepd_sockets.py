@@ -23,7 +23,7 @@ from protocol.step_socket import FAILED, StepSocketRequest, TaskInfo, format_soc
 from tests.support.node.harness import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory
 
 VERSION, OTHER_UID = 0x2600, 65534
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root calls as somebody else")
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to connect as another user")
 
 
 @pytest.fixture(scope="module")

@@ -128,7 +128,7 @@ def test_silent_connection_times_out_and_reconnects(network, monkeypatch):
     monkeypatch.setitem(wire.LIMITS, Lane.RAFT, short_limits)
     unresponsive, a = UnresponsivePeer(network, "b"), network.add_member("a")
     network.start_members(a, extra_addresses={"b": unresponsive.address})
-    wait_until(lambda: unresponsive.accepted_channels.count(Lane.RAFT) >= 2, "the lane was made anew")
+    wait_until(lambda: unresponsive.accepted_channels.count(Lane.RAFT) >= 2, "the Raft channel reconnects")
     assert a.peers.status()["b"].heard_s_ago is None
 
 

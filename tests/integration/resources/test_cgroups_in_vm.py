@@ -21,7 +21,7 @@ the first job opens: card0 alias [0]
 the second: card1 card2 [0,1]
 a step with one of its cards: card1 [0]
 one of root's without a card: []
-who binds himself elsewhere stays on: 2-3
+a task that rebinds itself stays on: 2-3
 the first job's steps see: /dev/shm/mine /tmp/mine /tmp/sent
 another sees:
 its MiB of swap: 100

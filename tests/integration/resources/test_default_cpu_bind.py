@@ -13,7 +13,7 @@ from flurm.core.records.jobs import Job, JobSpec
 from protocol import messages as wire
 from protocol.constants import CpuBind
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmCluster
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.thorough import thorough_only
 
 SITE_CONF = """\

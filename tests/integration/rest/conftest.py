@@ -1,1 +1,1 @@
-from tests.support.rest.fixtures import server, site  # noqa: F401
+from tests.support.rest.fixtures import server  # noqa: F401

@@ -62,7 +62,7 @@ def test_a_job_is_submitted_changed_released_and_cancelled(server, version):
 
 def test_user_cannot_update_cancel_or_submit_for_another_user(server):
     job_id, client = server.submit(name="mine"), server.client(OTHER)
-    assert client.request("POST", f"{SLURM}/job/{job_id}", {"name": "his"}).status == 422
+    assert client.request("POST", f"{SLURM}/job/{job_id}", {"name": "renamed"}).status == 422
     (status,) = client.request("DELETE", f"{SLURM}/job/{job_id}").json["status"]
     assert status["error"]["code"] == Errno.ESLURM_ACCESS_DENIED
     assert client.request("DELETE", f"/slurm/v0.0.40/job/{job_id}").status == 422

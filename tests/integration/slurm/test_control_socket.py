@@ -11,8 +11,8 @@ import pytest
 
 import flurm
 from tests.support.slurm.flurm_cluster import PROGRAMS
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CommandResult, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.thorough import thorough_only
 
 FLURM = PROGRAMS / "flurm"

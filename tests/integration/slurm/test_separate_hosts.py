@@ -12,7 +12,7 @@ import pytest
 
 import flurm
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
-from tests.support.slurm.credential_types_helpers import sandbox_for
+from tests.support.slurm.auth_sandboxes import sandbox_for
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox
 from tests.thorough import thorough_only

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.slurm.flurm_cluster import PROGRAMS
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CLUSTER_DIR, PATH, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.spank.spank_cluster import CONF, PLUGSTACK_CONF, PROBE_LOG, SpankCluster, build_plugin
 from tests.thorough import thorough_only
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.steps.mpi_helpers import SUMS, build_mpi_program
+from tests.support.steps.two_node_cluster import MPI_SUMS, build_mpi_program
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
@@ -28,7 +28,7 @@ def test_het_step_runs_in_hetjob_in_plain_job_and_standalone(site):
     ):
         line = f"{job} flurm srun -Q {first} {{}} : {second} -n2 {{}}".format
         assert site.check_output(f"{line(f'-n1 {PRINT_RANK}', PRINT_RANK)} | sort") == ALL_RANKS
-        assert site.check_output(f"{line('--mpi=pmi2 -n2 ./sum', './sum')} | sort") == SUMS
+        assert site.check_output(f"{line('--mpi=pmi2 -n2 ./sum', './sum')} | sort") == MPI_SUMS
         assert site.check_output(f"echo in | {line('-n1 -l cat', 'cat')} | sort") == "0: in\n1: in\n2: in\n"
         assert site.try_run(line("-n1 -K sleep 600", "false")).exit == 143
         assert site.try_run(line("-n1 sh -c 'scancel $SLURM_JOB_ID.0; sleep 600'", "sleep 600")).exit == 137

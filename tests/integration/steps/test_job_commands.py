@@ -5,8 +5,8 @@ import shlex
 import pytest
 
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmCluster
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CommandResult
-from tests.support.slurm.scenario_checks import skip_reason
 from tests.support.steps.two_node_cluster import LOCAL_DIR
 from tests.thorough import thorough_only
 

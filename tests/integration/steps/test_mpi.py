@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.steps.mpi_helpers import SUMS, build_mpi_program
+from tests.support.steps.two_node_cluster import MPI_SUMS, build_mpi_program
 from tests.thorough import thorough_only
 
 pytestmark = [
@@ -22,19 +22,19 @@ def test_mpi_list_includes_pmi2_and_pmix(site, srun):
 
 def test_open_mpi_runs_with_pmix(site, srun):
     build_mpi_program(site, "openmpi")
-    assert site.check_output(f"{srun} --mpi=pmix -N2 -n4 ./sum | sort") == SUMS
+    assert site.check_output(f"{srun} --mpi=pmix -N2 -n4 ./sum | sort") == MPI_SUMS
 
 
 def test_mpich_runs_with_pmi2(site, srun):
     build_mpi_program(site, "mpich")
-    assert site.check_output(f"{srun} --mpi=pmi2 -N2 -n4 ./sum | sort") == SUMS
+    assert site.check_output(f"{srun} --mpi=pmi2 -N2 -n4 ./sum | sort") == MPI_SUMS
 
 
 @thorough_only
 @pytest.mark.parametrize("library", ["openmpi", "mpich"])
 def test_mpirun_starts_its_daemons_through_srun(site, library):
     build_mpi_program(site, library)
-    assert site.check_output(f"sbatch -Q -W -N2 -n4 -o out --wrap 'mpirun.{library} ./sum'; sort out") == SUMS
+    assert site.check_output(f"sbatch -Q -W -N2 -n4 -o out --wrap 'mpirun.{library} ./sum'; sort out") == MPI_SUMS
 
 
 @thorough_only
@@ -63,7 +63,7 @@ def test_pmix_server_runs_as_user_and_cleans_up(site):
 
 def test_mpich_spans_hetjob_components(site):
     build_mpi_program(site, "mpich")
-    assert site.check_output("srun -Q --mpi=pmi2 -w n1 -n2 ./sum : -w n2 -n2 ./sum | sort") == SUMS
+    assert site.check_output("srun -Q --mpi=pmi2 -w n1 -n2 ./sum : -w n2 -n2 ./sum | sort") == MPI_SUMS
 
 
 @thorough_only

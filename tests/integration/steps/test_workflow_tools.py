@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.steps.two_node_cluster import TwoNodeCluster
 from tests.thorough import thorough_only
 

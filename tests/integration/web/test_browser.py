@@ -14,8 +14,7 @@ from flurm.core.records.tables import put_job
 from protocol.constants import JobState
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
 from tests.support.web.browser import chromium, open_tab
-from tests.support.web.harness import make_busy_site, make_site, token_of
-from tests.support.web.pages_helpers import MARKUP
+from tests.support.web.harness import MARKUP, make_busy_site, make_site, token_of
 from tests.thorough import thorough_only
 
 

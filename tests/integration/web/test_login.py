@@ -28,7 +28,7 @@ from flurm.web.routes import FORMS
 from protocol.auth import TokenKey, make_user_token
 from protocol.auth.jwks import ProviderKeys
 from protocol.errno import Errno
-from tests.integration.config import test_identity_provider
+from tests.support.config.jwks import provider_token, public_jwks
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.waiting import wait_until
 from tests.support.web.harness import WebClient, make_site, token_of
@@ -138,9 +138,9 @@ def test_cluster_without_jwt_names_missing_setting(controller, client, login, mo
 
 def test_provider_token_logs_in_only_if_cookie_key_exists(controller, client, monkeypatch):
     authority, keys = controller.system.env.authority, ProviderKeys()
-    keys.load(test_identity_provider.public_jwks("a").encode())
+    keys.load(public_jwks("a").encode())
     monkeypatch.setattr(authority, "provider", keys)
-    token = test_identity_provider.provider_token(now_s=int(time.time()), sun="nobody")
+    token = provider_token(now_s=int(time.time()), sun="nobody")
     assert logged_in_user(WebClient(client.port, token)) == "nobody"
     monkeypatch.setattr(authority, "jwt_key", None)
     response = client.post("/login", {"token": token})

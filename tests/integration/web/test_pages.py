@@ -30,8 +30,7 @@ from protocol.versions import NEWEST
 from tests.support.burst_buffer.virtual_cluster import BurstBufferSite
 from tests.support.power.site import CloudSite
 from tests.support.waiting import wait_until
-from tests.support.web.harness import TIMEOUT_S, WebClient, make_busy_site, make_site, token_of, with_many_jobs
-from tests.support.web.pages_helpers import MARKUP
+from tests.support.web.harness import MARKUP, TIMEOUT_S, WebClient, make_busy_site, make_site, token_of, with_many_jobs
 
 NOBODY = pwd.getpwnam("nobody").pw_uid
 

@@ -1,3 +1,5 @@
+"""Fixtures for the accounting tests."""
+
 import shlex
 from contextlib import nullcontext
 from types import SimpleNamespace

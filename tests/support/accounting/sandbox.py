@@ -12,9 +12,9 @@ from typing import NamedTuple
 import flurm
 from tests.support.slurm import chroots
 from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import start_real_slurmd
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, PATH, CommandResult, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason as why_no_slurm
 from tests.support.slurm.slurm_conf import slurm_conf
 
 REPO = Path(__file__).parents[3]
@@ -46,6 +46,7 @@ _CONF_LINE = re.compile(r"(?:(\w+\.conf): )?(.*)")
 _CREATE_GPU_DEVICES = "mkdir /mnt/dev; for n in 0 1 2 3 4 5 6 7; do mknod -m 666 /mnt/dev/card$n c 60 $n; done"
 """Shell command that creates device nodes for gres.conf. Linux assigns no driver to this major number."""
 _AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
+DBD_PID = "$(cat /mnt/cluster/dbd.pid)"
 
 
 class Deployment(NamedTuple):
@@ -66,7 +67,7 @@ class Deployment(NamedTuple):
 def accounting_skip_reason(release: str) -> str | None:
     """Return why an accounting sandbox cannot run on this host, or None if it can."""
     has_servers = POSTGRES and shutil.which("mariadbd", path=PATH) and shutil.which("slurmdbd", path=PATH)
-    return why_no_slurm(release) or (None if has_servers else "`make slurm` installs slurmdbd, MariaDB and PostgreSQL")
+    return skip_reason(release) or (None if has_servers else "`make slurm` installs slurmdbd, MariaDB and PostgreSQL")
 
 
 class AccountingSandbox(Sandbox):
@@ -193,3 +194,12 @@ class AccountingSandbox(Sandbox):
     def logs(self) -> str:
         """Return the last lines of each daemon's log."""
         return self.run(f"tail -n 25 {CLUSTER_DIR}/*.out.log").stdout
+
+
+def kill_and_wait(sandbox, pid, signal_name="TERM"):
+    sandbox.check_output(f"p={pid}; kill -{signal_name} $p; while kill -0 $p; do sleep 0.05; done")
+
+
+def await_completed(sandbox, count):
+    """Wait until sacct lists exactly `count` jobs, all completed."""
+    sandbox.wait_until(f'[ "$(sacct -anXDP -S now-1hour -o state | uniq -c | xargs)" = "{count} COMPLETED" ]')

@@ -1,6 +1,7 @@
 """Record how a real slurmctld allocates resources to steps.
 
-Run `python -m tests.support.bridge.record_steps` as root, with the Slurm installations of `tests.support.slurm.chroots`.
+Run `python -m tests.support.bridge.record_steps` as root, with the Slurm installations of
+`tests.support.slurm.chroots`.
 
 `srun` runs in a job of two nodes with two CPUs each. It reaches the controller through a proxy, which records every
 REQUEST_JOB_STEP_CREATE and its response. `data/bridge/steps.json.gz` maps each release to [request, response] pairs of

@@ -1,4 +1,4 @@
-"""Helpers that `compat/bridge/test_show_jobs.py` shares with other test modules."""
+"""The recorded job listings to compare with, and the fields that may differ from slurmctld's."""
 
 from __future__ import annotations
 

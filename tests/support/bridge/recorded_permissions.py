@@ -1,4 +1,4 @@
-"""Helpers that `unit/bridge/test_permissions.py` shares with other test modules."""
+"""The return codes with which a real slurmctld rejects an unprivileged user's requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that `compat/bridge/test_steps.py` shares with other test modules."""
+"""Recorded step RPCs, the job that they refer to, and builders of step requests."""
 
 from __future__ import annotations
 

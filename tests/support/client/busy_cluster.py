@@ -1,7 +1,8 @@
 """A static cluster with many different job and node states, for client commands to query.
 
-It extends the recorded cluster in `tests.support.bridge.recorded_state` with more nodes and users. States that the recording does not
-reach are patched into the controller's responses, and all timestamps are shifted to end at the present.
+It extends the recorded cluster in `tests.support.bridge.recorded_state` with more nodes and users. States that the
+recording does not reach are patched into the controller's responses, and all timestamps are shifted to end at the
+present.
 """
 
 from __future__ import annotations

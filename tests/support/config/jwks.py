@@ -1,5 +1,6 @@
-"""Helpers that `integration/config/test_identity_provider.py` shares with other test modules."""
+"""Builders of JSON Web Key Sets, for identity providers and for slurm.jwks, and of provider tokens."""
 
+import base64
 import functools
 import json
 
@@ -28,3 +29,12 @@ def provider_token(signer="a", kid=None, algorithm="RS256", now_s=NOW_S, **claim
     """Return a token signed with the named private key. A claim set to None is omitted."""
     claims = {name: value for name, value in ({"iat": now_s, "exp": now_s + 600} | claims).items() if value is not None}
     return jwt.encode(claims, private_key(signer), algorithm, {"kid": kid or signer})
+
+
+def make_jwk(name, **extra):
+    """Return a JWK entry whose secret is derived from its key ID."""
+    return {"alg": "HS256", "kty": "oct", "kid": name, "k": base64.b64encode(name.encode() * 32).decode()} | extra
+
+
+def make_jwks(*entries):
+    return json.dumps({"keys": entries})

@@ -1,4 +1,4 @@
-"""Helpers that `integration/controller/test_lifecycle_commands.py` shares with other test modules."""
+"""Run the `flurm` command, as a subprocess or in the test process."""
 
 from __future__ import annotations
 
@@ -6,6 +6,10 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+
+from click.testing import CliRunner
+
+from flurm.cli.main import group
 
 TIMEOUT_S = 60
 
@@ -18,3 +22,7 @@ def flurm(*arguments: str, config: Path | None = None) -> subprocess.CompletedPr
         [sys.executable, "-m", "flurm.cli.main", *arguments],
         capture_output=True, text=True, timeout=TIMEOUT_S, env=environment, check=False,
     )  # fmt: skip
+
+
+def invoke_flurm(args, path):
+    return CliRunner().invoke(group, [*args.split(), "--config", str(path)])

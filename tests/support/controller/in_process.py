@@ -5,12 +5,17 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import urllib.error
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from flurm.app.application import Application
 from flurm.config import load
+from protocol.auth import Signer
+from protocol.versions import Version
+from tests.support.faults.daemons import RpcClient
 from tests.support.ports import free_ports
 
 
@@ -64,3 +69,17 @@ def is_connection_refused(address: tuple[str, int]) -> bool:
     except (ConnectionRefusedError, ConnectionResetError) as error:
         return isinstance(error, ConnectionRefusedError)
     return False
+
+
+def http_get(application: Application, path: str) -> tuple[int, str]:
+    url = f"http://127.0.0.1:{application.config.http_port}{path}"
+    try:
+        with urllib.request.urlopen(url, timeout=10) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+
+
+def client_of(application: Application) -> RpcClient:
+    signer = Signer(application.system.env.authority.signer.key, os.getuid(), os.getgid())
+    return RpcClient(("127.0.0.1", application.config.slurmctld_port), signer, Version.V24_11)

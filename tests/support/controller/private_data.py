@@ -1,4 +1,4 @@
-"""Helpers that `integration/controller/test_private_data.py` shares with other test modules."""
+"""A controller fixture with hidden and restricted partitions, for tests of PrivateData."""
 
 from __future__ import annotations
 

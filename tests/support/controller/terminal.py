@@ -1,4 +1,4 @@
-"""Helpers that `integration/controller/test_observer.py` shares with other test modules."""
+"""A tmux terminal for testing interactive programs."""
 
 from __future__ import annotations
 

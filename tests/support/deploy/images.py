@@ -1,8 +1,9 @@
 """Container images built without a container engine, by running Dockerfile steps on overlay layers.
 
-`debian:trixie-slim` is a root file system built by debootstrap. Layers are cached beside those of `tests.support.slurm.chroots`,
-keyed by a hash of their inputs, so only the first run takes minutes. `python -m tests.support.deploy.images` builds
-them in advance. Building needs root, debootstrap, and the Debian and Python package registries.
+`debian:trixie-slim` is a root file system built by debootstrap. Layers are cached beside those of
+`tests.support.slurm.chroots`, keyed by a hash of their inputs, so only the first run takes minutes. `python -m
+tests.support.deploy.images` builds them in advance. Building needs root, debootstrap, and the Debian and Python package
+registries.
 """
 
 from __future__ import annotations

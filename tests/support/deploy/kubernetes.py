@@ -1,4 +1,4 @@
-"""Helpers that `integration/deploy/test_kubernetes.py` shares with other test modules."""
+"""Marks and constants for the tests of the Kubernetes manifests."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from tests.support.deploy import images
 from tests.thorough import thorough_only
 
-pytestmark = [
+KUBERNETES_MARKS = [
     thorough_only,
     pytest.mark.skipif(images.skip_reason() is not None, reason=images.skip_reason() or ""),
     pytest.mark.timeout(1800),

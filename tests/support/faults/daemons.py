@@ -19,6 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -303,3 +304,14 @@ def is_running(pid: int) -> bool:
         return b") Z " not in Path(f"/proc/{pid}/stat").read_bytes()
     except OSError:
         return False
+
+
+def last_segment(cluster: Daemons) -> Path:
+    return max((cluster.state_dir / "raft").glob("log-*.seg"))
+
+
+def used_bytes(segment: Path) -> int:
+    """Return the offset at which a segment's entries end and its preallocated space begins."""
+    with segment.open("rb") as file:
+        chunks = takewhile(lambda chunk: chunk.count(0) < len(chunk), iter(lambda: file.read(1 << 16), b""))
+        return len(b"".join(chunks).rstrip(b"\0"))

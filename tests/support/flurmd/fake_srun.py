@@ -13,10 +13,11 @@ from protocol.messages.common import StepId, UserIdentity
 from protocol.messages.launch import LaunchTasks, NodeTasks
 from protocol.stdio import EndOfStream, IoInit, OutputReceived, PacketType, SrunStreams
 from protocol.versions import Version
-from tests.support.flurmd.fake_controller import TIMEOUT_S, FakeController
-from tests.support.flurmd.fixtures import USER
+from tests.support.flurmd.cluster import USER
+from tests.support.flurmd.fake_controller import TIMEOUT_S, FakeController, NodeClient
 
 VERSION = Version.V24_11
+LAUNCH = MessageType.REQUEST_LAUNCH_TASKS
 
 
 class FakeSrun:
@@ -110,3 +111,9 @@ class FakeSrun:
 def srun_step_id(job_id: int, step_id: int = 0) -> StepId:
     """Return the id of a job's srun step, by default step 0."""
     return StepId(job_id=job_id, step_id=step_id, step_het_comp=NO_VAL)
+
+
+def launch_tasks(cluster, record, uid=USER.pw_uid):
+    """Send a task launch request as `uid` and return the daemon's return code."""
+    node = NodeClient(cluster.node.address, Signer(cluster.signer.key, uid, uid))
+    return node.call(LAUNCH, record).body.return_code

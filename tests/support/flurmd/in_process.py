@@ -1,4 +1,4 @@
-"""Helpers that `integration/flurmd/test_supervision.py` shares with other test modules."""
+"""A flurmd that runs in the test process, so that tests can reach its actors."""
 
 import time
 
@@ -6,8 +6,8 @@ from flurm.app.flurmd import NodeDaemon
 from flurm.config import load
 from flurm.net import rpc
 from protocol.constants import MessageType
+from tests.support.flurmd.cluster import FlurmdCluster
 from tests.support.flurmd.fake_controller import TIMEOUT_S
-from tests.support.flurmd.fixtures import FlurmdCluster
 
 
 class InProcessCluster(FlurmdCluster):

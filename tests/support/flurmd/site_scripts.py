@@ -4,8 +4,8 @@ import os
 import signal
 
 from protocol.constants import MessageType
+from tests.support.flurmd.cluster import USER, FlurmdCluster
 from tests.support.flurmd.fake_controller import KillJob, kill_request, launch_request
-from tests.support.flurmd.fixtures import USER, FlurmdCluster
 from tests.support.node.harness import wait_until
 
 SLURM_CONF = """\

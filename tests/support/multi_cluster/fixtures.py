@@ -1,3 +1,5 @@
+"""Fixtures for the multi-cluster tests."""
+
 import pytest
 
 from tests.support.accounting.sandbox import accounting_skip_reason

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from flurm.node.event_loop import wait_readable
 from flurm.node.launch.spec import LaunchSpec, StepEnded, StepEvent
 from flurm.node.launcher import Launcher
 
@@ -108,3 +109,11 @@ class LauncherHarness:
             self.wait_for(StepEnded, key.job_id)
         self.launcher.stop()
         shutil.rmtree(self.directory)
+
+
+def wait_for_exit(pidfd: int) -> bool:
+    """Return whether the process exits before the timeout, and close `pidfd`."""
+    try:
+        return bool(wait_readable([pidfd], TIMEOUT_S))
+    finally:
+        os.close(pidfd)

@@ -1,4 +1,4 @@
-"""Helpers that `compat/node/test_batch_environment.py` shares with other test modules."""
+"""Batch launch requests recorded from Slurm 22.05."""
 
 import base64
 import json

@@ -1,8 +1,8 @@
 """Decode messages encoded by `protocol` with Slurm's own library.
 
 `SlurmLibrary(release)` runs `libslurm.c` in a subprocess with the library of 22.05 (from the host), or of 24.11 or
-26.05 (from the Debian root file systems of `tests.support.slurm.chroots`). No root privileges are needed. A crash or hang is
-reported as the result of the message that caused it, and the next message gets a new process.
+26.05 (from the Debian root file systems of `tests.support.slurm.chroots`). No root privileges are needed. A crash or
+hang is reported as the result of the message that caused it, and the next message gets a new process.
 """
 
 from __future__ import annotations

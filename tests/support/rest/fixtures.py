@@ -1,3 +1,5 @@
+"""Fixtures for the REST API tests."""
+
 import pytest
 
 from tests.support.accounting.sandbox import accounting_skip_reason

@@ -1,4 +1,4 @@
-"""Helpers that `compat/rest/test_against_slurmrestd.py` shares with other test modules."""
+"""The fields in which FLURM's REST responses may differ from slurmrestd's, each with its reason."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ VOLATILE_FIELDS = re.compile(
 )
 """Values that change between requests. Their keys and types are still compared."""
 KNOWN_DIFFERENCES = {
-    "meta.plugin.name": "FLURM says who it is",
+    "meta.plugin.name": "FLURM reports its own name",
     "meta.client": "the client of FLURM is the user, not a socket of slurmrestd",
-    "warnings": "they are in our words, and there are none about numbers that come as text",
+    "warnings": "FLURM words them differently and does not warn about numbers sent as strings",
     "partitions.defaults.job": "slurmrestd leaves it empty",
-    "statistics.bf_table_size_mean": "slurmrestd tells something else than the mean of bf_table_size_sum",
+    "statistics.bf_table_size_mean": "slurmrestd does not report the mean of bf_table_size_sum",
     "slurm_conf.CpuFreqGovernors": "slurmrestd leaves it empty",
-    "clusters.rpc_version": "it is that of whoever asks",
+    "clusters.rpc_version": "it is the client's protocol version",
 }
 KNOWN_DIFFERENCES_BY_REQUEST = {
-    ("jobs.job_id", "jobs/state/"): "a task is called by its array's id, as v0.0.40 does",
-    ("associations.id", "v0.0.4[12]"): "slurmrestd says 0",
+    ("jobs.job_id", "jobs/state/"): "a task is identified by its array's ID, as in v0.0.40",
+    ("associations.id", "v0.0.4[12]"): "slurmrestd reports 0",
     ("jobs.association", "v0.0.4[345]"): "slurmrestd leaves account and user empty",
     ("jobs.shared", "v0.0.45"): "slurmrestd leaves `none` out",
-    ("shares.shares.fairshare.level", "24.11"): "Infinity is no JSON: it is written as by 26.05",
+    ("shares.shares.fairshare.level", "24.11"): "Infinity is invalid JSON, so FLURM follows 26.05",
     ("meta.slurm", "24.11.*v0.0.42"): "both releases serve v0.0.42, and FLURM answers as the newer",
     ("nodes.tres_weighted", "24.11.*v0.0.42"): "the same",
     ("statistics.parts_packed", "24.11.*v0.0.42"): "the same",
-    ("nodes.partitions", "24.11.*node/n4"): "asked for one node, 24.11 tells the partitions of the first",
-    ("jobs.standard_", "26.05.*v0.0.42"): "26.05 leaves the usual file out, 24.11 tells it",
+    ("nodes.partitions", "24.11.*node/n4"): "asked for one node, 24.11 reports the partitions of the first",
+    ("jobs.standard_", "26.05.*v0.0.42"): "26.05 leaves the default file out, 24.11 reports it",
     ("jobs.time.", "slurmdb/.*/jobs($|.*true)"): "slurmrestd cuts times to now, also where a query has any switch",
     ("jobs.steps.time.", "slurmdb/.*/jobs($|.*true)"): "the same",
 }

@@ -1,7 +1,7 @@
 """Run scripted scenarios that compare scheduling decisions with those of real slurmctld.
 
-Scenarios use the format of `tests.support.accounting.scenarios` and may call the functions in `SHELL_FUNCTIONS`. In addition, `see
-COMMAND` records a command's output after the scheduler has settled.
+Scenarios use the format of `tests.support.accounting.scenarios` and may call the functions in `SHELL_FUNCTIONS`. In
+addition, `see COMMAND` records a command's output after the scheduler has settled.
 
 `python -m tests.support.scheduling.scenario RELEASE NAME...` records `golden/NAME.RELEASE` from real Slurm.
 """
@@ -12,7 +12,9 @@ import sys
 import time
 from pathlib import Path
 
-from tests.support.accounting.sandbox import AccountingSandbox, Deployment
+import pytest
+
+from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.support.accounting.scenarios import format_transcript, read_scenario_commands, read_scenario_conf
 from tests.support.slurm.slurm_conf import NODES
 
@@ -97,6 +99,14 @@ def run_scenario(
 def golden_path(name: str, release: str) -> Path:
     """Return the path of real Slurm's recorded output for a scenario."""
     return scenario_path(name).parents[1] / "golden" / f"{name}.{release}"
+
+
+def assert_matches_golden(name, release, daemons, **options):
+    if reason := accounting_skip_reason(release):
+        pytest.skip(reason)
+    expected = golden_path(name, release).read_text()
+    with cluster_for_scenario(name, daemons, release) as cluster:
+        assert run_scenario(name, cluster, expected, **options) == expected
 
 
 if __name__ == "__main__":

@@ -1,14 +1,15 @@
-"""Helpers that `compat/slurm/test_builtin_munge_socket.py` shares with other test modules."""
+"""Sandboxes with a slurm.key or without munged, and helpers that read command and job output."""
 
 from __future__ import annotations
 
+import shutil
 import time
 
 import pytest
 
 from tests.support.slurm import chroots
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CommandResult, Sandbox
-from tests.support.slurm.scenario_checks import skip_reason
 
 JOB_TIMEOUT_S = 20.0
 
@@ -29,3 +30,12 @@ def wait_for_output(sandbox: Sandbox, path: str) -> str:
     while not (text := sandbox.read(path)) and time.monotonic() < deadline:
         time.sleep(0.05)
     return text
+
+
+def sandbox_for(release: str) -> Sandbox:
+    """Create a sandbox with a slurm.key for `release`, or skip the test if a prerequisite is missing."""
+    if reason := skip_reason(release) or (None if shutil.which("slurmd") else "slurmd is not installed"):
+        pytest.skip(reason)
+    box = Sandbox(None if release == "22.05" else chroots.BY_RELEASE[release].ensure())
+    box.write("/etc/slurm/slurm.key", "k" * 64, mode=0o600)
+    return box

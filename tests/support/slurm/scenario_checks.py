@@ -1,32 +1,18 @@
-"""Helpers that `compat/slurm/test_clients.py` shares with other test modules."""
+"""Run scenarios on shared FLURM clusters and compare their output with real Slurm's."""
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Iterator
 
 import pytest
 
-from tests.support.slurm import chroots, flurm_cluster, golden
+from tests.support.slurm import flurm_cluster, golden
 from tests.support.slurm.accepted_differences import apply_accepted_differences
 from tests.support.slurm.cluster import ALL_RELEASES, SandboxCluster
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.record_goldens import diff_transcripts
 from tests.support.slurm.scenarios import Scenario, ScenarioStuckError, run_scenario
-
-
-def skip_reason(release: str) -> str | None:
-    """Return why this host cannot run scenarios with the clients of `release`, or None if it can."""
-    if os.geteuid() != 0:
-        return "namespaces and users of their own need root"
-    for program in ("sbatch", "munged", "unshare", "nsenter", "ip"):
-        if shutil.which(program) is None:
-            return f"{program} is not installed (slurm-client, munge, util-linux, iproute2)"
-    if not flurm_cluster.is_flurm_installed():
-        return "flurm and flurmd are not installed beside this python"
-    if release != "22.05" and not (root := chroots.BY_RELEASE[release]).is_ready():
-        return f"no Slurm {release} in {root.directory()}: python -m tests.support.slurm.chroots makes it"
-    return None
 
 
 class ClusterCache:

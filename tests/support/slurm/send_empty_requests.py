@@ -3,8 +3,8 @@
 Run it inside a sandbox: `send_empty_requests.py MUNGE_KEY UID NAME...`. It prints a JSON object that maps each name to
 the return code, to the response type if there is no return code, or to "closed".
 
-The codes in `tests.unit.bridge.test_permissions` were recorded from slurmctld 22.05 with this script. Leave out REQUEST_KILL_JOB:
-without a job it crashes that slurmctld.
+The codes in `tests.support.bridge.recorded_permissions` were recorded from slurmctld 22.05 with this script. Leave out
+REQUEST_KILL_JOB: without a job it crashes that slurmctld.
 """
 
 from __future__ import annotations

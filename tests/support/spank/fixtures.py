@@ -1,3 +1,5 @@
+"""Fixtures for the SPANK tests."""
+
 import shutil
 from pathlib import Path
 

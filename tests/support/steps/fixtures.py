@@ -1,6 +1,8 @@
+"""Fixtures for the job step tests."""
+
 import pytest
 
-from tests.support.slurm.scenario_checks import skip_reason
+from tests.support.slurm.prerequisites import skip_reason
 from tests.support.steps.two_node_cluster import TwoNodeCluster
 
 

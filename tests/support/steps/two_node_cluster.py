@@ -28,6 +28,7 @@ SlurmdParameters=config_overrides
 NodeName=n[1-2] CPUs=2 RealMemory=8000
 PartitionName=debug Nodes=n[1-2] Default=YES MaxTime=1:00:00
 """
+MPI_SUMS = "0 n1 6\n1 n1 6\n2 n2 6\n3 n2 6\n"
 
 
 class TwoNodeCluster(Sandbox):
@@ -67,3 +68,7 @@ class TwoNodeCluster(Sandbox):
     def wait_until(self, condition: str, user: str = "alice") -> None:
         """Repeat a shell command until it succeeds."""
         self.check_output(f"until {condition}; do sleep 0.05; done", user, timeout_s=30)
+
+
+def build_mpi_program(site, library):
+    site.check_output(f"mpicc.{library} -o sum {Path(__file__).with_name('sum.c')}")

@@ -37,6 +37,7 @@ from protocol.auth import make_user_token
 from tests.support.core.configured_site import ConfiguredSite
 
 TIMEOUT_S = 60
+MARKUP = "<img src=x onerror='x'>\"\u202e\x1b"
 
 
 class WebHarness:

@@ -1,4 +1,4 @@
-"""Helpers that `integration/web/test_jobs.py` shares with other test modules."""
+"""Log in to the web UI of a running cluster, submit jobs and wait for pages to change."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from protocol.auth import Authenticator, TokenKey
 from protocol.auth.munge import ExpiredCredential, ForgedCredential, MalformedCredential
 from protocol.auth.tokens import read_unverified_header, sign_jwt, verify_jwt
 from tests.support.config.auth_helpers import load_config, write_key
-from tests.support.config.slurm_jwks_helpers import make_jwk, make_jwks
+from tests.support.config.jwks import make_jwk, make_jwks
 
 CLAIMS = {"exp": 2000}
 

@@ -1,1 +1,0 @@
-from tests.support.scheduling.fixtures import set_timezone  # noqa: F401
