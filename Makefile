@@ -20,7 +20,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover run native compiled test thorough goldens docs reference lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
+.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -54,6 +54,9 @@ slurm: ## install the Debian packages for the tests against real Slurm (needs ro
 
 compiled: $(READY) $(NATIVE)  # for the thousands of processes that may not write bytecode
 	@$(PY) -m compileall -q $(SOURCES)
+
+unit: compiled ## run the unit tests, which need neither root nor system packages (WORKERS=4)
+	$(PY) -m pytest $(TOGETHER) tests/unit
 
 test: compiled slurm ## run the standard test suite in parallel (WORKERS=4)
 	$(PY) -m pytest $(TOGETHER)
@@ -135,7 +138,7 @@ fuzz: $(READY) $(NATIVE) ## fuzz every decoder, then repeat under sanitizers (SE
 tla: $(READY) ## model-check the TLA+ specifications and check simulation traces against them (MODEL=large for larger models)
 	@.ci/setup-java
 	$(VENV)/bin/pip install -q -e '.[tla]'
-	FLURM_TLA=1 $(PY) -m pytest -m tla tests/specs
+	FLURM_TLA=1 $(PY) -m pytest -m tla tests/integration/specs tests/simulation/specs
 	$(PY) -m specs --all --model $(MODEL)
 
 clean: ## remove the virtual environment, caches and build output

@@ -20,6 +20,7 @@ from hypothesis import settings
 from flurm.util.log_levels import LEVELS
 from tests.thorough import THOROUGH, find_part
 
+pytest.register_assert_rewrite("tests.support")
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("flurm")
 # Bypass `capsys`, so that late log lines from an earlier test's threads do not count as a command's output.
@@ -35,10 +36,16 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect slow tests outside a thorough run, so that a skip always means a missing prerequisite."""
-    if not THOROUGH:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("thorough")])
-        items[:] = [item for item in items if not item.get_closest_marker("thorough")]
+    """Deselect slow tests and inapplicable parameters, so that a skip always means a missing prerequisite."""
+    deselected = {item for item in items if _is_deselected(item)}
+    config.hook.pytest_deselected(items=[item for item in items if item in deselected])
+    items[:] = [item for item in items if item not in deselected]
+
+
+def _is_deselected(item: pytest.Item) -> bool:
+    if not THOROUGH and item.get_closest_marker("thorough"):
+        return True
+    return any(mark.kwargs["when"](**item.callspec.params) for mark in item.iter_markers("deselect"))
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -1,9 +1,9 @@
 """The parts of the thorough test suite, with their files and run times.
 
-`make test` leaves out slow work: tests run fewer rounds (`ROUNDS = 50 if THOROUGH else 3`) or not at all (`@thorough_only`).
-After changing an area, run its part in full with `make thorough PART=wire`. Extra pytest arguments follow the name:
-`python -m tests.thorough wire -x`. Every test belongs to one part, determined by its file or directory. A test without
-a part fails collection.
+`make test` leaves out slow work: tests run fewer rounds (`ROUNDS = 50 if THOROUGH else 3`) or not at all
+(`@thorough_only`). After changing an area, run its part in full with `make thorough PART=wire`. Extra pytest arguments
+follow the name: `python -m tests.thorough wire -x`. Every test belongs to one part, determined by its file or
+directory. A test without a part fails collection.
 
 Tests marked `goldens` check the recorded output against real Slurm and do not exercise FLURM. Run them after changing a
 scenario, a recorder or the Slurm packages: `make goldens`, which also accepts PART.
@@ -23,6 +23,8 @@ THOROUGH = bool(os.environ.get(ENV_VAR))
 """Whether this is a thorough run, which includes slow tests and all rounds."""
 thorough_only = pytest.mark.thorough
 """Marks a slow test, which is deselected unless this is a thorough run."""
+tla_only = pytest.mark.tla if os.environ.get("FLURM_TLA") else thorough_only
+"""Marks a slow test that runs in `make tla` as well as in a thorough run."""
 
 TESTS = Path(__file__).parent
 TIMEOUT_S = 600
@@ -138,7 +140,7 @@ PARTS = {
     "simulation": SuitePart(
         "simulation of Raft and full clusters, with injected exceptions and deliberate bugs",
         14,
-        "raft cluster",
+        "raft cluster simulator",
     ),
     "specs": SuitePart("TLA+ model checking and trace validation (needs Java)", 6, "specs"),
     "deploy": SuitePart(

@@ -30,9 +30,8 @@ def clients(request: pytest.FixtureRequest) -> Iterator[object]:
 
 
 @pytest.mark.parametrize("name", SAMPLES)
+@pytest.mark.deselect(when=lambda clients, name: name not in scontrol_output.load_recorded(clients))
 def test_output_under_flurm_matches_slurmctld(clients, name):
-    if name not in scontrol_output.load_recorded(clients.release):
-        pytest.skip(f"slurmctld {clients.release} did not answer on it")
     assert scontrol_output.differences(clients.release, name, clients.under_flurm(name)) == []
 
 

@@ -9,6 +9,8 @@ from tests.support.flurmd.slurmctld_cluster import needs_slurmctld, start_slurmc
 from tests.thorough import thorough_only
 
 pytestmark = needs_slurmctld
+host_release_only = pytest.mark.deselect(when=lambda slurm: slurm != "22.05")
+"""Marks a test that calls srun in a batch script, where only the host's own release is available."""
 
 
 @pytest.fixture(scope="module", params=["22.05", pytest.param("24.11", marks=[pytest.mark.trixie, thorough_only])])
@@ -33,9 +35,8 @@ def test_srun_runs_standalone_and_inside_allocation(slurm):
     assert srun(slurm, "salloc -Q srun hostname") == ("ctl\n", "", 0)
 
 
+@host_release_only
 def test_srun_runs_programs_in_a_batch_job(slurm):
-    if slurm.foreign:
-        pytest.skip("its nodes have the machine's own srun")
     script = 'srun hostname; srun -N1 -n1 sh -c "exit 7"; echo $?; srun -n1 -w n2 -N1 sh -c "echo \\$SLURM_STEP_ID"'
     result = slurm.client(f"sbatch --wait -N2 -o out --wrap '{script}'; cat out", user="alice")
     assert result.stdout.splitlines()[1:] == [
@@ -47,9 +48,8 @@ def test_srun_runs_programs_in_a_batch_job(slurm):
     ]
 
 
+@host_release_only
 def test_notification_to_batch_job_with_step_is_printed_once(slurm):
-    if slurm.foreign:
-        pytest.skip("its nodes have the machine's own srun")
     line = "srun sh -c 'scontrol notify \\$SLURM_JOB_ID news; until grep -q news told; do sleep 0.1; done'"
     assert slurm.client(f'sbatch -Q -W -o told --wrap "{line}"; grep -c news told', user="alice").stdout == "1\n"
 

@@ -20,7 +20,7 @@ ONLY_CODE = "apis,models,supportingFiles,apiTests=false,modelTests=false,apiDocs
 
 def test_generated_clients_submit_change_cancel_and_list(site, tmp_path):
     if not (GENERATOR / "openapi-generator-cli").exists():
-        pytest.skip("`make thorough PART=rest` installs OpenAPI Generator")
+        pytest.skip("needs OpenAPI Generator (`make thorough PART=rest` installs it)")
     for source, version in ((source, value) for (release, source), value in VERSION.items() if release == site.release):
         spec, name = getattr(site, source)().request("GET", "/openapi/v3").json, f"v0.0.{version}"
         spec["paths"] = {path: value for path, value in spec["paths"].items() if name in path}

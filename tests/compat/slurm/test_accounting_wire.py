@@ -117,9 +117,9 @@ def test_sacctmgr_changes_are_decoded_and_committed(site):
     assert "DBD_FINI DbdFini(close_conn=0, commit=1)" in log
 
 
+# slurmctld 22.05 takes several seconds to report a job.
+@pytest.mark.deselect(when=lambda site: site == "22.05" and not THOROUGH)
 def test_slurmctld_reports_jobs_and_accepts_accounting_updates(site):
-    if site.release == "22.05" and not THOROUGH:
-        pytest.skip("this controller keeps its jobs to itself for seconds: `make thorough` waits for it")
     site.output_lines("mkdir -p /mnt/cluster/state")
     site.sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/slurmctld.log", foreign=site.foreign)
     assert "port=6817" in site.wait_for_log_line("DBD_REGISTER_CTLD")

@@ -171,7 +171,7 @@ def test_an_interpreter_that_does_not_exist_gives_exit_code_two_and_a_message(no
     assert node.output(1) == message
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may become anybody")
+@pytest.mark.skipif(os.geteuid() == 0, reason="needs an unprivileged user")
 def test_non_root_daemon_rejects_other_users_job_with_advice(node):
     with pytest.raises(LaunchRefusedError, match="start flurmd as root"):
         node.launcher.launch(batch_spec(1, "true", node.work, uid=os.geteuid() + 1))

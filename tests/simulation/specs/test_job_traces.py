@@ -1,6 +1,5 @@
 """Checks job life cycles against TraceJob: simulated runs are accepted and tampered ones rejected."""
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,11 +11,10 @@ from flurm.simulation.tree.plan import Fault, Plan
 from flurm.simulation.tree.recording import JobTraceRecorder
 from specs import job_traces, simulator_runs
 from specs.job_traces import JobState, Recording, Step
-from tests.thorough import THOROUGH, thorough_only
+from tests.thorough import thorough_only, tla_only
 
 pytestmark = [pytest.mark.tla, pytest.mark.timeout(600), pytest.mark.usefixtures("require_tlc")]
 
-tla_only = pytest.mark.skipif(not (THOROUGH or os.environ.get("FLURM_TLA")), reason="runs in `make tla`")
 FAULTS = (
     Fault(at_s=10, kind="node_cut", target="n1", for_s=40),
     Fault(at_s=15, kind="node_power", target="n2", for_s=3),

@@ -1,6 +1,5 @@
 """Checks recorded runs against TraceRaft: real servers' runs are accepted and tampered ones rejected."""
 
-import os
 from collections.abc import Callable
 from itertools import islice
 from pathlib import Path
@@ -14,7 +13,7 @@ from flurm.simulation.faults import generate_plan
 from specs import simulator_runs, traces
 from specs.traces import MemberState, Recording, Step
 from tests.support.raft.mutants import MAX_SEEDS, MUTANTS
-from tests.thorough import THOROUGH, thorough_only
+from tests.thorough import thorough_only, tla_only
 
 pytestmark = [pytest.mark.tla, pytest.mark.timeout(600), pytest.mark.usefixtures("require_tlc")]
 
@@ -81,9 +80,6 @@ def test_valid_run_is_accepted_and_commit_beyond_log_is_rejected():
     assert traces.check([short_run(), too_far])[0] == traces.TraceViolation(
         "tampered at 14", "CommitsAreDurable", 14, "commit"
     )
-
-
-tla_only = pytest.mark.skipif(not (THOROUGH or os.environ.get("FLURM_TLA")), reason="runs in `make tla`")
 
 
 @tla_only

@@ -37,7 +37,7 @@ UNREAD_FIELDS = {
     },
     wire.StepCreateRequest: {
         "the credential says it": "user_id",
-        "read by the names in gres_request.TRES_FIELDS": "cpus_per_tres mem_per_tres tres_per_node tres_per_socket tres_per_step",
+        "read through TRES_FIELDS": "cpus_per_tres mem_per_tres tres_per_node tres_per_socket tres_per_step",
         "srun tells the nodes": "container_type cwd std_err std_in std_out tres_freq",
         "each part is asked for by itself": "step_het_comp_cnt",
     },
@@ -107,7 +107,9 @@ def test_every_request_flag_is_read_rejected_or_exempt(kind):
 def test_every_stored_job_field_is_used_or_exempt():
     directories = ("core", "sched", "bridge/nodes", "bridge/jobs")
     text = "".join(path.read_text() for directory in directories for path in (PACKAGE_DIR / directory).rglob("*.py"))
-    used = {*re.findall(r"\b(?:spec|script|wanted)\.(\w+)", text), *gres_request.TRES_FIELDS}
+    used = {*re.findall(r"\b(?:spec|script)\.(\w+)", text), *gres_request.TRES_FIELDS}
+    for path in (PACKAGE_DIR / "core/select").rglob("*.py"):  # Elsewhere, `request` is not a job's resource request.
+        used.update(re.findall(r"\brequest\.(\w+)", path.read_text()))
     assert {field.name for field in FIELDS} - used <= exempt_names(STORED_ONLY_FIELDS)
 
 

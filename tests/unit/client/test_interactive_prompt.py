@@ -73,7 +73,7 @@ def test_cluster_command_redirects_following_lines(monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("cluster far\nshow hostnames a\nCluster near\nshow hostnames a\n"))
     targets = []
     monkeypatch.setattr(
-        command.clusters, "single_cluster", lambda _, options, local: targets.append(options.get("clusters"))
+        command.cluster_selection, "single_cluster", lambda _, options, local: targets.append(options.get("clusters"))
     )
     assert command.run([], lambda: None) == 0
     assert targets == [None, "far", "near"]

@@ -96,7 +96,7 @@ def test_user_filter_fetches_only_that_users_jobs():
 @pytest.mark.parametrize("field", ["account", "qos"])
 def test_non_ascii_letters_are_case_sensitive(monkeypatch, field):
     jobs = [JobInfo(job_id=n, array_task_id=NO_VAL, **{field: name}) for n, name in enumerate(["Øko", "øko"], 1)]
-    monkeypatch.setitem(globals(), "JOBS", jobs)
+    monkeypatch.setattr("tests.support.client.fake_controllers.JOBS", jobs)
     assert (cancelled_ids(f"--{field}=ØKO"), cancelled_ids(f"--{field}=øko")) == (["1"], ["2"])
 
 

@@ -182,7 +182,7 @@ def test_tick_checks_warning_only_for_jobs_with_a_signal(monkeypatch):
         world.submit(time_limit_min=60)
     short, warned = world.submit(time_limit_min=1), world.submit(time_limit_min=60, warn_signal=10)
     world.schedule()
-    monkeypatch.setattr(timers.warning, "is_due", lambda _, job, now_s: checked_ids.append(job.id))
+    monkeypatch.setattr(timers.warning_signal, "is_due", lambda _, job, now_s: checked_ids.append(job.id))
     assert timers.find_due_work(world.cluster, world.now_s + 60).timed_out == (short,)
     assert checked_ids == [warned]
 
@@ -226,9 +226,9 @@ def test_singleton_index_handles_any_ids_in_any_order():
 def test_gc_freezes_objects_after_slow_collection(threshold_s, is_frozen):
     program = f"""
 import gc
-from flurm import collector
-collector.SLOW_COLLECTION_S = {threshold_s}
-collector.tune_gc()
+from flurm.util import gc_tuning
+gc_tuning.SLOW_COLLECTION_S = {threshold_s}
+gc_tuning.tune_gc()
 kept = []
 gc.collect()
 print(not any(each is kept for each in gc.get_objects()))
@@ -241,7 +241,7 @@ def test_gc_does_not_track_map_nodes_and_maps_are_still_freed():
     program = """
 import gc, weakref
 from immutables import Map
-from flurm import collector
+from flurm.util import gc_tuning
 
 class Thing:
     pass
@@ -250,7 +250,7 @@ def seen():
     gc.collect()
     return len(gc.get_objects())
 
-collector.untrack_map_nodes()
+gc_tuning.untrack_map_nodes()
 thing, ring, before = Thing(), Thing(), seen()
 table, ring.itself = Map(dict.fromkeys(range(5000), thing)), ring
 left = weakref.ref(thing), weakref.ref(ring)

@@ -10,26 +10,43 @@ from unittest import mock
 import pytest
 
 from tests.support.xdist_scheduler import BATCH_SIZES, SlowFilesFirstScheduling
-from tests.thorough import PARTS, TESTS, find_part, list_part_files
+from tests.thorough import ENV_VAR, PARTS, TESTS, find_part, list_part_files
 
 
 def run_module(*args, cwd=TESTS.parent):
     return subprocess.run([sys.executable, "-m", *args], cwd=cwd, capture_output=True, text=True, check=False)
 
 
-def test_file_without_part_fails_collection(tmp_path):
+def collect(directory, file, source):
+    """Collect a suite that has this suite's configuration and one test file."""
+    (directory / "tests" / file).parent.mkdir(parents=True)
     for name in ("__init__.py", "conftest.py", "thorough.py"):
-        (tmp_path / "tests").mkdir(exist_ok=True)
-        shutil.copy(TESTS / name, tmp_path / "tests")
-    (tmp_path / "tests" / "test_new.py").write_text("def test_something(): pass\n")
-    result = run_module("pytest", "--collect-only", "-p", "no:cacheprovider", "tests", cwd=tmp_path)
+        shutil.copy(TESTS / name, directory / "tests")
+    (directory / "tests" / file).write_text(source)
+    return run_module("pytest", "--collect-only", "-q", "-p", "no:cacheprovider", "tests", cwd=directory)
+
+
+def test_slow_tests_and_inapplicable_parameters_are_deselected(tmp_path, monkeypatch):
+    monkeypatch.delenv(ENV_VAR, raising=False)
+    source = """
+from pytest import mark, param
+@mark.deselect(when=lambda number: number == 2)
+@mark.parametrize("number", [1, 2, param(3, marks=mark.thorough)])
+def test_number(number): pass
+"""
+    output = collect(tmp_path, "unit/core/test_new.py", source).stdout
+    assert "test_number[1]" in output and "(2 deselected)" in output
+
+
+def test_file_without_part_fails_collection(tmp_path):
+    result = collect(tmp_path, "test_new.py", "def test_something(): pass\n")
     assert result.returncode == pytest.ExitCode.INTERRUPTED
     assert "tests/test_new.py belongs to no part: add it to PARTS" in result.stdout
 
 
 def test_every_part_has_existing_paths_and_tests():
-    paths = [TESTS / path for part in PARTS.values() for path in part.paths.split()]
-    assert [path for path in paths if not path.exists()] == []
+    paths = [path for part in PARTS.values() for path in part.paths.split()]
+    assert [path for path in paths if not any(TESTS.glob(path if "/" in path else f"*/{path}/test_*.py"))] == []
     assert [name for name in PARTS if not list_part_files(name)] == []
 
 
