@@ -17,7 +17,7 @@ from flurm.cli.main import config_option
     "-n", "--count", "max_messages", type=click.IntRange(1), default=1_000_000, help="Exit after this many messages."
 )
 @click.argument("process")
-def command(config_path: Path | None, most: int, process: str) -> None:
+def command(config_path: Path | None, max_messages: int, process: str) -> None:
     """Print the messages that one of the controller's internal processes receives and sends.
 
     PROCESS is a name or process ID from `flurm tree`. Each line shows the seconds since the trace began, the
@@ -29,7 +29,7 @@ def command(config_path: Path | None, most: int, process: str) -> None:
     """
     config = read_config(config_path)
     try:
-        for line in stream_lines(config, f"/control/trace/{quote(process, safe='')}?most={most}"):
+        for line in stream_lines(config, f"/control/trace/{quote(process, safe='')}?most={max_messages}"):
             if line:
                 click.echo(line)
     except KeyboardInterrupt:

@@ -35,9 +35,14 @@ from protocol.recorded_messages import MalformedMessageError, RecordedMessage, U
 @click.option("--kind", help="Message framing, if it cannot be detected, e.g. rpc, dbd_init or persist.")
 @click.option("--version", "release", help="Slurm release to assume for messages without a version header, e.g. 24.11.")
 def command(
-    file: Path, key_path: Path | None, as_json: bool, everything: bool, wanted: tuple[int, ...], kind: str | None,
+    file: Path,
+    key_path: Path | None,
+    as_json: bool,
+    everything: bool,
+    frame_numbers: tuple[int, ...],
+    kind: str | None,
     release: str | None,
-) -> None:  # fmt: skip
+) -> None:
     """Print recorded Slurm protocol messages in readable form.
 
     FILE is a recording from `flurm wire proxy`, a file of binary or hexadecimal messages, or `-` for standard input.
@@ -52,7 +57,7 @@ def command(
     is_ok = True
     try:
         for item in _read_messages(file, version):
-            if wanted and item.number not in wanted:
+            if frame_numbers and item.number not in frame_numbers:
                 continue
             item.kind, item.version = kind or item.kind, item.version or version
             is_ok &= _print_json(item, key) if as_json else _print_text(item, key, everything)
