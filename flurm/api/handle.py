@@ -15,8 +15,13 @@ from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, 
 from flurm.api.records import JobInfo, job_infos
 from flurm.api.validation import check_timeout, require_int
 from flurm.client import batch_submit, federation, job_monitor, job_output, jobs
+from flurm.client.cancelled_array_tasks import (
+    PLACEHOLDER_JOB_ID,
+    ArrayTaskTracker,
+    cancelled_placeholder,
+    requested_task_ids,
+)
 from flurm.client.connection import ControllerClient
-from flurm.client.struck_out import PLACEHOLDER_JOB_ID, Roll, cancelled_placeholder, requested_task_ids
 from protocol import messages as wire
 from protocol.constants import KillFlag
 from protocol.errno import Errno
@@ -56,7 +61,7 @@ class Job:
         self.id, self.task_id = id, task_id
         self._controller = controller
         self._seen: dict[int, wire.JobInfo] = {}
-        self._roll = Roll()
+        self._roll = ArrayTaskTracker()
         self._was_cancelled = False
 
     def __str__(self) -> str:
@@ -397,7 +402,7 @@ def submit_description(job: wire.JobDescription, controller: ControllerClient, b
     for line in messages:
         log.warning("job %d: %s", job_id, line)
     handle = Job(controller, job_id)
-    handle._roll = Roll(requested_task_ids(job))
+    handle._roll = ArrayTaskTracker(requested_task_ids(job))
     return handle
 
 

@@ -10,9 +10,9 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.main import config_option
 from flurm.client import job_monitor
+from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.job_targets import array_task_ids
 from flurm.client.scontrol.show_job import format_job
-from flurm.client.struck_out import PLACEHOLDER_JOB_ID
 
 
 @click.command("show")

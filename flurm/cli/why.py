@@ -11,10 +11,10 @@ from flurm.bridge import state_names
 from flurm.cli import job_commands
 from flurm.cli.main import config_option
 from flurm.client import job_monitor, jobs
+from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids
-from flurm.client.struck_out import PLACEHOLDER_JOB_ID
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobDescription, JobInfo, WillRunResponse

@@ -15,12 +15,12 @@ from typing import BinaryIO
 
 from flurm.bridge import state_names
 from flurm.client import federation, jobs
+from flurm.client.cancelled_array_tasks import ArrayTaskTracker
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_output import STREAMS, OutputReader, is_configuring, stream_path
 from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
 from flurm.client.steps.wait_statuses import exit_status
-from flurm.client.struck_out import Roll
 from flurm.core.records.enums import Reason
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
@@ -264,7 +264,7 @@ def _poll_jobs(
     Polling continues through controller outages. A failure of the first poll is logged, since the cluster may not be
     running at all.
     """
-    trackers = {name: Roll() for name in names}
+    trackers = {name: ArrayTaskTracker() for name in names}
     records_by_name: dict[str, list[wire.JobInfo]] = {name: [] for name in names}
     is_first = True
     for delay_s in poll_delays():

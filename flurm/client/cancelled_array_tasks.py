@@ -20,7 +20,7 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState
 from protocol.errno import Errno
 
-__all__ = ["PLACEHOLDER_JOB_ID", "Roll", "cancelled_placeholder", "requested_task_ids"]
+__all__ = ["PLACEHOLDER_JOB_ID", "ArrayTaskTracker", "cancelled_placeholder", "requested_task_ids"]
 
 PLACEHOLDER_JOB_ID = 0
 """The job ID of the placeholder record for such tasks."""
@@ -28,20 +28,20 @@ PLACEHOLDER_JOB_ID = 0
 FetchRecords = Callable[[str, ControllerClient], list[wire.JobInfo]]
 
 
-class Roll:
+class ArrayTaskTracker:
     """A tracker of the pending and cancelled tasks of an array (`12`) or a single task (`12_3`).
 
     `_waiting` holds the tasks that were pending at time `_since_s`, and `_struck` those cancelled while pending.
-    Pickled `flurm.Job` handles contain this class, so its module, name and attribute names must stay stable.
+    Pickled `flurm.Job` handles contain this class, so its attribute names must stay stable.
     """
 
     def __init__(self, pending: Iterable[int] = ()) -> None:
         self._waiting, self._since_s = set(pending), time.time()
         self._struck: set[int] = set()
 
-    def for_task(self, task_id: int) -> Roll:
+    def for_task(self, task_id: int) -> ArrayTaskTracker:
         """Return a copy of the tracker restricted to one task."""
-        tracker = Roll(self._waiting & {task_id})
+        tracker = ArrayTaskTracker(self._waiting & {task_id})
         tracker._since_s, tracker._struck = self._since_s, self._struck & {task_id}
         return tracker
 
