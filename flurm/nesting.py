@@ -77,8 +77,8 @@ def convert_source(source: str, nested: bool) -> str:
     return source
 
 
-def copy(directory: Path, destination: Path, nested: bool, extra_packages: Iterable[str] = ()) -> None:
-    """Copy FLURM's packages into the given layout, and `extra_packages` unchanged. Raises OSError."""
+def copy(directory: Path, to: Path, nested: bool, others: Iterable[str] = ()) -> None:
+    """Copy FLURM's packages into the given layout, and `others` unchanged. Raises OSError."""
     was_nested = is_nested(directory)
     for package in packages(nested=False):
         origin = directory.joinpath(*convert_module_name(package, was_nested).split("."))
@@ -86,11 +86,11 @@ def copy(directory: Path, destination: Path, nested: bool, extra_packages: Itera
         for path in origin.rglob("*"):
             parts = path.relative_to(origin).parts
             if path.is_file() and parts[0] not in excluded and "__pycache__" not in parts:
-                target = destination.joinpath(*convert_module_name(package, nested).split("."), *parts)
+                target = to.joinpath(*convert_module_name(package, nested).split("."), *parts)
                 target.parent.mkdir(parents=True, exist_ok=True)
                 content = path.read_bytes()
                 target.write_bytes(
                     convert_source(content.decode(), nested).encode() if path.suffix == ".py" else content
                 )
-    for package in extra_packages:
-        shutil.copytree(directory / package, destination / package)
+    for package in others:
+        shutil.copytree(directory / package, to / package)

@@ -469,11 +469,11 @@ _TEXTS = {int(member): member.text for member in Errno if member.text}
 _NAMES = {int(member): member.name.partition("_")[2].replace("_", " ").capitalize() for member in Errno}
 
 
-def errno_text(number: int, default: str = "") -> str:
+def errno_text(number: int, otherwise: str = "") -> str:
     """Return the message that a Slurm client prints for a Slurm or system error code.
 
-    For a code without a message, return `default` if given, or else a phrase derived from the code's name.
+    For a code without a message, return `otherwise` if given, or else a phrase derived from the code's name.
     """
     if 0 < number < 1000:
         return os.strerror(number)
-    return _TEXTS.get(number) or default or _NAMES.get(number) or f"Unknown error {number}"
+    return _TEXTS.get(number) or otherwise or _NAMES.get(number) or f"Unknown error {number}"

@@ -182,12 +182,12 @@ class PersistClient(_Connection):
 
     def __init__(
         self,
-        target: PersistTarget = PersistTarget.ACCOUNTING,
+        form: PersistTarget = PersistTarget.ACCOUNTING,
         version: int = versions.NEWEST,
         *,
         limit: int = MAX_MESSAGE_SIZE,
     ) -> None:
-        super().__init__(target, version, limit, limit)
+        super().__init__(form, version, limit, limit)
         self._init_version = version
 
     def initiate(
@@ -214,18 +214,18 @@ class PersistClient(_Connection):
         self.state = PersistState.OPENING
         return _PREFIX.pack(len(data) - 2, msg_type) + data[4:] if is_accounting else data
 
-    def send(self, msg_type: int, record: Record | None = None) -> bytes:
+    def send(self, number: int, record: Record | None = None) -> bytes:
         """Encode a request and record that its reply is pending. Raises EncodeError.
 
         A closing DBD_FINI has no reply and closes the connection instead.
         """
         self._require_state(PersistState.OPEN)
         assert self.version is not None
-        data = self._encode_message(msg_type, record, self.version)
+        data = self._encode_message(number, record, self.version)
         if isinstance(record, DbdFini) and FiniAction.from_message(record) is FiniAction.CLOSE:
             self.state, self.has_sent_close = PersistState.CLOSED, True
         else:
-            self.pending_requests.append(int(msg_type))
+            self.pending_requests.append(int(number))
         return data
 
     def commit(self) -> bytes:
@@ -287,12 +287,12 @@ class PersistServer(_Connection):
 
     def __init__(
         self,
-        target: PersistTarget = PersistTarget.ACCOUNTING,
+        form: PersistTarget = PersistTarget.ACCOUNTING,
         version: int = versions.NEWEST,
         *,
         limit: int = MAX_MESSAGE_SIZE,
     ) -> None:
-        super().__init__(target, version, limit, min(limit, MAX_INIT_BYTES))
+        super().__init__(form, version, limit, min(limit, MAX_INIT_BYTES))
         self._init_type = int(MessageType.REQUEST_PERSIST_INIT)
 
     def receive_init(self, frame: Frame) -> InitReceived:

@@ -100,17 +100,17 @@ class NodeInfo:
     features: tuple[str, ...]
 
 
-def job_infos(job: wire.JobInfo, only_task_id: int | None = None) -> Iterator[JobInfo]:
+def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
     """Yield a JobInfo for a wire record, or one for each pending array task that shares it.
 
-    `only_task_id` restricts the result to that task.
+    `only` restricts the result to that task.
     """
     record_task_id = None if job.array_task_id == NO_VAL or not job.array_job_id else job.array_task_id
     tres = dict(item.partition("=")[::2] for item in (job.tres_alloc_str or job.tres_req_str or "").split(","))
     has_started, has_ended = bool(job.nodes) and not jobs.is_pending(job), jobs.is_finished(job)
     reason = _state_reason(job)
     for task_id in jobs.parse_task_ids(job.array_task_str) if job.array_task_str else [record_task_id]:
-        if only_task_id not in (None, task_id):
+        if only not in (None, task_id):
             continue
         yield JobInfo(
             id=job.job_id if task_id is None else job.array_job_id,

@@ -232,7 +232,7 @@ class GenServer(Behaviour[E]):
         """
         return ()
 
-    def safe_format_status(self, state: Any) -> Any:
+    def shown(self, state: Any) -> Any:
         """Return `format_status(state)`, or a message with only the exception type if that fails."""
         try:
             return self.format_status(state)

@@ -46,7 +46,7 @@ def log_termination(process: Any, reason: Any) -> None:
         label=("gen_server", "terminate"),
         name=repr(process),
         last_message=_truncated_repr(process.last_message),
-        state=_truncated_repr(process.module.safe_format_status(process.state)),
+        state=_truncated_repr(process.module.shown(process.state)),
         reason=describe(reason),
         log=list(process.debug.log)[-MAX_REPORTED_EVENTS:] if process.debug is not None and process.debug.log else [],
     )

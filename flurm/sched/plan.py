@@ -80,12 +80,12 @@ def plan(cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) 
 class SchedulingCycle:
     """A scheduling cycle in progress, for the cluster state and time of its cache."""
 
-    def __init__(self, cache: CycleCache, depth: int) -> None:
-        cluster, now_s = cache.cluster, cache.now_s
-        cache.job_cache.begin_cycle()
-        cache.chunks.begin_cycle()
-        self.cache, self.cluster, self.now_s, self.depth = cache, cluster, now_s, depth
-        self.timeline = Timeline(cluster, now_s, cache.free.copy(), cache.active_jobs)
+    def __init__(self, memory: CycleCache, depth: int) -> None:
+        cluster, now_s = memory.cluster, memory.now_s
+        memory.job_cache.begin_cycle()
+        memory.chunks.begin_cycle()
+        self.cache, self.cluster, self.now_s, self.depth = memory, cluster, now_s, depth
+        self.timeline = Timeline(cluster, now_s, memory.free.copy(), memory.active_jobs)
         self.starts: list[StartDecision] = []
         self.updates: dict[int, PendingUpdate] = {}
         self.considered = 0
@@ -98,7 +98,7 @@ class SchedulingCycle:
         """The reason for all further jobs of a (job class, max nodes) that no limit blocks, once none can progress."""
         self._settings = cluster.scheduling.backfill
         self._backfill = BackfillState(self.timeline, depth, self._settings)
-        self._eligibility = EligibilityChecker(cluster, self.timeline, self._backfill, cache.job_cache)
+        self._eligibility = EligibilityChecker(cluster, self.timeline, self._backfill, memory.job_cache)
         self._calendar = self._eligibility.calendar
         self._limit_checker = AllocationLimitChecker(cluster, now_s, self._eligibility, self._backfill)
         self._preemptor = Preemptor(cluster, self.timeline)

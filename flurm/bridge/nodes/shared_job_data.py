@@ -29,7 +29,7 @@ class SharedJobData(NamedTuple):
     credential: wire.CredentialBody
 
 
-_WIDE_JOB_CACHE = StateCache[tuple[int, int, int], tuple[Job, SharedJobData]]("node_order shape_version", max_size=16)
+_WIDE_JOB_CACHE = StateCache[tuple[int, int, int], tuple[Job, SharedJobData]]("node_order shape_version", most=16)
 
 
 def get_shared_job_data(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) -> SharedJobData:

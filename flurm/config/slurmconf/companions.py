@@ -92,9 +92,7 @@ _CONTAINER = (
         yes_no="Shared",
     ),
 )
-JOB_CONTAINER_CONF = Grammar(
-    "job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),), leading_key="BasePath"
-)
+JOB_CONTAINER_CONF = Grammar("job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),), leader="BasePath")
 OCI_CONF = Grammar(
     "oci.conf",
     (

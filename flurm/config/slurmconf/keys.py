@@ -129,13 +129,13 @@ class RecordKind:
 class Grammar:
     """The top-level keys and record types of a configuration file.
 
-    Each top-level key needs its own line, except that other keys may follow `leading_key`.
+    Each top-level key needs its own line, except that other keys may follow the key `leader`.
     """
 
     def __init__(
-        self, file: str, keys: tuple[Key, ...], records: tuple[RecordKind, ...] = (), *, leading_key: str = ""
+        self, file: str, keys: tuple[Key, ...], records: tuple[RecordKind, ...] = (), *, leader: str = ""
     ) -> None:
-        self.file, self.keys, self.leading_key = file, keys, leading_key
+        self.file, self.keys, self.leading_key = file, keys, leader
         self.records = {entry.name: entry for entry in records}
         self._by_lower = {entry.name.lower(): entry for entry in keys}
         self._records_by_lower = {entry.name.lower(): entry for entry in records}

@@ -45,7 +45,7 @@ class FileReader:
         """Return whether `path` is an existing file."""
         return Path(path).is_file()
 
-    def glob(self, pattern: str) -> list[str]:
+    def matching(self, pattern: str) -> list[str]:
         """Return the sorted paths that match a wildcard pattern."""
         path = Path(pattern)
         return sorted(str(match) for match in Path(path.anchor or ".").glob(str(path.relative_to(path.anchor))))
@@ -110,7 +110,7 @@ class Lexer:
         paths = [resolved]
         # Wildcards include all matching files in name order. Slurm itself rejects them.
         if not self.files.exists(resolved) and _WILDCARD.search(path):
-            paths = next(filter(None, map(self.files.glob, candidates)), [])
+            paths = next(filter(None, map(self.files.matching, candidates)), [])
             if not paths:
                 self._add_error(line, resolved, f"no file matches {path}")
         for candidate in paths:

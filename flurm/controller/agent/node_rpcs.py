@@ -97,11 +97,11 @@ class TaskRun:
         attempt: int,
         cluster: Cluster,
         env: BaseEnvironment,
-        on_done: Callable[[TaskResult], None],
+        tell: Callable[[TaskResult], None],
     ) -> None:
         self.task = task
         self.env = env
-        self._attempt, self._on_done = attempt, on_done
+        self._attempt, self._on_done = attempt, tell
         self._start_s = env.clock.monotonic()
         self._coroutine = self._run_handler(cluster)
 
@@ -117,7 +117,7 @@ class TaskRun:
     def advance(self, response: rpc.RpcResponse | Exception | None = None) -> AgentRpc | None:
         """Resume the task with the last RPC's response or error, and return its next RPC.
 
-        Return None when the task has finished and `on_done` has received the result. Never raises.
+        Return None when the task has finished and the `tell` callback has received the result. Never raises.
         """
         task = self.task
         try:

@@ -91,14 +91,14 @@ def _load_plugin(name: str, config: Config) -> SubmitPlugin:
 class SubmitPluginChain:
     """A runner of the configured job submit plugins.
 
-    `limit_s` bounds the run time per request, and `queue_timeout_s` its wait in the queue.
+    `limit_s` bounds the run time per request, and `in_line_s` its wait in the queue, which holds `places` requests.
     """
 
     def __init__(
-        self, limit_s: float = PLUGIN_TIMEOUT_S, queue_timeout_s: float = QUEUE_TIMEOUT_S, max_queued: int = MAX_QUEUED
+        self, limit_s: float = PLUGIN_TIMEOUT_S, in_line_s: float = QUEUE_TIMEOUT_S, places: int = MAX_QUEUED
     ) -> None:
-        self._limit_s, self._queue_timeout_s = limit_s, queue_timeout_s
-        self._admission = AdmissionControl(max_queued)
+        self._limit_s, self._queue_timeout_s = limit_s, in_line_s
+        self._admission = AdmissionControl(places)
         self._lock = threading.Lock()
         self._worker: _Worker | None = None
         self._abandoned: list[_Worker] = []

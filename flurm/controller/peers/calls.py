@@ -129,8 +129,8 @@ class CallTracker:
 class Responder:
     """A one-shot, thread-safe handle for responding to a peer's call. Call it with the payload, or use `fail`."""
 
-    def __init__(self, call_id: int, connection: PeerConnection) -> None:
-        self._number = call_id
+    def __init__(self, number: int, connection: PeerConnection) -> None:
+        self._number = number
         self._connection = connection
         self._responded = threading.Lock()
 

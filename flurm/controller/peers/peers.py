@@ -159,16 +159,16 @@ class Peers:
         peer.links[lane].send(data)
 
     def call(
-        self, to: str, kind: str, payload: bytes, timeout_s: float, extend_timeout: TimeoutExtender | None = None
+        self, to: str, kind: str, payload: bytes, timeout_s: float, longer: TimeoutExtender | None = None
     ) -> bytes:
-        """Call member `to` and return its response, waiting `timeout_s` plus any time from `extend_timeout`.
+        """Call member `to` and return its response, waiting `timeout_s` plus any time from `longer`.
 
         Raises PeerUnreachableError, PeerTimeoutError, PeerRemoteError, or FrameError if the payload is too large.
         """
         peer = self._peers.get(to)
         if peer is None:
             raise PeerUnreachableError(f"{to} is not a member", sent=False)
-        return peer.links[Lane.CALL].call(kind, payload, timeout_s, extend_timeout)
+        return peer.links[Lane.CALL].call(kind, payload, timeout_s, longer)
 
     def call_at(self, to: str, address: str, kind: str, payload: bytes, timeout_s: float) -> bytes:
         """Call the controller at `address`, which need not be a member. Raises the same errors as `call`."""

@@ -15,9 +15,9 @@ Index = Annotated[T, "index"]
 """Marks a derived field, which is not stored but rebuilt when the state is loaded."""
 
 
-def is_index(field_type: Any) -> bool:
+def is_index(kind: Any) -> bool:
     """Return whether a field type is annotated with `Index`."""
-    return getattr(field_type, "__metadata__", None) == ("index",)
+    return getattr(kind, "__metadata__", None) == ("index",)
 
 
 def restore_tuples(changes: dict[str, object]) -> dict[str, object]:

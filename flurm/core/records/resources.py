@@ -38,12 +38,12 @@ class Resources(Record, frozen=True):
         counts = self.counts and tuple((name, count * times) for name, count in self.counts if times)
         return Resources(self.cpus * times, self.memory_mib * times, counts)
 
-    def fits(self, available: Resources) -> bool:
+    def fits(self, room: Resources) -> bool:
         """Return whether no component exceeds the available amount."""
         return (
-            self.cpus <= available.cpus
-            and self.memory_mib <= available.memory_mib
-            and (not self.counts or all(count <= available.count(name) for name, count in self.counts))
+            self.cpus <= room.cpus
+            and self.memory_mib <= room.memory_mib
+            and (not self.counts or all(count <= room.count(name) for name, count in self.counts))
         )
 
     def count(self, name: str) -> int:

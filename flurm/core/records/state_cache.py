@@ -17,11 +17,11 @@ class StateCache(Generic[K, V]):
     keep the dictionary that they already hold.
     """
 
-    def __init__(self, tables: str, max_size: int = 1024) -> None:
+    def __init__(self, tables: str, most: int = 1024) -> None:
         """Create a cache that depends on `tables`, a space-separated list of attribute names."""
         names = tables.split()
         # Repeat a name to always get a tuple.
-        self._get_tables, self._max_size = attrgetter(names[0], *names), max_size
+        self._get_tables, self._max_size = attrgetter(names[0], *names), most
         self._current: tuple[tuple[object, ...], dict[K, V]] = (None,), {}
 
     def for_state(self, cluster: Cluster | Registry, extra_size: int = 0) -> dict[K, V]:

@@ -170,7 +170,7 @@ class SysRequestsMixin:
             module=self.module.module_name(),
             status=self.status,
             parent=repr(self.parent) if self.parent is not None else None,
-            state=self.module.safe_format_status(self.state),
+            state=self.module.shown(self.state),
             mailbox=self.mailbox,
             handled=self.handled,
             debug=debug.active if debug is not None else (),

@@ -157,7 +157,7 @@ class Process(SysRequestsMixin):
         if self.exited:
             raise ProcessExit(self.reason)
 
-    def finish(self, reason: Any, notify_parent: bool = True) -> bool:
+    def finish(self, reason: Any, tell_parent: bool = True) -> bool:
         """Mark the process as exited, release its name, and notify its links, callers and monitors.
 
         The process itself or its killer calls this. Return False, with no effect, if it had already exited.
@@ -176,7 +176,7 @@ class Process(SysRequestsMixin):
                 self.system.drop_monitor(ref)
             # Notify the parent under the lock, which supervisor calls wait for. A caller that sees this exit and
             # requests a restart is then served after the supervisor's own restart.
-            if self.parent in links and notify_parent:
+            if self.parent in links and tell_parent:
                 self.parent.put_exit(self.pid, reason)
         waiting = self.waiting
         if waiting is not None:
@@ -252,7 +252,7 @@ class Process(SysRequestsMixin):
             reason = Crash.of(error)
             if not self.exited:
                 reports.log_crash(self, reason)
-        self.finish(reason, notify_parent=False)
+        self.finish(reason, tell_parent=False)
         return None
 
     def _terminate(self, reason: Any, before_finish: Callable[[], None] | None = None) -> None:

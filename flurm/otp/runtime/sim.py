@@ -417,9 +417,9 @@ class SimProcess(Process):
         finally:
             self._release_memory()
 
-    def finish(self, reason: Any, notify_parent: bool = True) -> bool:
+    def finish(self, reason: Any, tell_parent: bool = True) -> bool:
         """Finish the process, and wake its task so that a killed process stops waiting."""
-        was_alive = super().finish(reason, notify_parent)
+        was_alive = super().finish(reason, tell_parent)
         if was_alive and self.task is not None and self._scheduler.running is not self.task:
             self._scheduler.wake(self.task)
         return was_alive

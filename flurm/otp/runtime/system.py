@@ -272,14 +272,14 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         try:
             process.run()
         except RuntimeError as error:  # No thread could be started. Release the process's name.
-            process.finish(Crash.of(error), notify_parent=False)
+            process.finish(Crash.of(error), tell_parent=False)
             raise
         outcome = process.started.wait(timeout_s)
         if outcome is None:
             caller = self.current()
             if caller is not None:
                 caller.ensure_alive()
-            self._kill(process, notify_parent=False)
+            self._kill(process, tell_parent=False)
             raise StartError(name or process.module.module_name(), "timeout")
         kind, value = outcome
         if kind == REPLIED:
@@ -365,8 +365,8 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         process = self.find(target)
         return process is not None and self._kill(process)
 
-    def _kill(self, process: Process, notify_parent: bool = True) -> bool:
-        if not process.finish("killed", notify_parent):
+    def _kill(self, process: Process, tell_parent: bool = True) -> bool:
+        if not process.finish("killed", tell_parent):
             return False
         process.put_signal("crash", ProcessExit("killed"))
         return True

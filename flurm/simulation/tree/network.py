@@ -153,14 +153,14 @@ class SimPeers:
         )
 
     def call(
-        self, to: str, kind: str, payload: bytes, timeout_s: float, extend_timeout: TimeoutExtender | None = None
+        self, to: str, kind: str, payload: bytes, timeout_s: float, longer: TimeoutExtender | None = None
     ) -> bytes:
         """Call another controller and return its response. Raises `PeerError` if there is none."""
         exchange = SimExchange(self._network, self._member, to)
         if exchange.call(
             lambda connection: self._get_controller(to).handle_peer_call(self._member, kind, payload, connection),
             timeout_s,
-            extend_timeout,
+            longer,
         ):
             return exchange.response
         error_type = PeerUnreachableError if exchange.is_closed else PeerTimeoutError

@@ -245,7 +245,7 @@ def test_world_writable_script_is_not_run(tmp_path):
 
 
 def test_hook_blocked_in_system_call_is_abandoned_for_next_request(tmp_path):
-    site = PluginHarness(tmp_path, "python", timeout_s=1, queue_timeout_s=5)
+    site = PluginHarness(tmp_path, "python", timeout_s=1, in_line_s=5)
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     site.write_script(
@@ -261,7 +261,7 @@ def test_manual_states_queue_limits():
     assert f"At most {MAX_QUEUED} requests can wait, for up to {QUEUE_TIMEOUT_S:g} s each." in page
 
 
-@pytest.mark.parametrize("queue_options", [{"queue_timeout_s": 0.05}, {"max_queued": 1}])
+@pytest.mark.parametrize("queue_options", [{"in_line_s": 0.05}, {"places": 1}])
 def test_request_behind_slow_hook_is_overloaded_and_hook_continues(tmp_path, queue_options):
     site = PluginHarness(tmp_path, "python", **queue_options)
     pipe, seen = tmp_path / "pipe", tmp_path / "seen"

@@ -254,7 +254,7 @@ def test_task_query_does_not_fetch_whole_array():
     records = [pending, wire.JobInfo(job_id=8, array_job_id=7, array_task_id=0, job_state=JobState.RUNNING)]
     assert [task.state for task in flurm.Job(FakeController(), 7).tasks()] == ["RUNNING", "PENDING", "PENDING"]
     assert requested_ids == [7, 8, 7, 7]
-    assert [info.task_id for info in job_infos(pending, only_task_id=2)] == [2]
+    assert [info.task_id for info in job_infos(pending, only=2)] == [2]
 
 
 def test_jobs_can_be_filtered_by_several_names_or_partitions(monkeypatch):

@@ -34,7 +34,7 @@ class InMemoryFiles(FileReader):
     def exists(self, path: str) -> bool:
         return path.removeprefix("/etc/") in self.files
 
-    def glob(self, pattern: str) -> list[str]:
+    def matching(self, pattern: str) -> list[str]:
         return sorted(f"/etc/{name}" for name in self.files if Path(f"/etc/{name}").match(pattern))
 
 
