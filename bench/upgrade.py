@@ -12,8 +12,8 @@ import threading
 import time
 from pathlib import Path
 
-from tests.integration.faults.test_hot_upgrade import UPGRADE_EDITS, build_release
 from tests.support.faults.daemons import Daemons
+from tests.support.faults.hot_upgrade_helpers import UPGRADE_EDITS, build_release
 
 CLIENTS = 8
 RUNNING_JOBS = 20

@@ -111,7 +111,7 @@ def test_killed_process_runs_no_more_code():
 STORM_SCRIPT = """
 import hashlib, logging, structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
-from tests.simulation.otp.test_failure_storms import storm
+from tests.support.otp.failure_storms import storm
 print(hashlib.sha1(repr([storm(seed)[1] for seed in range(5)]).encode()).hexdigest())
 """
 

@@ -1,1 +1,1 @@
-from tests.support.accounting.fixtures import _require_slurm, harness  # noqa: F401
+from tests.support.accounting.fixtures import harness  # noqa: F401

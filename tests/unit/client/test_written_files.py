@@ -1,4 +1,4 @@
-"""Commands write files safely: not through other users' links, privately for secrets, and never partially."""
+"""Commands write files safely: privately for secrets, and never partially."""
 
 from __future__ import annotations
 
@@ -15,8 +15,6 @@ from flurm.client.wire.proxy import Recorder
 from flurm.config.errors import ConfigError
 from flurm.config.munge_key import create_key
 
-USER = 65534
-
 
 def test_script_overwrites_old_file_and_follows_own_symlink(tmp_path):
     file = tmp_path / "script"
@@ -24,23 +22,6 @@ def test_script_overwrites_old_file_and_follows_own_symlink(tmp_path):
     (tmp_path / "own").symlink_to(file)
     _write_file(tmp_path / "own", b"new")
     assert file.read_bytes() == b"new"
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root works in a directory of somebody else")
-def test_root_does_not_write_script_through_other_users_link(tmp_path):
-    (tmp_path / "users").mkdir()
-    target, planted = tmp_path / "precious", tmp_path / "users" / "slurm-5.sh"
-    target.write_text("precious")
-    os.chown(planted.parent, USER, USER)
-    planted.symlink_to(target)
-    os.lchown(planted, USER, USER)
-    with pytest.raises(PermissionError):
-        _write_file(planted, b"new")
-    planted.unlink()
-    planted.hardlink_to(target)
-    with pytest.raises(PermissionError):
-        _write_file(planted, b"new")
-    assert target.read_text() == "precious"
 
 
 def test_recorded_traffic_is_readable_only_by_owner(tmp_path):

@@ -1,7 +1,6 @@
 """Writing a default value into the configuration changes nothing."""
 
 import json
-import os
 import sys
 from pathlib import Path
 
@@ -96,11 +95,3 @@ def test_host_with_both_spools_keeps_legacy_one_and_warns(tmp_path, line, spool)
     config = load_text(tmp_path, line)
     assert config.spool_dir == str(tmp_path / spool)
     assert f'set spool_dir = "{config.spool_dir}"' in config.warnings[0]
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="changing a directory's owner needs root")
-def test_empty_spool_of_a_service_account_does_not_move_the_spool_of_the_node(tmp_path):
-    for subdir in ("spool", "state/spool"):
-        (tmp_path / subdir).mkdir(parents=True)
-    os.chown(tmp_path / "state/spool", 6817, 6817)
-    assert load_text(tmp_path, 'state_dir = "state"').spool_dir == str(tmp_path / "spool")

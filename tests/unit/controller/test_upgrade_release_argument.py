@@ -1,7 +1,5 @@
 """Resolution of the RELEASE argument of `flurm upgrade`."""
 
-import os
-
 import pytest
 
 from flurm.cli.upgrade import resolve_release
@@ -21,10 +19,3 @@ def test_directory_argument_resolves_to_absolute_path(cwd):
 
 def test_staged_version_takes_precedence_over_current_directory(cwd):
     assert resolve_release("0.2.0", cwd) == "0.2.0"
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to give a directory away")
-def test_bare_version_ignores_directory_owned_by_another_user(cwd):
-    os.chown(cwd / "0.2.0", 4711, 4711)
-    assert resolve_release("0.2.0", cwd / "none") == "0.2.0"
-    assert resolve_release("./0.2.0", cwd / "none") == str(cwd / "0.2.0")

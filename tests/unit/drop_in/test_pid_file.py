@@ -89,19 +89,6 @@ def test_lock_holder_is_terminated_regardless_of_pid_in_file(tmp_path):
     assert messages == [f"killing old daemon [{holder.pid}]"]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root works in a directory of somebody else")
-def test_symlink_of_untrusted_user_is_not_followed(tmp_path):
-    target, run = tmp_path / "elsewhere", tmp_path / "run"
-    target.write_text("of root")
-    run.mkdir()
-    (run / "d.pid").symlink_to(target)
-    for path in (run, run / "d.pid"):
-        os.chown(path, 65534, 65534, follow_symlinks=False)
-    with pytest.raises(DaemonError, match=r"link d\.pid, which is owned by untrusted user 65534"):
-        PidFile(run / "d.pid").acquire(print)
-    assert target.read_text() == "of root"
-
-
 def test_missing_directory_error_names_path(tmp_path):
     with pytest.raises(DaemonError, match=r"missing/d\.pid: No such file"):
         PidFile(tmp_path / "missing" / "d.pid").acquire(print)

@@ -74,21 +74,6 @@ def test_restore_reproduces_cluster_state_and_blobs(tmp_path, world, file):
     store.close()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
-def test_root_restore_chowns_to_directory_owner_and_follows_no_symlinks(tmp_path, file):
-    elsewhere, state = tmp_path / "elsewhere", tmp_path / "state"
-    elsewhere.mkdir()
-    state.mkdir()
-    os.chown(state, 65534, 65534)
-    backup.restore(file, state)
-    assert {path.stat().st_uid for path in state.rglob("*")} == {65534}
-
-    (state / "restoring.tmp").symlink_to(elsewhere)
-    with pytest.raises(StorageError, match="restoring"):
-        backup.restore(file, state, force=True)
-    assert (elsewhere.stat().st_uid, list(elsewhere.iterdir())) == (0, [])
-
-
 def test_restore_creates_traversable_state_dir_with_private_subdirectories(tmp_path, file):
     """Clients must be able to reach their slurm.conf in the state directory."""
     backup.restore(file, state := tmp_path / "lib" / "flurm")

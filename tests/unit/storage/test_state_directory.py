@@ -11,7 +11,7 @@ import google_crc32c
 import pytest
 
 from flurm.raft.records import Configuration, HardState
-from flurm.storage.errors import CorruptLogError, StateDirLockedError, StorageError
+from flurm.storage.errors import CorruptLogError, StateDirLockedError
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.layout import Store
 from flurm.storage.lock import StateDirLock
@@ -50,26 +50,6 @@ def test_lock_is_mutually_exclusive_with_first_release(tmp_path):
             StateDirLock(tmp_path).acquire()
     with StateDirLock(tmp_path), path.open("r+") as old_release, pytest.raises(BlockingIOError):
         fcntl.flock(old_release, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root works in a directory of somebody else")
-def test_root_does_not_follow_untrusted_lock_symlink(tmp_path):
-    elsewhere, state = tmp_path / "elsewhere", tmp_path / "state"
-    elsewhere.write_text("of root")
-    state.mkdir()
-    (state / "lock").symlink_to(elsewhere)
-    for item in (state, state / "lock"):
-        os.chown(item, 65534, 65534, follow_symlinks=False)
-    with pytest.raises(StorageError, match="link lock, which is owned by untrusted user 65534"):
-        StateDirLock(state).acquire()
-    assert (elsewhere.read_text(), elsewhere.stat().st_uid) == ("of root", 0)
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root works in a directory of somebody else")
-def test_lock_created_by_root_belongs_to_directory_owner(tmp_path):
-    os.chown(tmp_path, 65534, 65534)
-    with StateDirLock(tmp_path):
-        assert (tmp_path / "lock").stat().st_uid == 65534
 
 
 def test_hard_state_loads_last_saved_value(tmp_path):

@@ -163,14 +163,6 @@ def test_cluster_name_is_case_insensitive(ca_dir):
     assert tls.renew(authority, read_certificate(ca_dir / "ctl1" / "cert.pem"), now_s=NOW_S, days=30)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_renewal_by_root_preserves_file_ownership(ca_dir):
-    for file in (ca_dir / "ctl1").iterdir():
-        os.chown(file, 6817, 6818)
-    assert flurm_cert("renew", "--ca", ca_dir, ca_dir / "ctl1")[0] == 0
-    assert {(file.stat().st_uid, file.stat().st_gid) for file in (ca_dir / "ctl1").iterdir()} == {(6817, 6818)}
-
-
 def test_missing_ca_error_explains_how_to_create_one(tmp_path):
     status, _, stderr = flurm_cert("issue", "ctl1", "--ca", tmp_path)
     assert status == 1

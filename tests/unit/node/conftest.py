@@ -1,1 +1,0 @@
-from tests.support.node.fixtures import node  # noqa: F401

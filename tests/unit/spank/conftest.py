@@ -1,1 +1,0 @@
-from tests.support.spank.fixtures import probe  # noqa: F401
