@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from flurm import nesting
-from tests.integration.faults import test_hot_upgrade
 from tests.support.faults.daemons import RELEASE_TIMEOUT_S, Daemons
+from tests.support.faults.hot_upgrade_helpers import UPGRADE_EDITS, copy_source, explain_missing_job
 from tests.support.ports import free_ports
 from tests.support.upgrade.releases import CURRENT_SOURCE, FIRST_RELEASE
 from tests.thorough import thorough_only
@@ -221,7 +221,7 @@ print([flurm.map(it.whose, [1])[0] for it in (protocol, actors.tracer, superviso
 
 
 def test_installed_controller_upgrades_to_checkout_and_rolls_back(installed, tmp_path):
-    test_hot_upgrade.copy_source(tmp_path / "next", test_hot_upgrade.UPGRADE_EDITS)
+    copy_source(tmp_path / "next", UPGRADE_EDITS)
     script = f"""
         {START_CLUSTER}
         flurm release make --version 9 {tmp_path}/next > /dev/null
@@ -259,7 +259,7 @@ def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
         steps = cluster.evaluate(f"releases.plan({str(tmp_path)!r})", RELEASE_TIMEOUT_S)
         assert [step["module"] for step in steps if step["do"] != "add"] == ["flurm.sched.diagnostics.explain"]
         cluster.evaluate(f"releases.upgrade({str(tmp_path)!r})", RELEASE_TIMEOUT_S)
-        assert test_hot_upgrade.explain_missing_job(cluster).startswith("Nobody has")
+        assert explain_missing_job(cluster).startswith("Nobody has")
 
 
 def test_install_fully_replaces_first_release_and_keeps_jobs(environment, distributions, git_checkout, tmp_path):

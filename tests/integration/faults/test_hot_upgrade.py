@@ -10,6 +10,7 @@ from tests.support.faults.hot_upgrade_helpers import (
     FAILING_EDITS,
     UPGRADE_EDITS,
     build_release,
+    explain_missing_job,
 )
 from tests.support.faults.load import SubmitLoad
 from tests.thorough import thorough_only
@@ -20,10 +21,6 @@ INSTALLED_VERSION = flurm.__version__
 def running_version(cluster: Daemons) -> str:
     """Return the release that `flurm versions` shows as running."""
     return next(row["version"] for row in cluster.evaluate("versions()") if row["state"] == "runs")
-
-
-def explain_missing_job(cluster: Daemons) -> str:
-    return cluster.evaluate("scheduler.debug_job(999999)")
 
 
 def job_manager_state(cluster: Daemons) -> dict:

@@ -86,3 +86,7 @@ def copy_source(directory: Path, *edits: dict[str, tuple[tuple[str, str], ...]])
                 assert old in text, f"{name}: {old!r}"
                 text = text.replace(old, new, 1)
             path.write_text(text)
+
+
+def explain_missing_job(cluster: Daemons) -> str:
+    return cluster.evaluate("scheduler.debug_job(999999)")
