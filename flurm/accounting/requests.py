@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -77,20 +77,20 @@ def _history(query: str) -> Handler:
 
 def _get_associations(cond: wire.DbAssocCond, session: ClientSession) -> wire.DbdAssocs:
     if filters.wants_usage(cond):
-        return session.query("association usage", cond)
+        return cast("wire.DbdAssocs", session.query("association usage", cond))
     return wire.DbdAssocs(filters.visible_associations(cond, session.txn))
 
 
 def _get_users(cond: wire.DbUserCond, session: ClientSession) -> wire.DbdUsers:
     if filters.wants_usage(cond.assoc_cond):
-        return session.query("user usage", (cond, session.cluster))
+        return cast("wire.DbdUsers", session.query("user usage", (cond, session.cluster)))
     return users.get(cond, session.txn, session.cluster)
 
 
 def _get_wckeys(cond: wire.DbWckeyCond, session: ClientSession) -> wire.DbdWckeys:
     """Return the matching wckeys, from the registry alone if the database is down and no usage is requested."""
     try:
-        return session.query("wckeys", cond)
+        return cast("wire.DbdWckeys", session.query("wckeys", cond))
     except AccountingUnavailableError:  # a controller needs only the wckeys in the registry
         if cond.with_usage:
             raise

@@ -320,14 +320,7 @@ def _validate_partition(record: wire.PartitionUpdate, context: Context) -> Rejec
 
 def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, object]:
     """Return the `Partition` fields that the request sets, with their new values."""
-    changes = _cpu_bind_change(record.cpu_bind)
-    for name, field in _PARTITION_STRINGS.items():
-        text = getattr(record, name)
-        if text is not None:
-            allows_all = name.startswith("allow_") and text.upper() == "ALL"
-            changes[field] = None if allows_all or text in ("", "(null)") else text
-    if (record.alternate or "").upper() == "NONE":
-        changes["alternate"] = None
+    changes = _cpu_bind_change(record.cpu_bind) | _partition_string_changes(record)
     if record.nodes is not None:
         changes |= _partition_node_changes(record.name or "", record.nodes, context)
     for name, (field, unset) in _PARTITION_NUMBERS.items():
@@ -355,6 +348,19 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
         }
     changes |= _partition_memory_changes("default", record.def_mem_per_cpu)
     changes |= _partition_memory_changes("max", record.max_mem_per_cpu)
+    return changes
+
+
+def _partition_string_changes(record: wire.PartitionUpdate) -> dict[str, object]:
+    """Return the string fields that the request sets, with None for those that it clears."""
+    changes: dict[str, object] = {}
+    for name, field in _PARTITION_STRINGS.items():
+        text = getattr(record, name)
+        if text is not None:
+            allows_all = name.startswith("allow_") and text.upper() == "ALL"
+            changes[field] = None if allows_all or text in ("", "(null)") else text
+    if (record.alternate or "").upper() == "NONE":
+        changes["alternate"] = None
     return changes
 
 

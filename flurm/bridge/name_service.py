@@ -21,7 +21,7 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from flurm.bridge.sanitize import restore_text, sanitize_text
 from flurm.config.addresses import is_loopback
@@ -402,7 +402,7 @@ def _get_cached(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
             background_thread(
                 "refreshes cached user and group information", lambda: _refresh(key, cached, look_up), owner=APPLICATION
             ).start()
-        return cached.value
+        return cast("T", cached.value)
     with blocking_section():
         value = look_up()
     elapsed_s = time.monotonic() - now_s

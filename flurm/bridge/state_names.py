@@ -157,6 +157,11 @@ def _node_state_names(state: int) -> tuple[tuple[str, str], Suffixes]:
         return (("FAILING", "FAILG") if is_failing else ("FAIL", "FAIL")), _NO_RESPOND
     if state & _NF.COMPLETING and base not in (_N.DOWN, _N.ALLOCATED):
         return ("COMPLETING", "COMP"), _ALL
+    return _names_from_base_state(base, state)
+
+
+def _names_from_base_state(base: int, state: int) -> tuple[tuple[str, str], Suffixes]:
+    """Return the names and suffixes of a node whose base state is not overridden by a flag such as DRAIN."""
     if base == _N.UNKNOWN:
         return (_UNKNOWN_NODE_NAMES.get(state, "UNKNOWN"), "UNK"), _NO_RESPOND
     if base == _N.ALLOCATED:

@@ -57,6 +57,20 @@ def parse_timestamp(text: str, now_s: float, *, past: bool = False) -> int:
         return int(match[1])
     now = time.localtime(now_s)
     today = (now.tm_year, now.tm_mon, now.tm_mday)
+    day, clock, has_year = _parse_date_and_time(text, today, past=past)
+    if day == today and has_year and clock is None and not past:
+        return int(now_s)
+    timestamp = _to_timestamp(day or today, clock or (0, 0, 0))
+    if past or timestamp > now_s or (day is not None and has_year):
+        return timestamp
+    year, month, date = day or today
+    return _to_timestamp((year + 1, month, date) if day else (year, month, date + 1), clock or (0, 0, 0))
+
+
+def _parse_date_and_time(
+    text: str, today: tuple[int, int, int], *, past: bool
+) -> tuple[tuple[int, int, int] | None, tuple[int, int, int] | None, bool]:
+    """Return (date, time of day, whether the year is known). Raises ValueError if `text` is malformed or empty."""
     day: tuple[int, int, int] | None = None
     clock: tuple[int, int, int] | None = None
     position, has_year = 0, True
@@ -67,9 +81,9 @@ def parse_timestamp(text: str, now_s: float, *, past: bool = False) -> int:
         position = token.end()
         match token.lastgroup:
             case "iso" | "date" | "digits":
-                year, *rest = _parse_date(token)
-                default_year = today[0] - (past and rest[0] > today[1])
-                day, has_year = (year or default_year, *rest), bool(year)  # type: ignore[assignment]
+                year, month, date = _parse_date(token)
+                default_year = today[0] - (past and month > today[1])
+                day, has_year = (year or default_year, month, date), bool(year)
             case "clock" if clock and text[token.start() - 1] == "-":  # A UTC offset, as printed by `date -Is`.
                 raise ValueError(text)
             case "clock":
@@ -80,13 +94,7 @@ def parse_timestamp(text: str, now_s: float, *, past: bool = False) -> int:
                 day, has_year = (*today[:2], today[2] + (word == "tomorrow")), True
     if day is None and clock is None:
         raise ValueError(text)
-    if day == today and has_year and clock is None and not past:
-        return int(now_s)
-    timestamp = _to_timestamp(day or today, clock or (0, 0, 0))
-    if past or timestamp > now_s or (day is not None and has_year):
-        return timestamp
-    year, month, date = day or today
-    return _to_timestamp((year + 1, month, date) if day else (year, month, date + 1), clock or (0, 0, 0))
+    return day, clock, has_year
 
 
 _FROM_NOW = re.compile(r"(?i)\s*now\s*(?:([+-])\s*(\d+)\s*(?:(second|minute|hour|day|week)s?)?)?\s*")

@@ -114,11 +114,7 @@ def _filter_by_partition_access(
 ) -> AdmittedQueue:
     """Restrict each queued job to the partitions that it may use now, and drop jobs that have none."""
     cluster = expand_reservation_groups(cluster, (cluster.jobs[job_id].spec.user_id for job_id in order), groups_of)
-    restricted = {
-        name for name, partition in cluster.partitions.items()
-        if partition.root_only or partition.disable_root_jobs or partition.allow_groups is not None
-        or (cluster.accounting.enforced and (partition.allow_accounts or partition.deny_accounts))
-    }  # fmt: skip
+    restricted = _restricted_partitions(cluster)
     if not restricted and not completing:
         return AdmittedQueue(cluster, order)
     pending = [*map(cluster.jobs.__getitem__, order)]
@@ -140,6 +136,15 @@ def _filter_by_partition_access(
         if len(allowed) < len(requested):
             jobs[job_id] = job.with_(spec=job.spec.with_(partitions=allowed))
     return AdmittedQueue(cluster.with_(jobs=jobs.finish()), tuple(admitted_ids), tuple(updates))
+
+
+def _restricted_partitions(cluster: Cluster) -> set[str]:
+    """Return the names of the partitions that exclude some users, groups or accounts."""
+    return {
+        name for name, partition in cluster.partitions.items()
+        if partition.root_only or partition.disable_root_jobs or partition.allow_groups is not None
+        or (cluster.accounting.enforced and (partition.allow_accounts or partition.deny_accounts))
+    }  # fmt: skip
 
 
 def _candidate_partitions(cluster: Cluster, job: Job, allowed: tuple[str, ...]) -> Iterable[str]:

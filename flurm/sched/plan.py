@@ -273,11 +273,15 @@ class SchedulingCycle:
                     return result
                 attempts.append((name, result))
         # Make backfill reservations only after trying every option, or the job would block itself.
+        return self._block_after_attempts(job, attempts)
+
+    def _block_after_attempts(self, job: Job, attempts: list[tuple[str, PendingReason | NoFit]]) -> PendingReason:
+        """Block the job in each partition where it did not fit, and return the most informative pending reason."""
         best = None
         for name, result in attempts:
             reason = result if isinstance(result, PendingReason) else self._block_job(job, result)
             if best is None or reason.is_more_informative(best):
-                is_other = name != job.partition and len(spec.partitions) > 1
+                is_other = name != job.partition and len(job.spec.partitions) > 1
                 best = replace(reason, partition=name) if is_other else reason
         return best or PendingReason(Reason.PARTITION_DOWN)
 

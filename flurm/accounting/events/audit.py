@@ -16,7 +16,7 @@ from flurm.core.records.enums import PartitionState
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Registry
-from flurm.core.records.triggers import TriggerKind, TriggerResource
+from flurm.core.records.triggers import Trigger, TriggerKind, TriggerResource
 from protocol.constants import DebugFlag
 
 __all__ = ["ACTIONS", "audit_events"]
@@ -46,7 +46,7 @@ _OMITTED_FIELDS = {
     *_TARGET_FIELDS,
 }
 _INTERNAL_FIELDS = {"uids", "is_new", "is_his", "utc_offset_s", "node_mask"}
-"""Fields that the controller adds to a command. They are omitted at any nesting depth."""
+"""The stored names of fields that the controller adds to a command. They are omitted at any nesting depth."""
 _TIMESTAMP_FIELDS = {"begin_s", "deadline_s", "start_s", "end_s", "made_s", "expires_s"}
 MAX_DETAILS_LENGTH = 1000
 
@@ -74,10 +74,7 @@ def audit_events(change: ChangeSet) -> Iterator[AccountingEvent]:
 
 def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
     """Return a command's target and detail fields for the audit trail."""
-    targets = (getattr(command, name, None) for name in _TARGET_FIELDS)
-    target = ".".join(_format_value(item) for item in targets if item is not None)
-    omitted = _OMITTED_FIELDS | {"priority"} if _is_hold_or_release(command) else _OMITTED_FIELDS
-    values = {name: value for name, value in to_builtins(command).items() if name not in omitted}
+    target, values = _default_description(command)
     match command:
         case c.SetReservation() if isinstance(reply, ReservationCreated):
             target = reply.name
@@ -87,23 +84,9 @@ def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
         case c.UpdatePartition() if command.state is not None:
             values["state"] = PartitionState(command.state).name
         case c.SetTrigger(trigger=trigger):
-            resource = next((item.name for item in TriggerResource if item == trigger.resource), trigger.resource)
-            details = {
-                name: item
-                for name, item in to_builtins(trigger).items()
-                if name not in (*_OMITTED_FIELDS, "resource_id")
-            }
-            return trigger.resource_id or "", details | {
-                "resource": resource,
-                "kind": _format_flags(TriggerKind, trigger.kind),
-            }
+            return _describe_trigger(trigger)
         case c.ClearTriggers():
-            filters = (
-                command.id and f"trigger {command.id}",
-                command.job_id,
-                command.owner is not None and _format_uid(command.owner),
-            )
-            return _format_value(tuple(filter(None, filters))), {}
+            return _format_trigger_filters(command), {}
         case c.SetCrontab():
             return _format_uid(command.owner), {"entries": len(command.entries)}
         case c.SetSuspendExclusions():
@@ -113,6 +96,37 @@ def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
         case c.AuditAdminRequest(name="SetDebugFlags"):
             values = {name: _format_flags(DebugFlag, bits) for name, bits in values.get("details", {}).items() if bits}
     return target, values
+
+
+def _default_description(command: Any) -> tuple[str, dict[str, Any]]:
+    """Split a command's fields into its target and its details, which are keyed by their stored names."""
+    targets = (getattr(command, name, None) for name in _TARGET_FIELDS)
+    target = ".".join(_format_value(item) for item in targets if item is not None)
+    omitted = _OMITTED_FIELDS | {"priority"} if _is_hold_or_release(command) else _OMITTED_FIELDS
+    values = {name: value for name, value in to_builtins(command).items() if name not in omitted}
+    return target, values
+
+
+def _describe_trigger(trigger: Trigger) -> tuple[str, dict[str, Any]]:
+    """Return the target and detail fields of a new trigger."""
+    resource = next((item.name for item in TriggerResource if item == trigger.resource), trigger.resource)
+    details = {
+        name: item for name, item in to_builtins(trigger).items() if name not in (*_OMITTED_FIELDS, "resource_id")
+    }
+    return trigger.resource_id or "", details | {
+        "resource": resource,
+        "kind": _format_flags(TriggerKind, trigger.kind),
+    }
+
+
+def _format_trigger_filters(command: c.ClearTriggers) -> str:
+    """Format the trigger id, job and owner that select the triggers to clear."""
+    filters = (
+        command.id and f"trigger {command.id}",
+        command.job_id,
+        command.owner is not None and _format_uid(command.owner),
+    )
+    return _format_value(tuple(filter(None, filters)))
 
 
 def _format_uid(uid: int) -> str:

@@ -84,7 +84,6 @@ def stored_digests(cluster: Cluster, script: Script) -> tuple[str | None, str | 
 
 def job_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
     """Yield the start, suspend and completion events for a job change. `old_job` is None for a new job."""
-    cluster, command = change.outcome.cluster, change.command
     if job.federation is not None:
         if job.federation.holder and job.federation.phase in _REMOTE_PHASES:
             yield from revocation_events(old_job, change)
@@ -92,51 +91,53 @@ def job_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[Acc
         if old_job is not None and old_job.submit_s != job.submit_s:  # another federated copy has replaced it
             yield from revocation_events(old_job, change)
             old_job = None
-    if old_job is not None:
-        if old_job.state.is_finished and job.state.is_finished:
-            yield from _derived_exit_code_events(old_job, job, change)
-            return
-        if (
-            is_running_or_suspended(old_job)
-            and old_job.spec.reservation
-            and not job.spec.reservation
-            and old_job.state is job.state
-        ):
-            return  # the job outlived its reservation, which stays in its record
-        is_unchanged = _REPORTED_FIELDS(old_job) == _REPORTED_FIELDS(job) and _blocking_conditions(
-            old_job
-        ) == _blocking_conditions(job)
-        if is_unchanged and not (old_job.awaits_power_up and old_job.start_s != job.start_s):
-            return
-        if (
-            is_running_or_suspended(old_job)
-            and old_job.state is not job.state
-            and JobState.SUSPENDED in (old_job.state, job.state)
-        ):
-            yield Dbd.DBD_JOB_SUSPEND, _suspend_record(old_job, command.now_s, cluster)
-            if is_running_or_suspended(job):
-                return
-        if is_running_or_suspended(old_job) and old_job.queued_s != job.queued_s:
-            if job.state is JobState.SUSPENDED:
-                yield from _carry_over_suspension(old_job, job, cluster)
-            lost_node = isinstance(command, PowerSaveTick | NodesMissing | RegisterNode | UpdateNode)
-            end_state = (
-                JobStateFlag.RESIZING
-                if is_running_or_suspended(job)
-                else JobState.NODE_FAIL
-                if lost_node
-                else JobStateFlag.REQUEUE
-            )
-            end_s = job.queued_s if is_running_or_suspended(job) else max(command.now_s, old_job.start_s)
-            yield _completion_event(
-                old_job.with_(
-                    exit_status=FAILURE_STATUS if end_state is JobState.NODE_FAIL else job.exit_status, end_s=end_s
-                ),
-                JobState.PREEMPTED if job.preempted_s and not is_running_or_suspended(job) else end_state,
-                change,
-            )
+    if old_job is None:
+        yield from _current_run_events(None, job, change)
+    elif old_job.state.is_finished and job.state.is_finished:
+        yield from _derived_exit_code_events(old_job, job, change)
+    elif _has_reportable_change(old_job, job):
+        if is_running_or_suspended(old_job):
+            if old_job.state is not job.state and JobState.SUSPENDED in (old_job.state, job.state):
+                yield Dbd.DBD_JOB_SUSPEND, _suspend_record(old_job, change.command.now_s, change.outcome.cluster)
+                if is_running_or_suspended(job):
+                    return
+            if old_job.queued_s != job.queued_s:
+                yield from _previous_run_events(old_job, job, change)
+        yield from _current_run_events(old_job, job, change)
+
+
+def _has_reportable_change(old_job: Job, job: Job) -> bool:
+    """Return whether a change to a job affects its accounting record."""
+    lost_reservation = old_job.spec.reservation and not job.spec.reservation
+    if lost_reservation and is_running_or_suspended(old_job) and old_job.state is job.state:
+        return False  # the job outlived its reservation, which stays in its record
+    return (
+        _REPORTED_FIELDS(old_job) != _REPORTED_FIELDS(job)
+        or _blocking_conditions(old_job) != _blocking_conditions(job)
+        or (old_job.awaits_power_up and old_job.start_s != job.start_s)
+    )
+
+
+def _previous_run_events(old_job: Job, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield the events that close the old record of a job that was resized or requeued."""
+    if job.state is JobState.SUSPENDED:
+        yield from _carry_over_suspension(old_job, job, change.outcome.cluster)
+    if is_running_or_suspended(job):
+        ended = old_job.with_(exit_status=job.exit_status, end_s=job.queued_s)
+        yield _completion_event(ended, JobStateFlag.RESIZING, change)
+        return
+    lost_node = isinstance(change.command, PowerSaveTick | NodesMissing | RegisterNode | UpdateNode)
+    end_state = JobState.NODE_FAIL if lost_node else JobStateFlag.REQUEUE
+    ended = old_job.with_(
+        exit_status=FAILURE_STATUS if lost_node else job.exit_status, end_s=max(change.command.now_s, old_job.start_s)
+    )
+    yield _completion_event(ended, JobState.PREEMPTED if job.preempted_s else end_state, change)
+
+
+def _current_run_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield the events that create or update a job's current record, and close it if the job has finished."""
     if not (is_running_or_suspended(old_job) and job.state.is_finished):
-        yield Dbd.DBD_JOB_START, _start_record(cluster, job, old_job or job)
+        yield Dbd.DBD_JOB_START, _start_record(change.outcome.cluster, job, old_job or job)
     if job.state.is_finished:
         ended = job.with_(end_s=job.queued_s) if job.end_s < job.queued_s else job  # it was queued a second ahead
         yield _completion_event(

@@ -274,6 +274,10 @@ def _upsert_statement(dialect: str, table: sa.Table, names: frozenset[str]) -> s
     """Build the dialect's insert-or-update statement for the named columns."""
     insert = import_module(f"sqlalchemy.dialects.{dialect}").insert(table)
     changed = sorted(names - {*table.primary_key.columns.keys()} or names)
+    statement: sa.Insert
     if dialect == "mysql":
-        return insert.on_duplicate_key_update({name: insert.inserted[name] for name in changed})
-    return insert.on_conflict_do_update(index_elements=table.primary_key, set_={n: insert.excluded[n] for n in changed})
+        statement = insert.on_duplicate_key_update({name: insert.inserted[name] for name in changed})
+    else:
+        values = {name: insert.excluded[name] for name in changed}
+        statement = insert.on_conflict_do_update(index_elements=table.primary_key, set_=values)
+    return statement

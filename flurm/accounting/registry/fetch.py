@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -45,14 +45,29 @@ def fetch_registry_rows(
     cond.flags = AssocCondFlag.WOPL | AssocCondFlag.RAW_QOS
     assocs = call_dbd(Dbd.DBD_GET_ASSOCS, cond).items or ()
     keys = call_dbd(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond([cluster])).items or ()
-    accounts = {record.user: {cluster: record.acct} for record in assocs if record.is_def == 1}
-    wckeys = {record.user: {cluster: record.name} for record in keys if record.is_def == 1}
     yield ClusterRecord(cluster)
+    yield from _fetch_federation(call_dbd, cluster, cached)
+    for record in call_dbd(Dbd.DBD_GET_TRES, wire.DbTresCond()).items or ():
+        yield Tres(tres.format_name(record.type, record.name), record.id)
+    yield from _fetch_qos(call_dbd)
+    users = call_dbd(Dbd.DBD_GET_USERS, wire.DbUserCond(with_coords=1)).items or ()
+    uids = {name: user.uid for name, user in cached.users.items() if not user.deleted}
+    uids |= uids_of([record.name for record in users if record.name not in uids])
+    yield from _user_rows(users, uids, cluster, assocs, keys)
+    yield from (_association_row(record, cluster) for record in assocs)
+    yield from (WcKey(cluster, record.user, record.name, record.id) for record in keys)
+    yield from _fetch_resources(call_dbd, cluster)
+
+
+def _fetch_federation(call_dbd: Callable[[int, Any], Any], cluster: str, cached: Registry) -> Iterator[Row]:
+    """Yield the cluster's federation, if it has one, and the federation's members."""
     for record in call_dbd(Dbd.DBD_GET_FEDERATIONS, wire.DbFederationCond([cluster])).items or ():
         yield Federation(record.name, int(record.flags))
         yield from (_federation_member_row(item, record.name, cached) for item in record.cluster_list or ())
-    for record in call_dbd(Dbd.DBD_GET_TRES, wire.DbTresCond()).items or ():
-        yield Tres(tres.format_name(record.type, record.name), record.id)
+
+
+def _fetch_qos(call_dbd: Callable[[int, Any], Any]) -> Iterator[Qos]:
+    """Yield a row for every QOS."""
     for record in call_dbd(Dbd.DBD_GET_QOS, wire.DbQosCond()).items or ():
         preempts = tuple(bit_indexes(record.preempt_bitstr.mask)) if record.preempt_bitstr else ()
         yield Qos(
@@ -64,34 +79,35 @@ def fetch_registry_rows(
             record.preempt_mode,
             limits.apply_record({}, record),
         )
-    users = call_dbd(Dbd.DBD_GET_USERS, wire.DbUserCond(with_coords=1)).items or ()
-    uids = {name: user.uid for name, user in cached.users.items() if not user.deleted}
-    uids |= uids_of([record.name for record in users if record.name not in uids])
-    for record in users:
-        coordinated, level = (
-            tuple(sorted(item.name for item in record.coord_accts or ())),
-            min(max(record.admin_level, 1), 3),
-        )
-        yield User(
-            record.name,
-            uids.get(record.name),
-            level,
-            coordinated,
-            accounts.get(record.name, {}),
-            wckeys.get(record.name, {}),
-        )
-    for record in assocs:
-        assoc_key = cluster, record.acct, record.user or "", record.partition or ""
-        qos = tuple(sorted(filter(None, record.qos_list or ())))
-        yield Association(
-            *assoc_key, record.id, "" if record.user else record.parent_acct or "", qos, limits.apply_record({}, record)
-        )
-    yield from (WcKey(cluster, record.user, record.name, record.id) for record in keys)
+
+
+def _fetch_resources(call_dbd: Callable[[int, Any], Any], cluster: str) -> Iterator[SharedResource]:
+    """Yield the cluster's shared resources (remote licenses)."""
     for record in call_dbd(Dbd.DBD_GET_RES, wire.DbResCond(cluster_list=[cluster], with_clusters=1)).items or ():
         allowed = {share.cluster: share.allowed or share.percent_allowed for share in record.clus_res_list or ()}
         consumed = 0 if record.last_consumed == NO_VAL else record.last_consumed
         name = f"{record.name}@{record.server}"
         yield SharedResource(name, record.id, "", "", record.count, consumed, record.flags, allowed, record.last_update)
+
+
+def _user_rows(
+    users: Sequence[Any], uids: dict[str, int | None], cluster: str, assocs: Sequence[Any], keys: Sequence[Any]
+) -> Iterator[User]:
+    """Convert user records to rows, taking their defaults from the cluster's association and wckey records."""
+    accounts = {record.user: {cluster: record.acct} for record in assocs if record.is_def == 1}
+    wckeys = {record.user: {cluster: record.name} for record in keys if record.is_def == 1}
+    for record in users:
+        name, level = record.name, min(max(record.admin_level, 1), 3)
+        coordinated = tuple(sorted(item.name for item in record.coord_accts or ()))
+        yield User(name, uids.get(name), level, coordinated, accounts.get(name, {}), wckeys.get(name, {}))
+
+
+def _association_row(record: Any, cluster: str) -> Association:
+    """Convert an association record without inherited limits to a row."""
+    key = cluster, record.acct, record.user or "", record.partition or ""
+    parent = "" if record.user else record.parent_acct or ""
+    qos = tuple(sorted(filter(None, record.qos_list or ())))
+    return Association(*key, record.id, parent, qos, limits.apply_record({}, record))
 
 
 def _call_and_sanitize(call_dbd: Callable[[int, Any], Any], message_type: int, cond: Any) -> Any:

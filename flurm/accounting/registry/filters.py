@@ -42,12 +42,7 @@ def find_associations(registry: Registry, cond: DbAssocCond) -> list[Association
     A user list that is present but empty selects all user associations and no account associations.
     """
     flags, rows = condition_flags(cond), list(registry.associations.values())
-    if users := set(lowercase_names(cond.user_list)):
-        rows = [row for row in rows if row.user in users]
-    if (accounts := set(lowercase_names(cond.acct_list))) and Flag.SUB_ACCTS in flags:
-        rows = [row for row in rows if any(item.account in accounts for item in registry.lineage(row))]
-    elif accounts:
-        rows = [row for row in rows if row.account in accounts]
+    rows = _filter_by_user_and_account(registry, rows, cond, flags)
     if Flag.WITH_DELETED not in flags:
         rows = [row for row in rows if not row.deleted]
     lists = {
@@ -61,13 +56,32 @@ def find_associations(registry: Registry, cond: DbAssocCond) -> list[Association
         rows = [row for row in rows if row.user]
     if Flag.ONLY_DEFS in flags:
         rows = [r for r in rows if r.user and registry.users[r.user].default_accounts.get(r.cluster) == r.account]
+    rows = _filter_by_qos(registry, rows, cond, flags)
+    return sorted(rows, key=RegistryView(registry).sort_key)
+
+
+def _filter_by_user_and_account(
+    registry: Registry, rows: list[Association], cond: DbAssocCond, flags: Flag
+) -> list[Association]:
+    """Keep the associations of the requested users and accounts, including subaccounts with SUB_ACCTS."""
+    if users := set(lowercase_names(cond.user_list)):
+        rows = [row for row in rows if row.user in users]
+    if (accounts := set(lowercase_names(cond.acct_list))) and Flag.SUB_ACCTS in flags:
+        rows = [row for row in rows if any(item.account in accounts for item in registry.lineage(row))]
+    elif accounts:
+        rows = [row for row in rows if row.account in accounts]
+    return rows
+
+
+def _filter_by_qos(registry: Registry, rows: list[Association], cond: DbAssocCond, flags: Flag) -> list[Association]:
+    """Keep the associations whose default QOS and allowed QOS match the filter."""
     if cond.def_qos_id_list:
         rows = [row for row in rows if matches_filter(registry.default_qos_of(row), cond.def_qos_id_list)]
     if cond.qos_list and Flag.QOS_USAGE not in flags:
         rows = [
             row for row in rows if any(matches_filter(item, cond.qos_list) for item in registry.allowed_qos_ids(row))
         ]
-    return sorted(rows, key=RegistryView(registry).sort_key)
+    return rows
 
 
 def with_descendants(registry: Registry, roots: Iterable[Association]) -> list[Association]:

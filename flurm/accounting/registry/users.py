@@ -5,6 +5,7 @@ Users may choose their own defaults. Only administrators may set admin levels, o
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import product
 
 from msgspec.structs import replace
@@ -69,19 +70,31 @@ def get(cond: wire.DbUserCond, txn: RegistryTransaction, client_cluster: str = "
     )
     records = {row.name: view.user(row, next((c for c in clusters if c in row.default_accounts), "")) for row in rows}
     if cond.with_assocs or only_defaults:
-        for assoc in filters.visible_associations(
-            replace(assoc_cond, with_deleted=assoc_cond.with_deleted or cond.with_deleted), txn
-        ):
-            if user := records.get(assoc.user or ""):
-                user.assoc_list = [*(user.assoc_list or ()), assoc] if cond.with_assocs else None
-                user.default_acct = user.default_acct or (assoc.acct if assoc.is_def else None)
+        with_deleted = assoc_cond.with_deleted or cond.with_deleted
+        assocs = filters.visible_associations(replace(assoc_cond, with_deleted=with_deleted), txn)
+        _attach_associations(records, assocs, with_list=bool(cond.with_assocs))
     if cond.with_wckeys or only_defaults:
         keys = wckeys.find_wckeys(wire.DbWckeyCond(assoc_cond.cluster_list, only_defs=only_defaults), txn)
-        for key in map(view.wckey, keys):
-            if user := records.get(key.user or ""):
-                user.wckey_list = [*(user.wckey_list or ()), key]
-                user.default_wckey = user.default_wckey or (key.name if key.is_def else None)
+        _attach_wckeys(records, map(view.wckey, keys))
     return wire.DbdUsers(list(records.values()))
+
+
+def _attach_associations(
+    records: dict[str, wire.DbUser], assocs: Iterable[wire.DbAssocMembers], *, with_list: bool
+) -> None:
+    """Fill in the users' missing default accounts and, with `with_list`, their association lists."""
+    for assoc in assocs:
+        if user := records.get(assoc.user or ""):
+            user.assoc_list = [*(user.assoc_list or ()), assoc] if with_list else None
+            user.default_acct = user.default_acct or (assoc.acct if assoc.is_def else None)
+
+
+def _attach_wckeys(records: dict[str, wire.DbUser], keys: Iterable[wire.DbWckey]) -> None:
+    """Fill in the users' wckey lists and missing default wckeys."""
+    for key in keys:
+        if user := records.get(key.user or ""):
+            user.wckey_list = [*(user.wckey_list or ()), key]
+            user.default_wckey = user.default_wckey or (key.name if key.is_def else None)
 
 
 def _checked_admin_level(row: User, record: wire.DbUser, txn: RegistryTransaction) -> int:
@@ -118,28 +131,55 @@ def add_on_clusters(request: wire.DbdAddUsers, txn: RegistryTransaction) -> str:
     parents = list(product(clusters, lowercase_names(cond.acct_list)))
     skipped = [f"No account {a} on cluster {c}, skipping." for c, a in parents if not txn.registry.association(c, a)]
     new = [name for name in names if _add(name, record, txn)]
-    requested = product(parents, names, lowercase_names(cond.partition_list) or [""])
-    rows = [Association(*parent, *rest) for parent, *rest in requested if txn.registry.association(*parent)]  # type: ignore[arg-type]
-    rows = [row for row in rows if associations.add(row, cond.assoc, txn)]
-    keys = [WcKey(*item) for item in product(clusters, names, map(validate_name, cond.wckey_list or ()))]
-    if record.default_wckey:  # a new user has no existing wckey to use as the default
-        keys += [WcKey(*item, validate_name(record.default_wckey)) for item in product(clusters, new)]
-    keys = [key for key in keys if wckeys.add(key, txn, is_default=False)]
+    rows = _add_associations(request, parents, names, txn)
+    keys = _add_wckeys(request, clusters, names, new, txn)
     if not rows and not keys:
         raise no_change_error("\n".join([*(skipped or [str(no_change_error())]), ""]))
     if not all(
         _set_defaults(name, record, clusters, txn) for name in names if name in new or _can_modify_user(name, txn)
     ):
         raise _invalid_default_error()
+    output = _format_additions(record, new, rows, keys)
+    return "\n".join([*output, *skipped, ""])
+
+
+def _add_associations(
+    request: wire.DbdAddUsers, parents: list[tuple[str, str]], names: list[str], txn: RegistryTransaction
+) -> list[Association]:
+    """Add the users below each `(cluster, account)` that exists, and return the new associations."""
+    requested = product(parents, names, lowercase_names(request.cond.partition_list) or [""])
+    rows = [
+        Association(*parent, name, partition)
+        for parent, name, partition in requested
+        if txn.registry.association(*parent)
+    ]
+    return [row for row in rows if associations.add(row, request.cond.assoc, txn)]
+
+
+def _add_wckeys(
+    request: wire.DbdAddUsers, clusters: list[str], names: list[str], new_users: list[str], txn: RegistryTransaction
+) -> list[WcKey]:
+    """Give the users the requested wckeys on each cluster, and return the new wckeys."""
+    cond, record = request.cond, request.rec
+    keys = [WcKey(*item) for item in product(clusters, names, map(validate_name, cond.wckey_list or ()))]
+    if record.default_wckey:  # a new user has no existing wckey to use as the default
+        keys += [WcKey(*item, validate_name(record.default_wckey)) for item in product(clusters, new_users)]
+    return [key for key in keys if wckeys.add(key, txn, is_default=False)]
+
+
+def _format_additions(
+    record: wire.DbUser, new_users: list[str], rows: list[Association], keys: list[WcKey]
+) -> list[str]:
+    """Return the lines that sacctmgr prints for added users, associations and wckeys."""
     settings = {
         "Default Account": record.default_acct, "Default WCKey": record.default_wckey,
         "Admin Level": ADMIN_LEVELS.get(record.admin_level),
     }  # fmt: skip
-    output = [" Adding User(s)", *(f"  {name}" for name in new), " Settings"] if new else []
-    output += [f"  {label:<15} = {value}" for label, value in settings.items() if value and new]
+    output = [" Adding User(s)", *(f"  {name}" for name in new_users), " Settings"] if new_users else []
+    output += [f"  {label:<15} = {value}" for label, value in settings.items() if value and new_users]
     output += [" Associations =", *(f"  {associations.format_association(row)}" for row in rows)] if rows else []
     output += [" Wckey(s)", *(f"  {wckeys.format_wckey(key)}" for key in keys)] if keys else []
-    return "\n".join([*output, *skipped, ""])
+    return output
 
 
 def _can_modify_user(name: str, txn: RegistryTransaction) -> bool:

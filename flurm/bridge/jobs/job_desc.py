@@ -74,8 +74,18 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
     )
     if refusal is None and record.job_size_str:
         refusal = _add_node_counts(fields, record.job_size_str)
+    if refusal is None:
+        refusal = _validate_requirements(record, fields, context)
     if refusal is not None:
         return refusal
+    if record.begin_time > _MAX_BEGIN_S:
+        fields["begin_s"] = _MAX_BEGIN_S
+    cap_switch_wait(fields, context.config.max_switch_wait)
+    return fields
+
+
+def _validate_requirements(record: JobDescription, fields: Changes, context: Context) -> Rejected | None:
+    """Validate a job's features, dependency syntax, reservation, licenses and GRES."""
     if fields.get("features") and not is_expression(str(fields["features"])):
         return Rejected(Refusal.INVALID_FEATURE)
     if fields.get("batch_features") and not is_expression(str(fields["batch_features"])):
@@ -92,10 +102,7 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
         return Rejected(
             Refusal.INVALID_TRES, "--tres-per-task accepts only cpu and gres/NAME; request licenses with --licenses"
         )
-    if record.begin_time > _MAX_BEGIN_S:
-        fields["begin_s"] = _MAX_BEGIN_S
-    cap_switch_wait(fields, context.config.max_switch_wait)
-    return fields
+    return None
 
 
 def cap_switch_wait(fields: Changes, max_wait_s: int) -> None:

@@ -35,9 +35,7 @@ def filter_allowed_partitions(fields: dict[str, object], context: Context, user_
     Without a list, the default partition is checked. Unknown names are left for the core to reject. With
     EnforcePartLimits=ALL, the user needs access to every listed partition that accepts jobs.
     """
-    names, partitions = fields.get("partitions"), context.cluster.partitions
-    default = None if names else implicit_partition(context.cluster, str(fields.get("reservation") or ""))
-    requested = names if isinstance(names, tuple) and names else [default.name] if default else []
+    partitions, requested = context.cluster.partitions, _requested_partitions(fields, context)
     errors = {
         name: _access_error(partitions[name], context, user_id) if name in partitions else None
         for name in (resolve_alternate(context.cluster, name) for name in requested)
@@ -48,9 +46,17 @@ def filter_allowed_partitions(fields: dict[str, object], context: Context, user_
         return Rejected(denied[0])
     if errors and not allowed:
         return Rejected(next(error for error in errors.values() if error is not None))
-    if names:
+    if fields.get("partitions"):
         fields["partitions"] = allowed
     return None
+
+
+def _requested_partitions(fields: dict[str, object], context: Context) -> tuple[str, ...]:
+    """Return the partitions that a job names, or else the one that it gets by default."""
+    if names := fields.get("partitions"):
+        return names if isinstance(names, tuple) else ()
+    default = implicit_partition(context.cluster, str(fields.get("reservation") or ""))
+    return (default.name,) if default else ()
 
 
 def _access_error(partition: Partition, context: Context, user_id: int) -> Refusal | None:

@@ -38,20 +38,12 @@ def recompute_derived(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Co
 
 def _recompute(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
     """Recompute the derived node, GRES, task, CPU, memory and time fields, ignoring MaxMemPerCPU."""
-    if "node_counts" not in changed and ("min_nodes" in changed or "max_nodes" in changed):
-        spec = spec.with_(node_counts=())
-    # scontrol 22.05 omits the maximum
-    if "min_nodes" in changed and "max_nodes" not in changed and old.max_nodes is not None:
-        is_exact = old.max_nodes == old.min_nodes
-        spec = spec.with_(max_nodes=spec.min_nodes if is_exact else max(spec.min_nodes, old.max_nodes))
+    spec = _recompute_node_range(old, spec, changed)
     if (spec.min_nodes, spec.max_nodes) != (old.min_nodes, old.max_nodes) and not any(
         e in changed for e in TRES_FIELDS
     ):
         spec = _recompute_gres_total(spec)
-    was_derived = old.num_tasks and old.num_tasks == _implied_task_count(old)
-    is_implied = "ntasks_per_node" in changed and (not old.num_tasks or spec.max_nodes == spec.min_nodes)
-    if "num_tasks" not in changed and (was_derived or is_implied):
-        spec = spec.with_(num_tasks=_implied_task_count(spec) or spec.num_tasks)
+    spec = _recompute_task_count(old, spec, changed)
     if (spec.num_tasks, spec.cpus_per_task, spec.min_nodes) != (old.num_tasks, old.cpus_per_task, old.min_nodes):
         spec = _recompute_cpus(old, spec, changed)
     if "min_cpus" not in changed and old.min_cpus == _cpus_for_gres(old) != _cpus_for_gres(spec):
@@ -63,6 +55,26 @@ def _recompute(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Collectio
     if "partitions" in changed and len(spec.partitions) > 1 and (first := cluster.partitions.get(spec.partitions[0])):
         spec = with_default_time(spec, first)
     return _recompute_time_limit(cluster, _recompute_memory(cluster, spec, changed), changed)
+
+
+def _recompute_node_range(old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
+    """Keep the maximum and the list of allowed node counts consistent with an updated node count."""
+    if "node_counts" not in changed and ("min_nodes" in changed or "max_nodes" in changed):
+        spec = spec.with_(node_counts=())
+    # scontrol 22.05 omits the maximum
+    if "min_nodes" in changed and "max_nodes" not in changed and old.max_nodes is not None:
+        is_exact = old.max_nodes == old.min_nodes
+        spec = spec.with_(max_nodes=spec.min_nodes if is_exact else max(spec.min_nodes, old.max_nodes))
+    return spec
+
+
+def _recompute_task_count(old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
+    """Recompute the task count if it follows from other fields and the update does not set it."""
+    was_derived = old.num_tasks and old.num_tasks == _implied_task_count(old)
+    is_implied = "ntasks_per_node" in changed and (not old.num_tasks or spec.max_nodes == spec.min_nodes)
+    if "num_tasks" not in changed and (was_derived or is_implied):
+        spec = spec.with_(num_tasks=_implied_task_count(spec) or spec.num_tasks)
+    return spec
 
 
 def _recompute_gres_total(spec: JobSpec) -> JobSpec:

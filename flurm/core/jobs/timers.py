@@ -1,6 +1,6 @@
 """Find the time-driven work that is due. The job manager calls this pure code once a second."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import islice
 from typing import NamedTuple
 
@@ -92,32 +92,8 @@ def find_due_work(
             reminders=by_majority.reminders,
             steps=by_majority.steps,
         )
-    settings = cluster.settings
-    timed_out: list[int] = []
-    past_deadline: list[int] = []
-    reminders: list[int] = []
     completions = {end.job_id: end for end in interactive.unreported_completions(cluster, now_s)}
-    for job_id in [job_id for job_id, until_s in cluster.active.items() if until_s <= now_s]:
-        job = cluster.jobs[job_id]
-        if job.state is not JobState.RUNNING or (settings.power is not None and _is_clock_paused(job, now_s)):
-            continue
-        if failover_grace.job_may_have_ended(cluster, job, leader_since_s, now_s) or _is_end_report_delayed(
-            cluster, job, now_s
-        ):
-            if warning_signal.is_due(cluster, job, now_s):  # if the job is still running, its warning must not be late
-                reminders.append(job_id)
-            continue
-        if job_id in completions:
-            continue
-        wants_mail = job.spec.mail_type & REMINDERS and reminders_due(job, now_s)
-        if wants_mail:
-            reminders.append(job_id)
-        if is_out_of_time(cluster, job, now_s):
-            timed_out.append(job_id)
-        elif is_past_deadline(cluster, job, now_s):
-            past_deadline.append(job_id)
-        elif not wants_mail and warning_signal.is_due(cluster, job, now_s):
-            reminders.append(job_id)
+    timed_out, past_deadline, reminders = _check_running_jobs(cluster, now_s, leader_since_s, completions)
     wake = False
     for job_id in cluster.timed:
         job = cluster.jobs[job_id]
@@ -139,6 +115,38 @@ def find_due_work(
         tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),
         tuple(completions.values()),
     )  # fmt: skip
+
+
+def _check_running_jobs(
+    cluster: Cluster, now_s: int, leader_since_s: int, completed: Container[int]
+) -> tuple[list[int], list[int], list[int]]:
+    """Return the ids of running jobs that are (out of time, past their deadline, due a mail or warning signal)."""
+    settings = cluster.settings
+    timed_out: list[int] = []
+    past_deadline: list[int] = []
+    reminders: list[int] = []
+    for job_id in [job_id for job_id, until_s in cluster.active.items() if until_s <= now_s]:
+        job = cluster.jobs[job_id]
+        if job.state is not JobState.RUNNING or (settings.power is not None and _is_clock_paused(job, now_s)):
+            continue
+        if failover_grace.job_may_have_ended(cluster, job, leader_since_s, now_s) or _is_end_report_delayed(
+            cluster, job, now_s
+        ):
+            if warning_signal.is_due(cluster, job, now_s):  # if the job is still running, its warning must not be late
+                reminders.append(job_id)
+            continue
+        if job_id in completed:
+            continue
+        wants_mail = job.spec.mail_type & REMINDERS and reminders_due(job, now_s)
+        if wants_mail:
+            reminders.append(job_id)
+        if is_out_of_time(cluster, job, now_s):
+            timed_out.append(job_id)
+        elif is_past_deadline(cluster, job, now_s):
+            past_deadline.append(job_id)
+        elif not wants_mail and warning_signal.is_due(cluster, job, now_s):
+            reminders.append(job_id)
+    return timed_out, past_deadline, reminders
 
 
 def _is_clock_paused(job: Job, now_s: int) -> bool:

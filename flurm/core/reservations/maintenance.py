@@ -7,6 +7,7 @@ from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
+from flurm.core.records.nodes import Partition
 from flurm.core.records.reservations import DAY_S, Reservation
 from flurm.core.records.tables import put_job
 from flurm.core.reservations.access import jobs_in_reservation, reservation_names, reserved_node_mask
@@ -72,44 +73,44 @@ def _refresh_nodes(cluster: Cluster, reservation: Reservation, now_s: int) -> Re
         )
     if reservation.has_flag(*FIXED_NODE_FLAGS) or len(reservation.cores) > 1:
         return reservation
-    current = reserved_node_mask(cluster, reservation)
+    keep, excluded = _classify_nodes(cluster, reservation, partition)
+    if not reservation.cores:
+        return _replace_nodes(cluster, reservation, now_s, keep, excluded)
+    if keep:
+        return reservation
+    selected = select_resources(cluster, reservation.as_of(now_s).with_(node_count=1), now_s, excluded=excluded)
+    if selected is None:
+        return reservation
+    return reservation.with_(nodes=selected.nodes, cores=selected.cores, grants=selected.grants)
+
+
+def _classify_nodes(cluster: Cluster, reservation: Reservation, partition: Partition | None) -> tuple[int, int]:
+    """Return the masks of the reserved nodes to keep and of those to replace."""
+    replaces_busy = reservation.has_flag("REPLACE") and reservation.has_begun and not reservation.cores
     keep = excluded = 0
-    for node in cluster.nodes_in(current):
+    for node in cluster.nodes_in(reserved_node_mask(cluster, reservation)):
         has_left = partition is not None and not partition.node_mask >> node.index & 1
-        if (
-            node.is_out_of_service
-            or has_left
-            or (reservation.has_flag("REPLACE") and reservation.has_begun and node.jobs and not reservation.cores)
-        ):
+        if node.is_out_of_service or has_left or (replaces_busy and node.jobs):
             excluded |= 1 << node.index
         else:
             keep |= 1 << node.index
-    if reservation.cores:
-        selected = (
-            None
-            if keep
-            else select_resources(cluster, reservation.as_of(now_s).with_(node_count=1), now_s, excluded=excluded)
-        )
-        return (
-            reservation
-            if selected is None
-            else reservation.with_(nodes=selected.nodes, cores=selected.cores, grants=selected.grants)
-        )
-    if keep.bit_count() >= reservation.node_count or has_no_spare_node(
-        cluster, reservation.as_of(now_s), now_s, current
-    ):
+    return keep, excluded
+
+
+def _replace_nodes(cluster: Cluster, reservation: Reservation, now_s: int, keep: int, excluded: int) -> Reservation:
+    """Replace all excluded or missing nodes of a whole-node reservation, or failing that, one of them."""
+    if keep.bit_count() >= reservation.node_count:
+        return reservation
+    current, resolved = keep | excluded, reservation.as_of(now_s)
+    if has_no_spare_node(cluster, resolved, now_s, current):
         return reservation  # fast path: a full cluster gets here every second
     if reservation.has_flag("REPLACE"):
         excluded |= sum(1 << node.index for node in cluster.nodes.values() if node.jobs) & ~keep
     for count in (reservation.node_count, keep.bit_count() + 1):
-        if (
-            selected := select_resources(
-                cluster, reservation.as_of(now_s).with_(node_count=count), now_s, keep, excluded
-            )
-        ) is not None:
-            return reservation.with_(
-                nodes=(*selected.nodes, *cluster.names_in(current & ~keep))[: reservation.node_count]
-            )
+        selected = select_resources(cluster, resolved.with_(node_count=count), now_s, keep, excluded)
+        if selected is not None:
+            nodes = (*selected.nodes, *cluster.names_in(current & ~keep))
+            return reservation.with_(nodes=nodes[: reservation.node_count])
     return reservation
 
 

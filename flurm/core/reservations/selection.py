@@ -174,12 +174,7 @@ def _try_select(cluster: Cluster, reservation: Reservation, now_s: int, keep: in
         1 << node.index for node in layout.nodes if node.is_schedulable or reservation.has_flag("MAINT")
     )
     for occupied in (busy, {}) if reservation.has_flag("IGN_JOBS", "TIME_FLOAT") else (busy,):
-        free = FreeResources.all_idle(layout)
-        for node in reserved.keys() | occupied.keys():
-            busy_cores = (
-                0 if keep >> node & 1 and not (reservation.core_counts or reservation.gres) else occupied.get(node, 0)
-            )
-            free.set_node(node, free.cores[node] & ~reserved.get(node, 0) & ~busy_cores, free.memory[node])
+        free = _free_resources(layout, reservation, reserved, occupied, keep)
         if reservation.gres:
             _mark_devices_used(cluster, reservation, now_s, free, include_jobs=bool(occupied))
             if selected := _select_with_gres(cluster, reservation, free, candidates):
@@ -190,6 +185,19 @@ def _try_select(cluster: Cluster, reservation: Reservation, now_s: int, keep: in
             by_name = {cluster.node_order[node]: as_mask(cores[node]) for node in sorted(cores)}
             return reservation.with_(nodes=tuple(by_name), cores=by_name if reservation.core_counts else {})
     return None
+
+
+def _free_resources(
+    layout: NodeLayout, reservation: Reservation, reserved: dict[int, int], occupied: dict[int, int], keep: int
+) -> FreeResources:
+    """Return all resources except reserved and occupied cores. A whole-node reservation ignores jobs on `keep`."""
+    free = FreeResources.all_idle(layout)
+    for node in reserved.keys() | occupied.keys():
+        busy_cores = (
+            0 if keep >> node & 1 and not (reservation.core_counts or reservation.gres) else occupied.get(node, 0)
+        )
+        free.set_node(node, free.cores[node] & ~reserved.get(node, 0) & ~busy_cores, free.memory[node])
+    return free
 
 
 def _mark_devices_used(

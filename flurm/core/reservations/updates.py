@@ -226,14 +226,7 @@ def _with_resources(
     cluster: Cluster, new: Reservation, old: Reservation, request: ReservationRequest, now_s: int
 ) -> Reservation:
     """Apply and validate a request's nodes, cores, GRES and licenses, selecting resources where necessary."""
-    if new.partition not in (None, old.partition, *cluster.partitions):
-        raise _InvalidRequestError(Refusal.INVALID_PARTITION_NAME)
-    if new.features != old.features:
-        _check_features(cluster, new)
-    if old.nodes and request.nodes is None:
-        _check_node_change(cluster, new, old, request)
-    if not selection.are_licenses_available(cluster, new, old, now_s):
-        raise _InvalidRequestError(Refusal.INVALID_LICENSES)
+    _check_resource_changes(cluster, new, old, request, now_s)
     new = new if request.nodes is None else _with_named_nodes(cluster, new, request.nodes)
     if new.has_flag("REPLACE", "REPLACE_DOWN") and new.has_flag("SPEC_NODES"):
         raise _InvalidRequestError(Refusal.INVALID_NODE_NAME, _REPLACE_WITH_NODES_TEXT)
@@ -242,22 +235,8 @@ def _with_resources(
         new = _with_resources(cluster, new, old, request.with_(nodes=None, node_count=None), now_s)
         if not old.end_s:  # as in Slurm, Nodes wins on creation and NodeCnt on update
             return new
-    new = new.with_(node_count=request.node_count or new.node_count, core_counts=request.core_counts or new.core_counts)
-    if request.is_per_node and request.core_counts:
-        new = new.with_(node_count=new.node_count or 1, core_counts=(request.core_counts[0] * (new.node_count or 1),))
-    if "gres" in request.plain or (request.core_counts and not new.gres):
-        new = new.with_(has_gres_per_node=request.is_per_node, node_count=new.node_count or int(request.is_per_node))
-    needs_reselection = (new.features, new.partition) != (old.features, old.partition) and not new.has_flag(
-        "SPEC_NODES"
-    )
-    needs_reselection |= bool(new.gres and (reservation_gres(new) != reservation_gres(old) or request.nodes))
-    if (
-        request.node_count
-        or request.core_counts
-        or request.nodes == ""
-        or needs_reselection
-        or (new.core_counts and request.nodes)
-    ):
+    new = _with_counts(new, request)
+    if _needs_selection(new, old, request):
         return _with_selected_nodes(cluster, new, old, now_s)
     if not new.nodes and not (new.licenses and new.has_flag("ANY_NODES")):
         raise _InvalidRequestError(Refusal.INVALID_NODE_NAME)
@@ -266,6 +245,39 @@ def _with_resources(
     ):
         raise _InvalidRequestError(refusal)
     return new
+
+
+def _check_resource_changes(
+    cluster: Cluster, new: Reservation, old: Reservation, request: ReservationRequest, now_s: int
+) -> None:
+    """Raise `_InvalidRequestError` for an invalid change of partition, features, nodes or licenses."""
+    if new.partition not in (None, old.partition, *cluster.partitions):
+        raise _InvalidRequestError(Refusal.INVALID_PARTITION_NAME)
+    if new.features != old.features:
+        _check_features(cluster, new)
+    if old.nodes and request.nodes is None:
+        _check_node_change(cluster, new, old, request)
+    if not selection.are_licenses_available(cluster, new, old, now_s):
+        raise _InvalidRequestError(Refusal.INVALID_LICENSES)
+
+
+def _with_counts(new: Reservation, request: ReservationRequest) -> Reservation:
+    """Apply a request's node and core counts, and record whether its amounts are per node."""
+    new = new.with_(node_count=request.node_count or new.node_count, core_counts=request.core_counts or new.core_counts)
+    if request.is_per_node and request.core_counts:
+        new = new.with_(node_count=new.node_count or 1, core_counts=(request.core_counts[0] * (new.node_count or 1),))
+    if "gres" in request.plain or (request.core_counts and not new.gres):
+        new = new.with_(has_gres_per_node=request.is_per_node, node_count=new.node_count or int(request.is_per_node))
+    return new
+
+
+def _needs_selection(new: Reservation, old: Reservation, request: ReservationRequest) -> bool:
+    """Return whether a request leaves it to the controller to select nodes, cores or devices."""
+    has_new_constraints = (new.features, new.partition) != (old.features, old.partition)
+    needs_nodes = request.node_count or request.nodes == "" or (has_new_constraints and not new.has_flag("SPEC_NODES"))
+    needs_cores = request.core_counts or (new.core_counts and request.nodes)
+    needs_devices = new.gres and (reservation_gres(new) != reservation_gres(old) or request.nodes)
+    return bool(needs_nodes or needs_cores or needs_devices)
 
 
 def _with_part_nodes(new: Reservation, old: Reservation, request: ReservationRequest) -> Reservation:

@@ -51,12 +51,9 @@ def capacity(demand: Demand, avail: NodeAvailability) -> int:
     cores = _allowed_cores(demand, avail)
     if demand.gres:
         max_cpus = min(max_cpus, _max_cpus_for_gres(demand, avail))
-        counts = [min(e.per_job, gres_select.max_count(avail.gres, e)) if e.is_job_level else 0 for e in demand.gres]
-        if (
-            picked := _select_gres(demand, avail, max_cpus, counts) if max_cpus >= demand.min_node_cpus else None
-        ) is None:
+        if (gres_cores := _cores_usable_with_gres(demand, avail, max_cpus)) is None:
             return 0
-        cores &= sum(_device_sockets(node, picked)) or -1 if demand.needs_affinity else -1
+        cores &= gres_cores
     count = cores.bit_count()
     if demand.memory_per_cpu_mib:
         memory_cores = memory // (
@@ -96,6 +93,15 @@ def select_share(demand: Demand, avail: NodeAvailability, cpus: int, counts: Seq
         memory = demand.memory_per_cpu_mib * min(cpus, cores.bit_count() * demand.threads_per_core or cpus)
     if not (picked or (demand.whole_nodes and avail.gres)):
         return NodeShare(node.index, cores, Resources(cpus, memory))
+    picked, needed = _granted_gres_and_memory(demand, avail, picked)
+    if not cores or (needed or memory) > avail.memory_mib:
+        return None
+    grants = tuple(sorted(device.grant(device.count) for device in picked))
+    return NodeShare(node.index, cores, Resources(cpus, needed or memory), grants)
+
+
+def _granted_gres_and_memory(demand: Demand, avail: NodeAvailability, picked: Devices) -> tuple[Devices, int]:
+    """Return the devices that a job gets, more than `picked` on a whole node, and their --mem-per-gpu total in MiB."""
     needed = sum(
         device.count * request.memory_per_gres_mib
         for request in demand.gres
@@ -106,10 +112,7 @@ def select_share(demand: Demand, avail: NodeAvailability, cpus: int, counts: Seq
         picked = _whole_node_gres(avail.gres, demand)
         per_gpu_mib = max((request.memory_per_gres_mib for request in demand.gres), default=0)
         needed = max(needed, min(avail.memory_mib, per_gpu_mib * sum(e.count for e in picked if e.name == GPU)))
-    if not cores or (needed or memory) > avail.memory_mib:
-        return None
-    grants = tuple(sorted(device.grant(device.count) for device in picked))
-    return NodeShare(node.index, cores, Resources(cpus, needed or memory), grants)
+    return picked, needed
 
 
 def usable_cpus(demand: Demand, node: Node, cores: int) -> int:
@@ -167,12 +170,23 @@ def _select_cores(demand: Demand, node: Node, free: int, cpus: int, near: list[i
     if not near and demand.fills_sockets and node.sockets > 1:
         enough = (socket & free for socket in socket_masks(node) if (socket & free).bit_count() >= count)
         free = min(enough, key=int.bit_count, default=free)
-    cores = 0
-    if near:
-        rows = zip_longest(*(bit_indexes(socket & free) for socket in near))
-        cores = sum([1 << core for row in rows for core in row if core is not None][:count])
+    cores = _cores_across_sockets(free, near, count) if near else 0
     cores |= lowest_bits(free & ~cores, count - cores.bit_count())
     return free & sum(socket for socket in socket_masks(node) if socket & cores) if demand.whole_sockets else cores
+
+
+def _cores_across_sockets(free: int, sockets: list[int], count: int) -> int:
+    """Return the mask of up to `count` free cores, taken from the sockets in turn."""
+    rows = zip_longest(*(bit_indexes(socket & free) for socket in sockets))
+    return sum([1 << core for row in rows for core in row if core is not None][:count])
+
+
+def _cores_usable_with_gres(demand: Demand, avail: NodeAvailability, max_cpus: int) -> int | None:
+    """Return the mask of the cores that GRES affinity allows (-1 for all), or None if the job's GRES do not fit."""
+    counts = [min(e.per_job, gres_select.max_count(avail.gres, e)) if e.is_job_level else 0 for e in demand.gres]
+    if max_cpus < demand.min_node_cpus or (picked := _select_gres(demand, avail, max_cpus, counts)) is None:
+        return None
+    return (sum(_device_sockets(avail.node, picked)) or -1) if demand.needs_affinity else -1
 
 
 def _device_sockets(node: Node, picked: Devices) -> list[int]:

@@ -236,17 +236,32 @@ def _choose_variant(
     if demand.required & ~mask or mask.bit_count() < demand.min_nodes:
         return None
     indexes = [index for index in bit_indexes(mask) if capacities[index]]
-    needed, usable = int(demand.required), mask_of(indexes) if variant.counts else 0
-    for expression, count in variant.counts:
-        matching = usable & features.matching(expression, feature_masks(free.layout))
-        if matching.bit_count() < count:
-            return None
-        needed |= lowest_bits(matching, count)
-    required = set(bit_indexes(needed))
+    needed = _nodes_for_feature_counts(variant, free.layout, mask_of(indexes)) if variant.counts else 0
+    if needed is None:
+        return None
+    required = set(bit_indexes(demand.required | needed))
     if not required.issubset(indexes) or len(indexes) < demand.min_nodes or len(required) > demand.max_nodes:
         return None
     first = {index: capacities[index] for index in sorted(required)}
     others = mask_of(index for index in indexes if index not in required)
+    return _choose_with_enough_gres(demand, free, first, others, capacities)
+
+
+def _nodes_for_feature_counts(variant: features.Variant, layout: NodeLayout, usable: int) -> int | None:
+    """Return the mask of the first usable nodes that meet counts such as `rack1*2`, or None if there are too few."""
+    needed = 0
+    for expression, count in variant.counts:
+        matching = usable & features.matching(expression, feature_masks(layout))
+        if matching.bit_count() < count:
+            return None
+        needed |= lowest_bits(matching, count)
+    return needed
+
+
+def _choose_with_enough_gres(
+    demand: Demand, free: FreeResources, first: dict[int, int], others: int, capacities: NodeCapacities
+) -> dict[int, int] | None:
+    """Choose nodes, and if they have too few GRES for the job, retry starting from nodes that have enough."""
     chosen = _choose_nodes(demand, free, dict(first), others, capacities)
     if chosen is None or capacities.has_enough_gres(chosen):
         return chosen

@@ -76,11 +76,8 @@ def candidate_masks(
 
     `max_leaves` limits the number of leaf switches; 0 means no limit.
     """
-    if switches and (size := switches[0].block_size):
-        enough = min((block.block_size for block in switches if block.block_size >= min_nodes), default=None)
-        switches = tuple(block for block in switches if enough is None or block.block_size <= enough or required)
-        required_leaves = sum(1 for block in switches if not block.level and block.nodes & required)
-        max_leaves = max(-(-min_nodes // size), required_leaves)
+    if switches and switches[0].block_size:
+        switches, max_leaves = _allowed_blocks(switches, required, min_nodes)
     connected = 0
     options = []
     for position, switch in enumerate(switches):
@@ -96,6 +93,16 @@ def candidate_masks(
     unconnected = candidates & ~connected
     if unconnected and not max_leaves and not required & ~unconnected:
         yield (unconnected,)
+
+
+def _allowed_blocks(
+    blocks: tuple[ResolvedSwitch, ...], required: int, min_nodes: int
+) -> tuple[tuple[ResolvedSwitch, ...], int]:
+    """Return the blocks that a job may use under topology/block, and how many base blocks it may span."""
+    enough = min((block.block_size for block in blocks if block.block_size >= min_nodes), default=None)
+    allowed = tuple(block for block in blocks if enough is None or block.block_size <= enough or required)
+    required_leaves = sum(1 for block in allowed if not block.level and block.nodes & required)
+    return allowed, max(-(-min_nodes // blocks[0].block_size), required_leaves)
 
 
 def _growing_masks(leaves: list[int], required: int, min_nodes: int, max_leaves: int) -> Iterator[int]:

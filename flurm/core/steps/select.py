@@ -328,12 +328,9 @@ def _select_nodes(
     by_devices = sorted(
         usable, key=lambda offer: (offer.node not in required, -sum(map(offer.max_devices, offer.gres_requests)))
     )
-    min_count = max(1, len(required), min(spec.min_nodes, spec.num_tasks))
-    max_count = min(max(min_count, spec.max_nodes), spec.num_tasks, len(usable))
-    idle = sum(not offer.step_count for offer in usable) if spec.first_node is None else len(usable)
-    useful = min([max_count, idle, *(e.per_job for e in offers[0].gres_requests if e.is_job_level)])
+    min_count, max_count = _node_count_range(offers, usable, required, spec, spread=spread)
     orders = [(order, _sufficient_prefixes(order[:max_count], spec)) for order in (usable, by_size, by_devices)]
-    for count in range(max(min_count, useful) if spread else min_count, max_count + 1):
+    for count in range(min_count, max_count + 1):
         for order, sufficient in orders:
             if sufficient[count - 1]:
                 chosen = {offer.node for offer in order[:count]}
@@ -341,6 +338,17 @@ def _select_nodes(
                 if can_satisfy_all((offer.budget for offer in selected), min_gres_counts(selected[0].gres_requests)):
                     return selected
     return []
+
+
+def _node_count_range(
+    offers: list[StepOffer], usable: list[StepOffer], required: set[str], spec: StepSpec, *, spread: bool
+) -> tuple[int, int]:
+    """Return the smallest and largest node counts to try. With `spread`, start with all useful idle nodes."""
+    min_count = max(1, len(required), min(spec.min_nodes, spec.num_tasks))
+    max_count = min(max(min_count, spec.max_nodes), spec.num_tasks, len(usable))
+    idle = sum(not offer.step_count for offer in usable) if spec.first_node is None else len(usable)
+    useful = min([max_count, idle, *(e.per_job for e in offers[0].gres_requests if e.is_job_level)])
+    return max(min_count, useful) if spread else min_count, max_count
 
 
 def _sufficient_prefixes(offers: list[StepOffer], spec: StepSpec) -> list[bool]:

@@ -160,7 +160,7 @@ def _max_nodes(info: JobInfo, min_nodes: int) -> int | None:
     # A job gets as many nodes as it allows, so ignore the bound that slurmctld derives from its tasks.
     if info.bitflags & BitFlag.IMPLICIT_MAX_NODES:
         return None
-    if info.job_state & (_BASE_STATE | JobFlag.COMPLETING) == JobState.PENDING:
+    if info.job_state & _BASE_STATE == JobState.PENDING and not info.job_state & JobFlag.COMPLETING:
         return _none_if_unset(info.max_nodes, (0, NO_VAL))
     # A started job reports no maximum. If it got exactly its minimum, assume that this is the maximum too.
     return min_nodes if _tres_count(info.tres_alloc_str, "node") == min_nodes else None

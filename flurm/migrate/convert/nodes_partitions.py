@@ -246,14 +246,7 @@ def convert_partition(
     """
     configured = cluster.partitions.get(info.name or "")
     base = configured or Partition(name=info.name or "", nodes=info.nodes or "")
-    expected = partition_info(cluster, base)
-    changes: dict[str, object] = {}
-    for wire_name, converters in _PARTITION_FIELDS.items():
-        baseline, reported = getattr(expected, wire_name), getattr(info, wire_name)
-        if wire_name == "nodes":
-            baseline, reported = set(parse_node_list(baseline)), set(parse_node_list(reported))  # Ignore the order.
-        if configured is None or (reported or None) != (baseline or None):
-            changes |= {field: convert(info) for field, convert in converters.items()}
+    changes = _changed_partition_fields(info, partition_info(cluster, base), is_new=configured is None)
     features = tuple(filter(None, map(set_features.get, _split_commas(info.nodesets))))
     if features and set(features) != set(base.dynamic_features):
         changes["dynamic_features"] = features
@@ -265,6 +258,18 @@ def convert_partition(
         return base.with_(**changes), ["all settings"]
     different = {name: value for name, value in changes.items() if value != getattr(base, name)}
     return base.with_(**different), sorted(different)
+
+
+def _changed_partition_fields(info: PartitionInfo, expected: PartitionInfo, *, is_new: bool) -> dict[str, object]:
+    """Convert the reported fields that differ from `expected`, or all of them for a new partition."""
+    changes: dict[str, object] = {}
+    for wire_name, converters in _PARTITION_FIELDS.items():
+        baseline, reported = getattr(expected, wire_name), getattr(info, wire_name)
+        if wire_name == "nodes":
+            baseline, reported = set(parse_node_list(baseline)), set(parse_node_list(reported))  # Ignore the order.
+        if is_new or (reported or None) != (baseline or None):
+            changes |= {field: convert(info) for field, convert in converters.items()}
+    return changes
 
 
 def _copied(wire_name: str) -> Converter:

@@ -20,7 +20,7 @@ from flurm.migrate.convert.jobs import job_id_of
 from flurm.migrate.convert.snapshot import SlurmSnapshot
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, JobFlag, JobStateFlag, StepFlag
 from protocol.messages import JobInfo, StepId, StepInfo
-from protocol.messages.stepmgr import LoadStepState
+from protocol.messages.stepmgr_state import LoadStepState
 
 __all__ = ["convert_steps"]
 
@@ -38,21 +38,27 @@ def convert_steps(cluster: Cluster, snapshot: SlurmSnapshot) -> Map[int, JobStep
         job = cluster.jobs.get(job_id_of(info))
         if job is None or job.id not in cluster.active or job.is_completing:
             continue
-        record = job_state_file.find_saved_job(snapshot.saved, job.id, info)
-        details = {_saved_step_id(state): state for state in record.steps or ()} if record else {}
-        on_job_nodes = (
-            step for step in by_job[job.id] if set(job.node_names).issuperset(parse_node_list(step.nodes) or [""])
-        )
-        running = tuple(
-            _convert_step(cluster, info, step, details.get(step_ids.from_wire(step.step_id))) for step in on_job_nodes
-        )
-        next_ids = (step.step_id.step_id + 1 for step in by_job[job.id] if step.step_id.step_id < INTERACTIVE)
-        next_id = max([record.next_step_id if record else 0, *next_ids])
+        running, next_id = _convert_job_steps(cluster, snapshot, info, by_job[job.id])
         if info.bitflags & JobFlag.STEPMGR_ENABLED and not info.job_state & JobStateFlag.CONFIGURING:
             result[job.id] = JobSteps(next_id, running, manager=job.node_names[0])
         elif next_id or running:
             result[job.id] = JobSteps(next_id, running)
     return Map(result)
+
+
+def _convert_job_steps(
+    cluster: Cluster, snapshot: SlurmSnapshot, info: JobInfo, steps: list[StepInfo]
+) -> tuple[tuple[Step, ...], int]:
+    """Return the steps that run on one job's nodes, and the ID of the job's next step."""
+    job = cluster.jobs[job_id_of(info)]
+    record = job_state_file.find_saved_job(snapshot.saved, job.id, info)
+    details = {_saved_step_id(state): state for state in record.steps or ()} if record else {}
+    on_job_nodes = (step for step in steps if set(job.node_names).issuperset(parse_node_list(step.nodes) or [""]))
+    running = tuple(
+        _convert_step(cluster, info, step, details.get(step_ids.from_wire(step.step_id))) for step in on_job_nodes
+    )
+    next_ids = (step.step_id.step_id + 1 for step in steps if step.step_id.step_id < INTERACTIVE)
+    return running, max([record.next_step_id if record else 0, *next_ids])
 
 
 def _saved_step_id(record: LoadStepState) -> int:

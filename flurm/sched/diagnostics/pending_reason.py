@@ -155,30 +155,11 @@ def _describe_not_queued(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if text := _describe_not_pending(cluster, job):
         return text
     if not job.priority:
-        cause = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
-        cause = "because its previous run ended in state SPECIAL_EXIT" if job.flags & JobFlag.SPECIAL_EXIT else cause
-        advice = "an operator can release it" if job.hold == "admin" else "release it"
-        return f"is held {cause}; {advice} with `scontrol release {_command_line_id(job)}`"
+        return _describe_hold(job)
     if job.dependencies:
-        conditions = dependencies.format_dependencies(job.dependencies) or ""
-        if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
-            rule = "; jobs with the same user and job name run one at a time" * (SINGLETON in conditions)
-            return f"is waiting for its dependencies: {conditions}{rule}"
-        return (
-            f"has a dependency that can never be satisfied: {conditions}; cancel the job, or clear the dependency with "
-            f"`scontrol update job={_command_line_id(job)} dependency=`"
-        )
-    if job.federation is not None and job.federation.unsynced_siblings & job.federation.viable:
-        return (
-            "was restored from a backup and is waiting for the other clusters of the federation to confirm that "
-            "they have not started it"
-        )
-    if job.federation is not None and job.federation.declined and not job.federation.viable & ~job.federation.declined:
-        return "cannot start as requested: every eligible cluster of the federation rejected it; see their logs"
-    if job.flags & JobFlag.REVOKED:
-        return "is pending on other clusters of the federation; `squeue --sibling` shows why"
-    if cluster.federation is not None and not cluster.federation.local_member.starts_jobs:
-        return "cannot start on this cluster, which is INACTIVE in its federation"
+        return _describe_dependencies(job)
+    if text := _describe_federation_block(cluster, job):
+        return text
     if job.flags & JobFlag.STAGE_OUT:
         return "was requeued and is waiting for the burst buffer data of its previous run to be staged out"
     if job.reason is Reason.FED_JOB_LOCK:
@@ -190,6 +171,42 @@ def _describe_not_queued(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if remaining_s > MAX_RELATIVE_S:
         return f"{requeued}is not eligible to start before {_format_with_zone(job.spec.begin_s)}"
     return f"{requeued}is not eligible to start for another {pluralize(remaining_s, 'second')}"
+
+
+def _describe_hold(job: Job) -> str:
+    """Describe why a job is held and how to release it."""
+    cause = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
+    cause = "because its previous run ended in state SPECIAL_EXIT" if job.flags & JobFlag.SPECIAL_EXIT else cause
+    advice = "an operator can release it" if job.hold == "admin" else "release it"
+    return f"is held {cause}; {advice} with `scontrol release {_command_line_id(job)}`"
+
+
+def _describe_dependencies(job: Job) -> str:
+    """Describe a job's unsatisfied dependencies."""
+    conditions = dependencies.format_dependencies(job.dependencies) or ""
+    if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
+        rule = "; jobs with the same user and job name run one at a time" * (SINGLETON in conditions)
+        return f"is waiting for its dependencies: {conditions}{rule}"
+    return (
+        f"has a dependency that can never be satisfied: {conditions}; cancel the job, or clear the dependency with "
+        f"`scontrol update job={_command_line_id(job)} dependency=`"
+    )
+
+
+def _describe_federation_block(cluster: Cluster, job: Job) -> str | None:
+    """Describe why the federation keeps a job from starting on this cluster, or return None."""
+    if job.federation is not None and job.federation.unsynced_siblings & job.federation.viable:
+        return (
+            "was restored from a backup and is waiting for the other clusters of the federation to confirm that "
+            "they have not started it"
+        )
+    if job.federation is not None and job.federation.declined and not job.federation.viable & ~job.federation.declined:
+        return "cannot start as requested: every eligible cluster of the federation rejected it; see their logs"
+    if job.flags & JobFlag.REVOKED:
+        return "is pending on other clusters of the federation; `squeue --sibling` shows why"
+    if cluster.federation is not None and not cluster.federation.local_member.starts_jobs:
+        return "cannot start on this cluster, which is INACTIVE in its federation"
+    return None
 
 
 def _command_line_id(job: Job) -> str:
@@ -208,17 +225,7 @@ def _describe_specific_cause(cluster: Cluster, job: Job, pending: PendingReason,
             cluster, _most_relevant_violation(cluster, job, pending.violation), pending.fits_smaller_nodes
         )
     if pending.missing_nodes:
-        nodes = [*map(cluster.nodes.get, expand(pending.missing_nodes))]
-        if all(
-            node is not None and node.flags & NodeFlag.POWERING_DOWN and not node.is_out_of_service for node in nodes
-        ):
-            return (
-                f"needs nodes that must finish powering down before they can be powered up again: "
-                f"{pending.missing_nodes}"
-            )
-        if all(node is not None and _is_usable_after_reboot(cluster, node, now_s) for node in nodes):
-            return f"needs nodes that must reboot first: {pending.missing_nodes}"
-        return f"needs nodes that are out of service: {pending.missing_nodes}"
+        return _describe_unavailable_nodes(cluster, pending.missing_nodes, now_s)
     if pending.reason in _TOO_FEW_NODES and (missing := _describe_missing_nodes(cluster, job)):
         return f"cannot start as requested: it requires {missing}"
     if pending.victim_ids:
@@ -226,6 +233,21 @@ def _describe_specific_cause(cluster: Cluster, job: Job, pending: PendingReason,
             f"is waiting for {pluralize(len(pending.victim_ids), 'job')} to finish terminating on the nodes "
             "that it needs"
         )
+    return _describe_reservation(cluster, job, pending, now_s)
+
+
+def _describe_unavailable_nodes(cluster: Cluster, node_list: str, now_s: int) -> str:
+    """Describe why the nodes that a job needs are unavailable."""
+    nodes = [*map(cluster.nodes.get, expand(node_list))]
+    if all(node is not None and node.flags & NodeFlag.POWERING_DOWN and not node.is_out_of_service for node in nodes):
+        return f"needs nodes that must finish powering down before they can be powered up again: {node_list}"
+    if all(node is not None and _is_usable_after_reboot(cluster, node, now_s) for node in nodes):
+        return f"needs nodes that must reboot first: {node_list}"
+    return f"needs nodes that are out of service: {node_list}"
+
+
+def _describe_reservation(cluster: Cluster, job: Job, pending: PendingReason, now_s: int) -> str | None:
+    """Describe the reservation that a job waits for or would overlap, or return None."""
     if pending.reason is Reason.RESERVATION:
         if not job.spec.reservation:
             return f"has no reservation, but partition {job.partition} requires one (--reservation)"
@@ -370,8 +392,8 @@ def _describe_reason_code(
             return (
                 f"is pending because its job array is limited to {pluralize(job.array.max_running, 'task')} at a time"
             )
-    return _REASON_TEMPLATES.get(pending.reason, "is pending in {there}: {text}").format(
-        there=where, spec=spec, text=pending.text or pending.reason
+    return _REASON_TEMPLATES.get(pending.reason, "is pending in {where}: {text}").format(
+        where=where, spec=spec, text=pending.text or pending.reason
     )
 
 
@@ -421,19 +443,19 @@ def _describe_licenses(cluster: Cluster, components: list[Job]) -> str:
 
 _REASON_TEMPLATES = {
     Reason.NONE: "has not been evaluated by the scheduler yet",
-    Reason.PRIORITY: "is queued behind other jobs in {there}",
+    Reason.PRIORITY: "is queued behind other jobs in {where}",
     Reason.BURST_BUFFER_RESOURCES: "is waiting for burst buffer space; `scontrol show burst` shows the current usage",
     Reason.BURST_BUFFER_STAGE_IN: "is waiting for its data to be staged in to the burst buffer",
     Reason.MAX_POWERED_NODES: "needs powered-down nodes, but powering them up would exceed max_powered_nodes",
-    Reason.PARTITION_DOWN: "is pending because {there} is down",
-    Reason.PARTITION_INACTIVE: "is pending because {there} is inactive",
+    Reason.PARTITION_DOWN: "is pending because {where} is down",
+    Reason.PARTITION_INACTIVE: "is pending because {where} is inactive",
     Reason.PARTITION_CONFIG: (
-        "cannot start as requested: {there} does not allow its user, or has fewer than {spec.cpus} CPUs"
+        "cannot start as requested: {where} does not allow its user, or has fewer than {spec.cpus} CPUs"
     ),
-    Reason.BAD_CONSTRAINTS: "cannot start as requested: no nodes in {there} satisfy its constraints",
-    Reason.TOO_MUCH_MEMORY: "cannot start as requested: it needs more memory than {there} allows",
-    Reason.ACCOUNT_NOT_ALLOWED: "cannot start as requested: {there} does not allow account {spec.account}",
-    Reason.QOS_NOT_ALLOWED: "cannot start as requested: {there} does not allow QOS {spec.qos}",
+    Reason.BAD_CONSTRAINTS: "cannot start as requested: no nodes in {where} satisfy its constraints",
+    Reason.TOO_MUCH_MEMORY: "cannot start as requested: it needs more memory than {where} allows",
+    Reason.ACCOUNT_NOT_ALLOWED: "cannot start as requested: {where} does not allow account {spec.account}",
+    Reason.QOS_NOT_ALLOWED: "cannot start as requested: {where} does not allow QOS {spec.qos}",
     Reason.INVALID_ACCOUNT: "cannot start as requested: its user is not in account {spec.account}",
     Reason.INVALID_QOS: "cannot start as requested: its user may not use QOS {spec.qos} in account {spec.account}",
     Reason.USAGE_THRESHOLD: "is pending until its user's fair share rises above the UsageThreshold of QOS {spec.qos}",

@@ -208,13 +208,20 @@ class WhatIfSimulation:
 
     def _event_times_s(self) -> Iterator[int]:
         """Yield the times at which the simulated state may change."""
-        cluster, settings = self.cluster, self.cluster.scheduling
+        cluster = self.cluster
         yield from (end_s for _, end_s in self._expected_ends())
         yield from power_save.wakeup_times_s(cluster)
         yield from (node.resume_s for node in (cluster.nodes.values() if cluster.pending else ()))
         timed = [cluster.jobs[job_id] for job_id in cluster.timed]
         yield from (time_s for job in timed for time_s in (job.spec.begin_s, job.spec.deadline_s))
         yield from _delay_end_times_s(cluster, self.now_s)
+        yield from self._scheduler_wakeups_s()
+        for reservation in cluster.reservations.values() if cluster.active or cluster.pending else ():
+            yield from reservation.next_window(self.now_s) or ()
+
+    def _scheduler_wakeups_s(self) -> Iterator[int]:
+        """Yield the times of the plan's wakeup, the next priority calculation and the next gang time slice."""
+        cluster, settings = self.cluster, self.cluster.scheduling
         if self.plan.wake_s and (
             self.plan.wake_s != self.now_s + RECHECK_INTERVAL_S or any(_delayed_dependencies(cluster))
         ):
@@ -225,8 +232,6 @@ class WhatIfSimulation:
             "gang" in settings.preemption.modes and self.plan.starts
         ):
             yield self.now_s + settings.preemption.slice_s
-        for reservation in cluster.reservations.values() if cluster.active or cluster.pending else ():
-            yield from reservation.next_window(self.now_s) or ()
 
 
 def _delayed_dependencies(cluster: Cluster) -> Iterator[Dependency]:

@@ -62,4 +62,5 @@ def _decayed_cpu_seconds(job: Job, now_s: int, half_life_s: int) -> float:
     assert job.allocation is not None
     ended_s = min(job.end_s, now_s) if job.state.is_finished else now_s
     seconds = max(0, ended_s - job.start_s)
-    return job.allocation.held.cpus * seconds * 0.5 ** ((now_s - ended_s) / half_life_s)
+    decay: float = 0.5 ** ((now_s - ended_s) / half_life_s)
+    return job.allocation.held.cpus * seconds * decay

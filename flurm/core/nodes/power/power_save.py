@@ -69,6 +69,19 @@ def wakeup_times_s(cluster: Cluster) -> Iterator[int]:
 
 def _plan_actions(cluster: Cluster, power: PowerSaving, now_s: int) -> PowerActions:
     """Group the nodes by the action that is due, applying ResumeRate and SuspendRate."""
+    actions, unused = _classify_nodes(cluster, power, now_s)
+    actions.to_resume.sort(key=lambda node: min(((cluster.jobs[i].start_s, i) for i in node.jobs), default=(now_s, 0)))
+    to_suspend = idle.exclude_preemption_targets(
+        cluster, actions.to_suspend + idle.select_idle_nodes(cluster, power, unused, now_s)
+    )
+    return actions._replace(
+        to_resume=actions.to_resume[: _remaining_rate(power.resume_rate, cluster.resumed, now_s)],
+        to_suspend=to_suspend[: _remaining_rate(power.suspend_rate, cluster.suspended, now_s)],
+    )
+
+
+def _classify_nodes(cluster: Cluster, power: PowerSaving, now_s: int) -> tuple[PowerActions, list[Node]]:
+    """Return the actions that follow from each node's own state, and the unused nodes that SuspendTime applies to."""
     resume_timeout, suspend_timeout = _timeouts(cluster, power)
     actions, unused = PowerActions([], [], [], [], []), []
     for node in map(cluster.nodes.__getitem__, cluster.node_order):
@@ -87,18 +100,13 @@ def _plan_actions(cluster: Cluster, power: PowerSaving, now_s: int) -> PowerActi
             actions.powered_down.append(node)
         elif node.sleep and (node.jobs or flags & _POWER_UP):
             actions.to_resume.append(node)
-        elif not (node.jobs or node.reboot) and flags & _POWER_DOWN:
+        elif node.jobs or node.reboot:
+            continue
+        elif flags & _POWER_DOWN:
             actions.to_suspend.append(node)
-        elif not (node.jobs or node.sleep or node.reboot):
+        elif not node.sleep:
             unused.append(node)
-    actions.to_resume.sort(key=lambda node: min(((cluster.jobs[i].start_s, i) for i in node.jobs), default=(now_s, 0)))
-    to_suspend = idle.exclude_preemption_targets(
-        cluster, actions.to_suspend + idle.select_idle_nodes(cluster, power, unused, now_s)
-    )
-    return actions._replace(
-        to_resume=actions.to_resume[: _remaining_rate(power.resume_rate, cluster.resumed, now_s)],
-        to_suspend=to_suspend[: _remaining_rate(power.suspend_rate, cluster.suspended, now_s)],
-    )
+    return actions, unused
 
 
 def _timeouts(cluster: Cluster, power: PowerSaving) -> tuple[idle.PowerTimeSetting, idle.PowerTimeSetting]:

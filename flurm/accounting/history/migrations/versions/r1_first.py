@@ -72,7 +72,7 @@ def upgrade() -> None:
         op.create_index(name, table, names, if_not_exists=True)
 
 
-def _column(spec: str) -> sa.Column:
+def _column(spec: str) -> sa.Column[object]:
     """Build a column from its compact specification in `TABLES`."""
     name, _, default = spec.rstrip("$%*").partition("=")
     if "*" in spec:
