@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 import structlog
 
+from flurm.aliases import install_aliases
 from flurm.bridge import configure, runtime_changes
 from flurm.bridge.released_fields import for_machine_version
 from flurm.config.records import Config
@@ -311,3 +312,6 @@ class JobManager(GenServer[ControllerEnvironment]):
 
     def _cluster(self) -> Cluster:
         return self.system.env.published.cluster
+
+
+install_aliases(__name__)

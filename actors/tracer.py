@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.controller.tracing.spans import Span
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
@@ -79,3 +80,6 @@ class Tracer(GenServer):
 
     def format_status(self, state: State) -> Any:
         return {"spans": len(state.spans), "total": state.total}
+
+
+install_aliases(__name__)

@@ -13,3 +13,5 @@ and `codec`. From the outermost layer inwards:
 
 In addition, `credential` handles job and step credentials and `hostlist` handles hostlist expressions.
 """
+
+import flurm  # noqa: F401  # makes the former module paths of this package importable

@@ -34,6 +34,7 @@ from struct import Struct
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from protocol import versions
 from protocol.auth.identity import FrameSigner
 from protocol.auth.munge import ANY
@@ -389,3 +390,6 @@ class PersistServer(_Connection):
 
     def _encode_init_reply(self, reply: PersistReply) -> bytes:
         return self._encode_message(MessageType.PERSIST_RC, reply, self.version or versions.OLDEST)
+
+
+install_aliases(__name__)

@@ -6,6 +6,7 @@ from enum import Enum
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from protocol import versions
 from protocol.frame import Frame
 from protocol.messages import DbdFini, PersistInit, PersistReply
@@ -113,3 +114,6 @@ def negotiate_version(peer_version: int, local_version: int = versions.NEWEST) -
     """Return the older of two peers' newest protocol versions, or None if it is unsupported."""
     version = min(peer_version, local_version)
     return Version(version) if versions.is_supported(version) else None
+
+
+install_aliases(__name__)

@@ -28,6 +28,7 @@ from typing import Any, ClassVar, TypeVar
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from protocol.constants import DbdMessageType, MessageType
 
 __all__ = [
@@ -320,3 +321,6 @@ def declare_empty(msg_types: Iterable[MessageType | DbdMessageType]) -> None:
     for msg_type in msg_types:
         assert msg_type not in BODIES, f"message type {msg_type!r} has two bodies defined"
         BODIES[msg_type] = None
+
+
+install_aliases(__name__)

@@ -23,6 +23,7 @@ import structlog
 import flurm.bridge.configure as configure
 import flurm.bridge.runtime_changes as runtime_changes
 from flurm import __version__
+from flurm.aliases import install_aliases
 from flurm.app import admin_requests, client_conf, startup
 from flurm.app.embedded_node import EmbeddedNode
 from flurm.app.peering import Peering
@@ -397,3 +398,6 @@ def _exempt_from_gc() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+install_aliases(__name__)

@@ -16,6 +16,7 @@ from typing import Any
 
 import click
 
+from flurm.aliases import install_aliases
 from flurm.config import Config, ConfigError, find_config_file, load
 from flurm.config.discovery import (
     CONTROL_SOCKET,
@@ -383,3 +384,6 @@ def single_member_configuration(config: Config) -> Configuration | None:
     if len(config.controllers) < 2:
         return None
     return Configuration(voters=(name,), addresses={name: config.members().get(name, "")})
+
+
+install_aliases(__name__)

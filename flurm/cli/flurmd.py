@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
 from flurm.util.gc_tuning import tune_gc
 from flurm.util.os_errors import format_os_error
@@ -236,6 +237,8 @@ def _open_log(path: str | None, config: Config) -> LogFile | None:
     streams.reopen()
     return streams
 
+
+install_aliases(__name__)
 
 if __name__ == "__main__":
     main()

@@ -16,6 +16,7 @@ from typing import Any
 import click
 
 from flurm import __version__
+from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
 from flurm.util.gc_tuning import tune_gc
 from flurm.util.output_errors import BROKEN_PIPE, INTERRUPTED, format_output_error, has_unwritable_output, run_and_flush
@@ -247,6 +248,8 @@ def _run_click_command(arguments: list[str]) -> int:
         return 1
     return result if isinstance(result, int) else 0
 
+
+install_aliases(__name__)
 
 if __name__ == "__main__":
     sys.exit(main())

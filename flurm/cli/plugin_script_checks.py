@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
 
+from flurm.aliases import install_aliases
 from flurm.config import Config
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
 from flurm.controller.scripts.permissions import check_script_permissions
@@ -36,3 +37,6 @@ def _configured_scripts(config: Config) -> Iterator[tuple[str, Path]]:
             yield f"JobSubmitPlugins={name}", directory / _JOB_SUBMIT[name]
     if burst_buffer_settings(config) is not None:
         yield "BurstBufferType=burst_buffer/lua", burst_buffer_script_path(config)
+
+
+install_aliases(__name__)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
 from flurm.cli.daemons.options import (
     SLURMCTLD,
@@ -73,6 +74,8 @@ def _build_options(parsed: list[tuple[str, str]]) -> SlurmctldOptions:
         systemd="--systemd" in values,
     )
 
+
+install_aliases(__name__)
 
 if __name__ == "__main__":
     sys.exit(main())

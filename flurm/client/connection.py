@@ -16,6 +16,7 @@ import time
 from collections.abc import Sequence
 from typing import TypeVar
 
+from flurm.aliases import install_aliases
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
 from flurm.config import Config, ConfigError
@@ -255,3 +256,6 @@ def _mark_in_doubt(rpc_error: RpcError, msg_type: MessageType) -> RpcError:
 
 def _to_int32(number: int) -> int:
     return number - (1 << 32) if number >= 1 << 31 else number
+
+
+install_aliases(__name__)

@@ -9,6 +9,7 @@ Other modules derive data from a `Config`: the slurm.conf for Slurm's own progra
 """
 
 import flurm.config.show as show
+from flurm.aliases import install_aliases
 from flurm.config.auth import create_authenticator, create_signer, load_jwt_key, slurm_key_path
 from flurm.config.configless import ConfigFiles, load_configless_files
 from flurm.config.errors import ConfigError
@@ -56,3 +57,5 @@ __all__ = [
     "slurm_key_path",
     "tls_files",
 ]
+
+install_aliases(__name__)

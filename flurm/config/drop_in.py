@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.config.addresses import is_loopback, wildcard_address
 from flurm.config.debug_levels import INFO, from_slurm_level
 from flurm.config.load import find_config_file, load
@@ -87,3 +88,6 @@ def _expand_path(pattern: str, name: str, host: str) -> Path:
 def _binds_single_address(config: Config) -> bool:
     """Return whether a loopback address, NoInAddrAny or NoCtldInAddrAny rules out the wildcard address."""
     return is_loopback(config.slurmctld_host) or config.no_in_addr_any or config.no_ctld_in_addr_any
+
+
+install_aliases(__name__)

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 import psutil
 
+from flurm.aliases import install_aliases
 from flurm.portable.machine import disk_mib, usable_cpus
 
 _FIRST_USER_UID = 500 if sys.platform == "darwin" else 1000
@@ -102,3 +103,6 @@ def _read_topology_id(cpu: int, attribute: str) -> int:
         return int(Path(_TOPOLOGY_PATH.format(cpu, attribute)).read_text())
     except (OSError, ValueError):
         return 0 if attribute == "physical_package_id" else cpu
+
+
+install_aliases(__name__)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.config.burst_buffer import burst_buffer_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
@@ -135,3 +136,6 @@ def check_file_not_empty(config: Config) -> None:
             "line in it",
             file=config.source,
         )
+
+
+install_aliases(__name__)

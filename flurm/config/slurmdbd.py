@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
+from flurm.aliases import install_aliases
 from flurm.config.drop_in import slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.load import find_config_file, load
@@ -195,3 +196,6 @@ def _database_url(values: dict[str, Any]) -> str:
         quote(values.get(key, default), safe="") for key, default in (("StorageUser", "root"), ("StoragePass", ""))
     )
     return f"mariadb://{userinfo}@{bracket_ipv6(host)}:{values.get('StoragePort', 3306)}/{quote(name)}?{urlencode(options)}"
+
+
+install_aliases(__name__)

@@ -13,6 +13,7 @@ import structlog
 
 import flurm
 from flurm import nesting
+from flurm.aliases.importer import current_module_name
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.names import SCHEDULER
@@ -110,7 +111,8 @@ class Releases:
 
     def reload(self, module: str) -> str:
         """Reload one Python module from its source file."""
-        message = self._upgrader.reload(nesting.resolve_module_name(module))
+        name = nesting.resolve_module_name(module)
+        message = self._upgrader.reload(current_module_name(name) or name)
         self._run_scheduler_cycle()
         return message
 

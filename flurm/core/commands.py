@@ -9,6 +9,7 @@ import contextlib
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.core import legacy_format, versions
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, Target
@@ -857,3 +858,6 @@ def decode(data: bytes) -> AnyCommand:
         raise versions.UnsupportedVersionError(
             f"the Raft log contains data that this FLURM release does not recognize: {error}"
         ) from error
+
+
+install_aliases(__name__)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol, TypeVar
 
+from flurm.aliases import install_aliases
 from flurm.otp.messages import MonitorRef, Pid
 
 Target = str | Pid
@@ -115,3 +116,6 @@ class SystemPort(Protocol[E_co]):
 
     def now_s(self) -> float: ...
     def monotonic_s(self) -> float: ...
+
+
+install_aliases(__name__)

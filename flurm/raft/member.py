@@ -19,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.raft.effects import (
     Append,
     Commit,
@@ -398,3 +399,6 @@ class Member:
         shortest_ms, longest_ms = self.timing.election_ms
         delay_ms = longest_ms if self.state_lags else 0
         self.election_due_ms = self.now_ms + delay_ms + self.random.randint(shortest_ms, longest_ms)
+
+
+install_aliases(__name__)

@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from flurm.aliases import install_aliases
 from flurm.core.commands import PendingUpdate, StartDecision
 from flurm.core.jobs import arrays
 from flurm.core.jobs.preferences import uses_preferred_features, with_preferred_features
@@ -470,3 +471,6 @@ def _record_pending_update(entry: QueueEntry, pending: PendingReason, updates: d
         )
     else:
         entry.recorded_reason = pending
+
+
+install_aliases(__name__)

@@ -11,6 +11,7 @@ from typing import ClassVar
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.sched.plan import Plan
@@ -122,3 +123,5 @@ class Fairshare(Backfill):
 
 BUILT_IN: dict[str, type[Policy]] = {policy.name: policy for policy in (Fifo, Backfill, Fairshare)}
 """The policies that come with FLURM, by name."""
+
+install_aliases(__name__)

@@ -15,6 +15,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypedDict, Unpack
 
+from flurm.aliases import install_aliases
+
 if TYPE_CHECKING:
     from flurm.api import Cluster
 
@@ -130,3 +132,6 @@ def use_cluster(config: Path) -> Iterator[Cluster]:
 def _clean_environment() -> Mapping[str, str]:
     """Return the environment without the variables that match CLUSTER_ENV_PREFIXES."""
     return {name: value for name, value in os.environ.items() if not name.startswith(CLUSTER_ENV_PREFIXES)}
+
+
+install_aliases(__name__)

@@ -4,6 +4,7 @@ Start with `issuing`, which creates the cluster's CA and its certificates. `name
 and `files` reads and writes them.
 """
 
+from flurm.aliases import install_aliases
 from flurm.tls.files import CertificateBundle, CertificateError, describe, read_authority, write_bundle
 from flurm.tls.issuing import CertificateAuthority, CertificateInfo, IssuedCertificate, issue, new_authority, renew
 from flurm.tls.names import controller_uri, is_same_cluster, parse_uri
@@ -24,3 +25,5 @@ __all__ = [
     "renew",
     "write_bundle",
 ]
+
+install_aliases(__name__)

@@ -2,16 +2,20 @@
 
 Filtering has two stages. structlog's filter cheaply drops events below the lowest level in use, and the
 `filter_by_module_level` processor then checks the module's level. A package's level applies to its modules, and the
-longest matching name wins.
+longest matching name wins. A module also matches the names that it had in earlier releases.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import MutableMapping
 from typing import Any
 
 import structlog
+
+from flurm import nesting
+from flurm.aliases.importer import former_module_names
 
 __all__ = ["LEVELS", "LEVEL_NAMES", "LogLevels", "NamedLogger", "filter_by_module_level", "level_number"]
 
@@ -54,16 +58,22 @@ class LogLevels:
 
     def effective_level(self, module: str) -> int:
         """Return the numeric log level that applies to a module."""
-        name = module
-        while name:
+        for name in _matching_names(module):
             if name in self.modules:
                 return level_number(self.modules[name])
-            name = name.rpartition(".")[0]
         return level_number(self.level)
 
     def __str__(self) -> str:
         overrides = "".join(f"\n{module:<32} {level}" for module, level in sorted(self.modules.items()))
         return f"{'everything':<32} {self.level}{overrides}"
+
+
+@functools.lru_cache(maxsize=1024)
+def _matching_names(module: str) -> list[str]:
+    """Return the current and former names of a module and of its packages, the most specific first."""
+    names = [module, *former_module_names(module)]
+    packages = [name.rsplit(".", depth)[0] for name in names for depth in range(1, name.count(".") + 1)]
+    return names + sorted(packages, key=lambda name: -nesting.convert_module_name(name, nested=True).count("."))
 
 
 def level_number(level: str) -> int:

@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
+from flurm.aliases import install_aliases
+
 __all__ = [
     "APPLICATION",
     "ProcessThread",
@@ -141,3 +143,6 @@ def _current_owner() -> str:
         return thread.process.label
     owner, colon, _ = _library_threads.get(thread.name, thread.name).partition(": ")
     return owner if colon else APPLICATION
+
+
+install_aliases(__name__)

@@ -7,6 +7,7 @@ determines their sender.
 
 from __future__ import annotations
 
+from flurm.aliases import install_aliases
 from protocol.auth.authenticator import Authenticator, NoneSigner, UnknownUser
 from protocol.auth.identity import (
     BodyMismatch,
@@ -76,3 +77,5 @@ __all__ = [
     "verify_slurm_token",
     "verify_user_token",
 ]
+
+install_aliases(__name__)

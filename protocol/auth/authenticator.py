@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from protocol.auth.identity import (
     FrameSigner,
     Identity,
@@ -254,3 +255,6 @@ def _authenticate_loopback(auth: AuthSection, peer: str) -> Identity:
     if not is_loopback:
         raise UnsupportedPlugin(f"auth/none is accepted only from the local host, not from {peer or 'an unknown peer'}")
     return Identity(auth.uid, auth.gid)
+
+
+install_aliases(__name__)

@@ -19,6 +19,7 @@ from typing import Annotated, Literal, Protocol
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import (
     ANY,
@@ -210,3 +211,6 @@ def check_body_hash(frame: Frame, payload: bytes) -> None:
 def _detect_byte_order(payload: bytes, msg_type: int) -> Literal["big", "little"]:
     """Return the byte order of the message type in a HASH_NONE payload, which is the sender's native one."""
     return "little" if payload[1:] == msg_type.to_bytes(2, "little") else "big"
+
+
+install_aliases(__name__)

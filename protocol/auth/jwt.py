@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
 from protocol.auth.tokens import TokenKey, sign_jwt, verify_jwt
 from protocol.constants import AUTH_PLUGIN_JWT
@@ -111,3 +112,6 @@ def resolve_effective_user_name(auth: AuthSection, holder: str, *, privileged: b
     if not privileged:
         raise RestrictedCredential(f"the token of {holder} does not permit acting as user {claimed[:MAX_USER_NAME]!r}")
     return claimed
+
+
+install_aliases(__name__)

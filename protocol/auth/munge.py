@@ -26,6 +26,7 @@ from struct import error as StructError
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from protocol.auth.munge_algorithms import (
     CIPHERS,
     MACS,
@@ -349,3 +350,6 @@ def _parse_inner(inner: bytes, realm: bytes, mac: bytes, algorithms: tuple[int, 
         raise MalformedCredential("the MUNGE credential has a wrong payload length")
     addr = inner[_SALT_BYTES + 1 : addr_end]
     return Credential(uid, gid, payload, encoded_s, ttl_s, for_uid, for_gid, addr, realm, mac, algorithms)
+
+
+install_aliases(__name__)

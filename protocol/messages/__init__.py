@@ -7,6 +7,7 @@ JobInfo` works. See `protocol.schema` for the layout language and `replies` for 
 
 from __future__ import annotations
 
+from flurm.aliases import install_aliases
 from protocol.constants import DbdMessageType, MessageType
 from protocol.messages.accounting import *
 from protocol.messages.accounting_qos import *
@@ -67,3 +68,5 @@ declare_empty(
         DbdMessageType.DBD_SHUTDOWN,
     )
 )
+
+install_aliases(__name__)

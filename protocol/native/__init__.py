@@ -15,6 +15,8 @@ import os
 import sys
 from typing import Any
 
+from flurm.aliases import install_aliases
+
 __all__ = ["core", "native_status"]
 
 
@@ -59,3 +61,5 @@ def _libcrypto_candidates() -> list[str]:
 
 
 core, _status = _load(sources="71c49a80cc17728c")
+
+install_aliases(__name__)

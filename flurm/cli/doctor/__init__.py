@@ -14,6 +14,7 @@ from pathlib import Path
 
 import click
 
+from flurm.aliases import install_aliases
 from flurm.bridge.name_service import uid_of
 from flurm.cli.common import format_config_error
 from flurm.cli.doctor import accounting, cgroups, clocks, cluster, host_names, keys, machine, ports
@@ -169,3 +170,6 @@ def _print_finding(area: str, finding: Finding) -> None:
     )
     level = click.style(f"{finding.level:8}", fg=_COLOURS[finding.level])
     click.echo(f"{level}{area:9}" + f"\n{_MARGIN}".join(line for paragraph in lines for line in paragraph))
+
+
+install_aliases(__name__)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.config.errors import ConfigError, closest_match
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind
 from flurm.config.slurmconf.lexer import FileReader, Lexer, LogicalLine
@@ -200,3 +201,6 @@ class _LineParser:
                 return
             yield match[1], match[3] if match[3] is not None else match[4]
             position = match.end()
+
+
+install_aliases(__name__)

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import structlog
 
+from flurm.aliases import install_aliases
 from flurm.bridge import config_files, configure, name_service
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.jobs import owner
@@ -596,3 +597,5 @@ _NODE_HANDLERS = {
     TaskKind.REBOOT: _reboot,
     TaskKind.HEALTH: _request_health_check,
 }
+
+install_aliases(__name__)

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.core import commands as c
 from flurm.core.effects import (
@@ -219,3 +220,5 @@ class AgentRpc(NamedTuple):
 
 RpcCoroutine = Generator[AgentRpc, rpc.RpcResponse, rpc.RpcResponse]
 TaskCoroutine = Generator[AgentRpc, rpc.RpcResponse, TaskResult]
+
+install_aliases(__name__)

@@ -3,6 +3,9 @@
 Start with `chain`, which runs them. `plugins` has the interface and the built-in plugins.
 """
 
+from flurm.aliases import install_aliases
 from flurm.controller.job_submit.chain import SubmitPluginChain, check_submit_plugins
 
 __all__ = ["SubmitPluginChain", "check_submit_plugins"]
+
+install_aliases(__name__)

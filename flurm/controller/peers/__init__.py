@@ -10,6 +10,7 @@ Traffic is split into three lanes (Raft, snapshots and calls) that do not delay 
 - `rate_limited_log`: warnings that are logged at most once a minute.
 """
 
+from flurm.aliases import install_aliases
 from flurm.controller.peers.calls import (
     PeerError,
     PeerRemoteError,
@@ -34,3 +35,5 @@ __all__ = [
     "Responder",
     "TimeoutExtender",
 ]
+
+install_aliases(__name__)

@@ -6,6 +6,7 @@ import itertools
 import threading
 from collections.abc import Callable
 
+from flurm.aliases import install_aliases
 from flurm.controller.peers.connection import PeerConnection
 from flurm.controller.peers.frames import CallFailure, CallRequest, CallResponse, FrameError, encode
 from flurm.controller.peers.outbox import Outbox, QueuedFrame
@@ -150,3 +151,6 @@ class Responder:
     def _send_once(self, data: bytes) -> None:
         if self._responded.acquire(blocking=False):
             self._connection.send_or_close(QueuedFrame(data))
+
+
+install_aliases(__name__)

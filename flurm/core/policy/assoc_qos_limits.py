@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Any, NamedTuple
 
+from flurm.aliases import install_aliases
 from flurm.core.policy.tres import WALL
 from flurm.core.records.registry import CPU, MEMORY, NODE, Association, Limits, Qos, Registry
 from flurm.core.records.scheduling import LimitKey
@@ -172,3 +173,6 @@ def limit_reason_name(registry: Registry, limit: Limit, tres: int) -> str:
 def tres_name_of(registry: Registry, tres: int) -> str:
     """Return the name of a TRES ID, such as `cpu`, or "" for WALL."""
     return next((row.name for row in registry.tres.values() if row.id == tres), "")
+
+
+install_aliases(__name__)

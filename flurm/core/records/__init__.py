@@ -3,3 +3,7 @@
 Start with `cluster` (the whole state), then `jobs` and `nodes`. `tables` updates the state and keeps its indexes
 consistent.
 """
+
+from flurm.aliases import install_aliases
+
+install_aliases(__name__)

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 from immutables import Map
 
+from flurm.aliases import install_aliases
 from flurm.core.effects import Reply
 from flurm.core.records.array_index import ArrayIndex
 from flurm.core.records.bits import bit_indexes
@@ -330,3 +331,6 @@ class Cluster(Record, frozen=True):
         for name in names:
             mask |= 1 << self.nodes[name].index
         return mask
+
+
+install_aliases(__name__)

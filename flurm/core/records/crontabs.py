@@ -1,5 +1,6 @@
 """Records for scrontab(1): a user's crontab text and the job for each entry."""
 
+from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 
@@ -23,3 +24,6 @@ class Crontab(Record, frozen=True):
     text: str
     entries: dict[int, CronSchedule] = {}
     """Schedules by job ID."""
+
+
+install_aliases(__name__)

@@ -4,6 +4,7 @@ from bisect import bisect_left
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
@@ -590,3 +591,6 @@ class ProgramRun(Record, frozen=True):
     """The uid to run as; None means SlurmUser."""
     limit_s: int = 0
     """The timeout after which the program is killed; 0 means no limit."""
+
+
+install_aliases(__name__)

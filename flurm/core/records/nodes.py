@@ -4,6 +4,7 @@ from typing import Self
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, SleepState
 from flurm.core.records.gres import Devices, Grants, parse_node_gres, usable_devices
@@ -332,3 +333,6 @@ class Switch(Record, frozen=True):
     link_speed: int = 1
     block_size: int = 0
     """With topology/block, the size in nodes of this block or aggregate of blocks."""
+
+
+install_aliases(__name__)

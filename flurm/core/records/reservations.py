@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 from msgspec.structs import force_setattr
 
+from flurm.aliases import install_aliases
 from flurm.core.records.bits import Mask, as_mask
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
@@ -168,3 +169,6 @@ class ReservationRequest(Record, frozen=True):
     uids: dict[str, int] = {}
     plain: dict[str, str | int | None] = {}
     """New values of other fields."""
+
+
+install_aliases(__name__)

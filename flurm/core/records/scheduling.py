@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import Record
 
@@ -115,3 +116,6 @@ class PriorityState(Record, frozen=True):
     """For each limit key, the first job ID that a limit prevents from accruing age priority."""
     calculated_through: int | None = msgspec.field(default=None, name="ranked_to")
     """Jobs with higher IDs still have priorities from the previous calculation. None if all are current."""
+
+
+install_aliases(__name__)

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 Extreme = tuple[int, int, int]
@@ -51,3 +52,6 @@ MAX_USAGE = 1 << 62
 
 def _capped_sum(left: int, right: int) -> int:
     return min(left + right, MAX_USAGE)
+
+
+install_aliases(__name__)

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from immutables import Map
 
+from flurm.aliases import install_aliases
 from flurm.core.records import singleton_index
 from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, ArrayIndex
 from flurm.core.records.cluster import Cluster
@@ -324,3 +325,6 @@ def put_node(cluster: Cluster, node: Node) -> Cluster:
     return cluster.with_(
         nodes=cluster.nodes.set(node.name, node), rebooting=rebooting, touched=cluster.touched_with(node.name)
     )
+
+
+install_aliases(__name__)

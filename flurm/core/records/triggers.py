@@ -4,6 +4,7 @@ from enum import IntEnum, IntFlag
 
 from immutables import Map
 
+from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 
@@ -92,3 +93,6 @@ class TriggerEvents(Record, frozen=True):
     """When the node events were first noticed; 0 if not yet."""
     nodes: Map[str, int] = Map()
     other: int = 0
+
+
+install_aliases(__name__)

@@ -9,6 +9,7 @@ Records, messages and enums cannot be replaced in this way. Old instances are in
 member does not equal its replacement. A release that changes one is refused and needs a rolling upgrade.
 """
 
+from flurm.aliases import install_aliases
 from flurm.otp.code.errors import CodeError, NotReplaceableError
 from flurm.otp.code.loading import AppliedChanges, Loader, PreparedChanges
 from flurm.otp.code.statements import ModuleDiff, diff_source
@@ -22,3 +23,5 @@ __all__ = [
     "PreparedChanges",
     "diff_source",
 ]
+
+install_aliases(__name__)

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from flurm.aliases import install_aliases
 from flurm.otp.code.errors import CodeError
 
 __all__ = ["ModuleDiff", "StatementKind", "classify_statement", "diff_source", "imported_modules", "imported_names"]
@@ -146,3 +147,6 @@ def _bound_names(statement: ast.stmt) -> list[str]:
 
 def _dump_ast(statement: ast.stmt) -> str:
     return ast.dump(statement, annotate_fields=False)
+
+
+install_aliases(__name__)

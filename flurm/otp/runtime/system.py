@@ -13,6 +13,7 @@ from typing import Any, Final, Generic
 
 import structlog
 
+from flurm.aliases import install_aliases
 from flurm.otp.errors import (
     CallTimeout,
     Crash,
@@ -558,3 +559,6 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         sender, tap = self.current(), self.tap
         if tap is not None:
             tap(repr(sender) if sender is not None else "", repr(receiver), kind, type(message))
+
+
+install_aliases(__name__)

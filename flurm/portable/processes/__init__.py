@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flurm.aliases import install_aliases
 from flurm.portable import IS_LINUX
 from flurm.portable.processes.records import ProcessInfo, ProcessUsage
 
@@ -49,3 +50,5 @@ reap = _system.reap
 send_signal = _system.send_signal
 get_process_usage = _system.get_process_usage
 user_of = _system.user_of
+
+install_aliases(__name__)

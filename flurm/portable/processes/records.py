@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from flurm.aliases import install_aliases
+
 
 class ProcessInfo(NamedTuple):
     """A process's parent, group, session and start time.
@@ -26,3 +28,6 @@ class ProcessUsage(NamedTuple):
     virtual_memory: int
     faults: int
     peak_memory: int
+
+
+install_aliases(__name__)

@@ -1,4 +1,4 @@
-"""The commands, imports and endpoints documented by the first release still work. A data file lists them."""
+"""The commands, imports and endpoints documented by earlier releases still work. Data files list them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from flurm.cli import flurmd
 from flurm.cli.main import group
 from tests.support.faults.daemons import Daemons
 
-DOCUMENTED = tomllib.loads((Path(__file__).parents[2] / "data/released/13b9d49.toml").read_text())
+RELEASED = Path(__file__).parents[2] / "data/released"
+DOCUMENTED = tomllib.loads((RELEASED / "13b9d49.toml").read_text())
+IMPORTS = DOCUMENTED["imports"] + tomllib.loads((RELEASED / "95a7e4d2.toml").read_text())["imports"]
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +29,7 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.parametrize("line", DOCUMENTED["imports"].split("\n")[:-1])
+@pytest.mark.parametrize("line", IMPORTS.splitlines())
 def test_documented_imports_work(line):
     subprocess.run([sys.executable, "-c", line], check=True)
 
