@@ -59,7 +59,7 @@ def test_failed_snapshot_is_reported_and_retried_until_it_succeeds(error, messag
 
     system.cast("flurm_state_manager", TakeSnapshot(3))
     system.sleep(20)
-    assert store.attempts == 1, "who asks for one meanwhile does not keep the disk busy"
+    assert store.attempts == 1, "a request before the retry must not cause another write"
     system.sleep(30)
     assert store.attempts == 2
 

@@ -77,7 +77,9 @@ def _fuzz_in_subprocess(seconds: int, extension_path: str) -> None:
 
         if (result := fuzz(seconds, seed=2)).error is not None:
             raise result.error
-        if pytest.main(["-qs", "-p", "no:cacheprovider", "tests/integration/protocol/test_native.py", "-k", "not leak"]):
+        if pytest.main(
+            ["-qs", "-p", "no:cacheprovider", "tests/integration/protocol/test_native.py", "-k", "not leak"]
+        ):
             sys.exit(1)
     print("nothing found")
 

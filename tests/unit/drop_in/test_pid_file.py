@@ -15,7 +15,7 @@ HOLDER_SCRIPT = """
 import sys, time
 from pathlib import Path
 from flurm.cli.daemons.daemon import PidFile
-PidFile(Path(sys.argv[1])).take(print)
+PidFile(Path(sys.argv[1])).acquire(print)
 print("held", flush=True)
 time.sleep(60)
 """

@@ -197,7 +197,7 @@ def test_timer_driven_cycles_are_throttled_when_planning_is_slow():
         with pytest.raises(queue.Empty):
             env.asked.get(timeout=0.2)
         system.cast("flurm_scheduler_engine", m.StateChanged())
-        assert wait_for_cycle(env, system), "who has a reason does not wait"
+        assert wait_for_cycle(env, system), "the cycle must not be delayed"
         system.clock_s += 0.6
         assert wait_for_cycle(env, system)
     finally:

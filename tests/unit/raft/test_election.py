@@ -173,7 +173,7 @@ def test_lagging_leader_does_not_transfer_to_removed_member():
     server = lagging_candidate_for("gone")
     effects = server.handle(Received(VoteReply("b", 2, granted=True)))
     assert BecameLeader(2) in effects and server.transfer is None
-    assert not any(isinstance(effect, Reject) for effect in effects), "nobody has asked who could be told"
+    assert not any(isinstance(effect, Reject) for effect in effects), "there is no caller to reject"
 
 
 def test_lagging_leader_stays_if_successor_dies():

@@ -25,7 +25,7 @@ def is_read_immediate(cluster, token, name="a"):
 
 def test_lease_is_election_timeout_minus_drift():
     assert TIMING.lease_ms == LEASE_MS
-    assert Timing().lease_ms == 0, "nobody has said anything of clocks"
+    assert Timing().lease_ms == 0, "leases need a clock drift bound"
 
 
 def test_leader_with_lease_serves_read_immediately():
