@@ -75,7 +75,7 @@ def mask_known_differences(step: ScenarioStep) -> ScenarioStep:
 def skip_reason() -> str | None:
     """Return why these tests cannot run on this host, or None if they can."""
     if os.geteuid() != 0:
-        return "namespaces and users of their own need root"
+        return "needs root to create namespaces and users"
     for program in ("slurmctld", "slurmd", "munged", "unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"{program} is not installed"

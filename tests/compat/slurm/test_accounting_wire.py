@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slurm
 
 def skip_reason(release: str) -> str | None:
     if os.geteuid() != 0:
-        return "namespaces and users of their own need root"
+        return "needs root to create namespaces and users"
     for program in ("sacctmgr", "sacct", "slurmctld", "munged", "unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"{program} is not installed (slurm-client, slurmctld, munge, util-linux, iproute2)"

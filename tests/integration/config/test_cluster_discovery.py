@@ -270,7 +270,7 @@ def test_hung_home_directory_does_not_block_site_cluster(slow_home, capsys):
     assert f"{state_dir} is not responding" in capsys.readouterr().err
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="Linux lists its sockets in a file")
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc/net")
 def test_slow_home_is_awaited_while_personal_controller_runs(slow_home):
     with socket.socket(socket.AF_UNIX) as control:
         control.bind(str(slow_home[0] / CONTROL_SOCKET))

@@ -65,7 +65,7 @@ def test_logs_are_private_and_no_file_is_world_writable_under_umask_0(tmp_path):
 
 
 @thorough_only
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root's daemons serve others")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to serve other users")
 def test_root_cluster_is_accessible_to_users_under_umask_077(tmp_path):
     config = write_config(tmp_path, embedded_node=True)
     start = [sys.executable, "-m", "flurm.cli.main", "start", "--config", str(config)]
@@ -192,7 +192,7 @@ def test_client_config_is_a_slurm_conf(tmp_path):
 
 
 @thorough_only
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives a host another name")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to change the hostname")
 def test_job_survives_hostname_change(tmp_path):
     def run_with_hostname(host: str, *args: str) -> str:
         prefix = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', host, sys.executable, "-m"]

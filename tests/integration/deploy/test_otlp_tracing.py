@@ -127,8 +127,9 @@ def test_no_endpoint_loads_no_opentelemetry_and_starts_no_thread(tmp_path):
 import sys, threading, pathlib
 from tests.support.controller.in_process import running_controller
 with running_controller(pathlib.Path({str(tmp_path)!r})) as application:
-    found = [name for name in (*sys.modules, *(each.name for each in threading.enumerate())) if "telemetry" in name
-        or "protobuf" in name or "spans" in name]
+    threads = [thread.name for thread in threading.enumerate()]
+    found = [name for name in (*sys.modules, *threads) if "telemetry" in name or "protobuf" in name]
+    found += [name for name in threads if "spans" in name]
 print(application.system.env.export, found)"""
     assert subprocess.check_output([sys.executable, "-c", program], text=True).splitlines()[-1] == "None []"
 

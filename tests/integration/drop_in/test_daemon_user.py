@@ -17,7 +17,7 @@ def test_unknown_user_error_names_config_key():
         DaemonUser("no-such-user", "SlurmUser")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to change file owners")
 def test_directory_is_chowned_recursively_except_link_targets(tmp_path):
     target, state = tmp_path / "secret", tmp_path / "state"
     target.write_text("of root")
@@ -31,7 +31,7 @@ def test_directory_is_chowned_recursively_except_link_targets(tmp_path):
     assert target.stat().st_uid == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to change file owners")
 def test_directory_replaced_by_users_symlink_is_rejected(tmp_path):
     target, home = tmp_path / "elsewhere", tmp_path / "home"
     uid = pwd.getpwnam(NOBODY).pw_uid
@@ -46,7 +46,7 @@ def test_directory_replaced_by_users_symlink_is_rejected(tmp_path):
     assert {path.stat().st_uid for path in (target, target / "file")} == {0}
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to change file owners")
 def test_missing_directory_and_parents_are_created_for_user(tmp_path):
     DaemonUser(NOBODY, "SlurmUser").chown_tree(tmp_path / "a" / "b")
     uid = pwd.getpwnam(NOBODY).pw_uid

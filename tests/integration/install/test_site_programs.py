@@ -80,7 +80,7 @@ def test_runnable_programs_are_not_reported():
     )
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root's daemons run programs as others")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to run programs as other users")
 def test_root_only_program_is_reported_when_run_as_another_user(tmp_path):
     path = write_program(tmp_path / "own", mode=0o700)
     lines = find_problems("SlurmUser=nobody", f"Prolog={path}", f"TaskProlog={path}", f"PrologSlurmctld={path}")

@@ -52,7 +52,7 @@ def test_usage_does_not_carry_over_to_next_job(node):
     assert light.max_rss_kib < 64 << 10 < heavy.max_rss_kib
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root runs the jobs of two users")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to run jobs as two users")
 def test_other_user_gets_different_stepd(node):
     other = pwd.getpwnam("nobody")
     first = run_until_idle(node, 1)

@@ -20,7 +20,7 @@ from tests.support.node.harness import USER, LauncherHarness, batch_spec, make_n
 from tests.support.spank.spank_cluster import build_plugin
 from tests.thorough import thorough_only
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="changing the root folder needs root")
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="chroot needs root")
 
 
 @pytest.fixture(scope="module")

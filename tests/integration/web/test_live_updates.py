@@ -88,12 +88,12 @@ def test_user_gets_a_stream_when_anonymous_visitors_have_taken_all(fresh_web_ui,
 
 def test_browser_that_does_not_read_is_dropped_without_blocking_others(fresh_web_ui, monkeypatch):
     monkeypatch.setattr(live, "SEND_TIMEOUT_S", 0.2)
-    real_render = live.drawing.render_blocks
+    real_render = live.render.render_blocks
 
     def render_with_large_tree(request, name):
         return real_render(request, name) | {"more": f"{time.time()}{' ' * (8 << 20)}" if name == "tree" else ""}
 
-    monkeypatch.setattr(live.drawing, "render_blocks", render_with_large_tree)
+    monkeypatch.setattr(live.render, "render_blocks", render_with_large_tree)
     fresh_web_ui.show(with_many_jobs(make_site("PartitionName=batch Nodes=ALL"), 3))
     with contextlib.closing(socket.create_connection(("127.0.0.1", fresh_web_ui.port), TIMEOUT_S)) as slow:
         slow.sendall(b"GET /tree HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n")

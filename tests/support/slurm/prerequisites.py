@@ -11,7 +11,7 @@ from tests.support.slurm import chroots, flurm_cluster
 def skip_reason(release: str) -> str | None:
     """Return why this host cannot run scenarios with the clients of `release`, or None if it can."""
     if os.geteuid() != 0:
-        return "namespaces and users of their own need root"
+        return "needs root to create namespaces and users"
     for program in ("sbatch", "munged", "unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"{program} is not installed (slurm-client, munge, util-linux, iproute2)"

@@ -29,8 +29,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="record what real Slurm answers")
     parser.add_argument("--release", choices=ALL_RELEASES, action="append")
     parser.add_argument("--check", action="store_true", help="compare with the goldens instead of writing them")
-    parser.add_argument("--show", action="store_true", help="print what was played")
-    parser.add_argument("names", nargs="*", help="parts of story names; all stories where none is given")
+    parser.add_argument("--show", action="store_true", help="print the transcripts")
+    parser.add_argument("names", nargs="*", help="parts of scenario names (default: all)")
     args = parser.parse_args()
     selected = [s for s in load_scenarios() if not args.names or any(part in s.name for part in args.names)]
     failed = 0
