@@ -9,12 +9,16 @@ Effects: sends RPCs to node daemons through a bounded agent pool, and proposes c
 Errors: an unresponsive node is not an error. An exception is a bug and crashes the actor, and a task that fails again
 is skipped (`FailureTracker`).
 
+`flurm.core.nodes.heartbeats.liveness` decides whether a node is alive. This actor feeds it events and executes its
+effects.
+
 The actor's own state is disposable. Outstanding work is recorded in the cluster state, from which a new node manager
 resumes it (`flurm.core.recovery`). A failed task is retried until the state no longer requires it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -22,12 +26,12 @@ import structlog
 
 from actors.tracer import TRACER, SpanBatch
 from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, launches_prologs
+from flurm.config.select_types import select_type_warning
 from flurm.controller import messages as m
 from flurm.controller.agent import node_probes, node_rpcs
-from flurm.controller.agent.heartbeat_timeouts import HeartbeatTracker
 from flurm.controller.agent.pool import AgentPool
 from flurm.controller.agent.signal_queues import SignalQueues
-from flurm.controller.agent.suspect_nodes import SuspectNodes, backdate_for_recent_launches, select_plugin_warning
+from flurm.controller.agent.tasks import backdate_for_recent_launches
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.ha.blob_sync import repair_blobs
@@ -45,11 +49,11 @@ from flurm.core.effects import (
     TerminateJob,
     WakeMoreSruns,
 )
-from flurm.core.nodes import dynamic, gres_validation
-from flurm.core.nodes.reachability import ReachabilitySurvey
+from flurm.core.nodes import dynamic
+from flurm.core.nodes.heartbeats import effects as liveness_effects
+from flurm.core.nodes.heartbeats import events, liveness
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, NodeState
-from flurm.core.records.nodes import Node
+from flurm.core.records.enums import JobState
 from flurm.core.records.steps import NO_STEPS, JobSteps
 from flurm.core.recovery import outstanding_effects
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender, TimerRef
@@ -109,12 +113,12 @@ class State(msgspec.Struct):
     """Tasks with a retry timer. Heartbeats also resend node tasks, and must not add a second timer."""
     unreached: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
     """The tasks in `retrying` whose target did not respond."""
-    missed_heartbeats: HeartbeatTracker = msgspec.field(default_factory=HeartbeatTracker)
+    nodes: dict[str, liveness.Liveness] = msgspec.field(default_factory=dict)
+    """The liveness of each node whose state differs from `liveness.HEALTHY`."""
     recheck_nodes: set[str] = msgspec.field(default_factory=set)
     """Nodes for which another registration request is scheduled."""
     debouncing_jobs: set[int] = msgspec.field(default_factory=set)
     """Jobs for which more waiting sruns are about to be woken."""
-    waiting: dict[int, Sender] = msgspec.field(default_factory=dict)
     requests: int = 0
     heartbeats: int = 1
     last_health_checked: str = ""
@@ -122,7 +126,6 @@ class State(msgspec.Struct):
     timers: dict[str, TimerRef] = msgspec.field(default_factory=dict)
     """The timers with a configurable interval, by message."""
     signals: SignalQueues = msgspec.field(default_factory=SignalQueues)
-    suspects: SuspectNodes = msgspec.field(default_factory=SuspectNodes)
     held: dict[str, HeldRegistration] = msgspec.field(default_factory=dict)
     accepted_launches: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
     """Launches that nodes have accepted within LAUNCH_GRACE_S."""
@@ -149,14 +152,16 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _recover(self, state: State) -> None:
         """Resume the outstanding work recorded in the cluster state, and poll all nodes and submitters."""
         cluster = self._cluster()
-        state.missed_heartbeats = HeartbeatTracker()  # Another controller has monitored the nodes until now.
+        state.nodes = {}  # Another controller has monitored the nodes until now.
         state.peer_check.survey = None
-        state.signals, state.suspects = SignalQueues(), SuspectNodes()
+        state.signals = SignalQueues()
         effects: tuple[Effect, ...] = ()
         with self._failures.guard("resuming node requests after a leader change"):
             effects = outstanding_effects(cluster)
         with self._failures.guard("checking node heartbeats"):
-            effects += (PingNodes(tuple(name for name in cluster.node_order if _is_monitored(cluster.nodes[name]))),)
+            effects += (
+                PingNodes(tuple(name for name in cluster.node_order if liveness.is_monitored(cluster.nodes[name]))),
+            )
         self._execute_effects(effects, state)
         with self._failures.guard("checking that srun and salloc are still running"):
             for job_id in cluster.active:
@@ -192,9 +197,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self.cast(CONSENSUS, m.propose(command, reply_to))
                 if isinstance(command, c.UpdateNode):
                     with self._failures.guard("handling lost job launches"):
-                        self._execute_effects(
-                            (PingNodes(tuple(state.suspects.release_quarantine(command, self._cluster()))),), state
-                        )
+                        for name in liveness.nodes_to_resume(state.nodes, command, self._cluster()):
+                            self._feed(name, events.ResumeRequested(command), self._context(), state)
             case _:
                 raise NotImplementedError(repr(message))
         return NoReply(state)
@@ -206,9 +210,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     self._handle_task_result(message, state)
             case node_probes.ProbeResult():
                 with self._failures.guard("checking node heartbeats"):
-                    self._mark_down(
-                        state.peer_check.record(self.system, message, state.missed_heartbeats.by_node), state
-                    )
+                    silent = liveness.unresponsive_nodes(state.nodes)
+                    for name in state.peer_check.record(self.system, message, silent):
+                        self._feed(name, events.SilenceConfirmed(), self._context(), state)
             case RequestRegistrationLater(name):
                 state.recheck_nodes.discard(name)
                 self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, name), state)
@@ -258,71 +262,106 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _reconfigure_nodes(self, state: State) -> None:
         """Send a reconfigure RPC to every registered, monitored node."""
         for name, node in self._cluster().nodes.items():
-            if node.facts is not None and _is_monitored(node):
+            if node.facts is not None and liveness.is_monitored(node):
                 self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.RECONFIGURE, name), state)
 
+    def _context(self) -> liveness.Context:
+        env = self.system.env
+        return liveness.Context(env.published.cluster, int(self.now_s()), env.config.max_missed_heartbeats)
+
+    def _feed(
+        self, name: str, event: events.Event, context: liveness.Context, state: State, reply_to: Sender | None = None
+    ) -> list[liveness_effects.Effect]:
+        """Pass an event to a node's liveness state machine, and execute and return the effects.
+
+        `reply_to` is the sender of the registration, if the event is the arrival of one.
+        """
+        before = state.nodes.get(name, liveness.HEALTHY)
+        after, effects = liveness.step(name, before, event, context)
+        if after == liveness.HEALTHY:
+            state.nodes.pop(name, None)
+        else:
+            state.nodes[name] = after
+        for effect in effects:
+            self._execute_liveness_effect(name, effect, reply_to, state)
+        return effects
+
+    def _execute_liveness_effect(
+        self, name: str, effect: liveness_effects.Effect, reply_to: Sender | None, state: State
+    ) -> None:
+        match effect:
+            case liveness_effects.SendPing():
+                kind = node_rpcs.TaskKind.REGISTER if effect.register else node_rpcs.TaskKind.PING
+                self._start_task(node_rpcs.AgentTask(kind, name), state)
+            case liveness_effects.Propose(command, is_optional):
+                if not is_optional or is_keeping_up(self.system, CONSENSUS):
+                    self.cast(CONSENSUS, m.propose(command))
+            case liveness_effects.ProbeFromPeers():
+                if state.peer_check.is_idle(self.monotonic_s()) and (
+                    peers := node_probes.other_voters(self.system.env)
+                ):
+                    state.peer_check.start(self.system, liveness.survey_nodes(state.nodes, self._cluster()), peers)
+            case liveness_effects.LogSilence(error):
+                log.info("node did not answer", node=name, reason=error)
+            case liveness_effects.ReportProblem(problem):
+                self._report_node_problem(name, problem)
+            case liveness_effects.DeferRegistration() if reply_to is not None:
+                self._reply_to_deferred(effect, reply_to, state)
+            case liveness_effects.AcceptRegistration(registration):
+                self._accept_registration(registration, None, state)
+            case liveness_effects.ReplyToHeld(reply):
+                self.reply(state.held.pop(name).reply_to, reply)
+
     def _handle_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
-        """Accept a node registration, or first check with the node if the registration is unverified."""
+        """Accept a node registration, unless it has to be verified first."""
         with self._failures.guard("processing node registrations"):
-            node = self._cluster().nodes.get(command.name)
-            if (
-                node is not None
-                and self.system.env.published.is_active_leader
-                and state.suspects.needs_verification(command, node)
-            ):
-                self._verify_registration(command, node, reply_to, state)
-                return
+            if self.system.env.published.is_active_leader:
+                event = events.RegistrationReceived(command)
+                effects = self._feed(command.name, event, self._context(), state, reply_to)
+                if any(isinstance(effect, liveness_effects.DeferRegistration) for effect in effects):
+                    return
         self._accept_registration(command, reply_to, state)
 
     def _accept_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
-        """Propose a node registration, report problems that it reveals, and handle lost launches."""
-        env = self.system.env
+        """Propose a node registration, even if the checks before and after it keep failing."""
+        name = command.name
         with self._failures.guard("processing node registrations"):
-            if (node := self._cluster().nodes.get(command.name)) is not None:
-                if (held := state.held.pop(node.name, None)) is not None:
-                    self.reply(
-                        held.reply_to, state.suspects.reply_to_unverified(held.command, command, self._cluster())
-                    )
-                self._report_node_problem(node, state.suspects.on_registration(command, node))
-                self._report_node_problem(node, select_plugin_warning(command, env.config, env.published.registered_s))
-                command = backdate_for_recent_launches(command, state.accepted_launches, self._cluster())
-            self._record_registration(command, state)
+            context, held = self._context(), state.held.get(name)
+            self._feed(name, events.RegistrationAccepted(command, held.command if held else None), context, state)
+            if name in context.cluster.nodes:
+                self._check_select_plugin(command)
+                command = backdate_for_recent_launches(command, state.accepted_launches, context.cluster)
+            self._record_registration(command)
         self.cast(
             CONSENSUS, m.propose(msgspec.structs.replace(command, no_controller_contact=False, sender=""), reply_to)
         )
         with self._failures.guard("handling lost job launches"):
-            for follow_up in state.suspects.commands_after_registration(
-                command, self._cluster(), env.config.max_missed_heartbeats
-            ):
-                self.cast(CONSENSUS, m.propose(follow_up))
+            self._feed(name, events.RegistrationProposed(command), self._context(), state)
 
-    def _verify_registration(
-        self, unverified: c.RegisterNode, node: Node, reply_to: Sender | None, state: State
-    ) -> None:
-        """Ask a node to register again, instead of trusting an unverified registration.
-
-        If the sender may be a leftover daemon, its reply is held until the node responds or REGISTRATION_HOLD_S passes.
-        """
-        if _is_monitored(node):
-            state.suspects.start_verification(unverified)
-            self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, node.name), state)
-        if reply_to is None:
-            return
-        if node.name not in state.held and state.suspects.may_have_orphan_jobs(unverified, node):
-            held = state.held[node.name] = HeldRegistration(unverified, reply_to)
+    def _reply_to_deferred(self, deferred: liveness_effects.DeferRegistration, reply_to: Sender, state: State) -> None:
+        """Acknowledge a deferred registration, or hold one reply per node for up to REGISTRATION_HOLD_S."""
+        name = deferred.command.name
+        if deferred.hold_reply and name not in state.held:
+            held = state.held[name] = HeldRegistration(deferred.command, reply_to)
             self.send_after(REGISTRATION_HOLD_S, held)
         else:
             self.reply(reply_to, Done())
 
-    def _report_node_problem(self, node: Node, problem: str | None) -> None:
-        """Log a node's problem, if any, and add it to the health status."""
-        if problem is not None:
-            log.warning("node problem detected", node=node.name, reason=problem)
-            self._failures.report("nodes", f"{node.name}: {problem}")
+    def _check_select_plugin(self, command: c.RegisterNode) -> None:
+        """Warn if a starting or newly registered slurmd may not work with the select plugin."""
+        env = self.system.env
+        if command.facts.is_flurm or (not command.startup and command.name in env.published.registered_s):
+            return
+        if (problem := select_type_warning(env.config, command.facts.protocol_version)) is not None:
+            self._report_node_problem(command.name, problem)
 
-    def _record_registration(self, command: c.RegisterNode, state: State) -> None:
+    def _report_node_problem(self, name: str, problem: str) -> None:
+        """Log a node's problem and add it to the health status."""
+        log.warning("node problem detected", node=name, reason=problem)
+        self._failures.report("nodes", f"{name}: {problem}")
+
+    def _record_registration(self, command: c.RegisterNode) -> None:
         """Record when a node registered, and warn about partitions that it was not allowed to join."""
-        state.missed_heartbeats.record_response(command.name)
         self.system.env.published.registered_s[command.name] = self.now_s()
         self.system.env.published.registered_under[command.name] = self._cluster().fingerprint
         if command.startup and command.dynamic_node is not None:
@@ -422,26 +461,23 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self.cast(
             TRACER, SpanBatch((Span(f"node {result.task.kind.value}", started_s, result.duration_us, attributes),))
         )
-        if result.reached:
-            self._mark_responding(name, state)
+        context = self._context()
+        if result.reached:  # The node must be marked as responding before the result's commands are applied.
+            self._feed(name, events.RpcAnswered(), context, state)
         if result.load is not None:
             self.system.env.published.loads[name] = result.load
         for command in result.commands:
             self.cast(CONSENSUS, m.propose(command))
-        if (node := self._cluster().nodes.get(name)) is not None:
-            if (successor := state.suspects.replacement_registration(result, node)) is not None:
-                self._accept_registration(successor.with_(now_s=int(self.now_s())), None, state)
-                return
-            self._report_node_problem(node, state.suspects.on_task_result(result, node))
+        if result.task.kind in (node_rpcs.TaskKind.PING, node_rpcs.TaskKind.REGISTER):
+            self._feed(name, self._ping_event(result), context, state)
+            return  # The next heartbeat is the retry.
+        for event in _launch_events(result):
+            self._feed(name, event, context, state)
         if result.done:
             return
         self._report_blocked_launch(result)
-        if not result.reached and name not in state.missed_heartbeats.by_node:
-            log.info("node did not answer", node=name, reason=result.error)
-        if result.task.kind in (node_rpcs.TaskKind.PING, node_rpcs.TaskKind.REGISTER):
-            if not result.reached:
-                self._handle_missed_ping(name, state)
-            return
+        if not result.reached:
+            self._feed(name, events.RpcUnanswered(result.error), context, state)
         if result.task not in state.retrying:
             state.retrying.add(result.task)
             if not result.reached:
@@ -468,56 +504,16 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 "repairs a missing or damaged job script",
             )
 
-    def _mark_responding(self, name: str, state: State) -> None:
-        """Record a node's response, and clear its not-responding flag unless the node is suspect.
-
-        A previous leader may have set the flag.
-        """
-        node = self._cluster().nodes.get(name)
-        was_silent = state.missed_heartbeats.record_response(name) or (
-            node is not None and node.flags & NodeFlag.NO_RESPOND
+    def _ping_event(self, result: node_rpcs.TaskResult) -> events.Event:
+        """Return the liveness event for the result of a ping or a registration request."""
+        if result.reached:
+            return events.PingAnswered()
+        return events.PingMissed(
+            result.error,
+            is_host_up=result.is_host_up,
+            has_peers=bool(node_probes.other_voters(self.system.env)),
+            can_propose=is_keeping_up(self.system, CONSENSUS),
         )
-        if was_silent and not state.suspects.is_overdue(name) and name not in state.suspects.quarantined:
-            self.cast(CONSENSUS, m.propose(c.NodesResponded(now_s=int(self.now_s()), names=(name,))))
-
-    def _handle_missed_ping(self, name: str, state: State) -> None:
-        """Mark a node as not responding on its first missed ping, and as down after too many heartbeats.
-
-        If there are other voting controllers, they probe the node before it is marked down.
-        """
-        node = self._cluster().nodes.get(name)
-        if node is not None and (node.sleep or node.is_powered_off):  # ResumeTimeout covers a node that is powering up.
-            state.missed_heartbeats.reset(name)
-            return
-        silence = state.missed_heartbeats.record_miss(name)
-        if node is None or node.state is NodeState.DOWN:
-            return
-        down = silence.heartbeats >= self.system.env.config.max_missed_heartbeats
-        if down and (peers := node_probes.other_voters(self.system.env)):
-            self._start_peer_probe(peers, state)
-            down = False
-        # Otherwise retry at the next heartbeat.
-        if (down or not silence.marked) and is_keeping_up(self.system, CONSENSUS):
-            silence.marked = True
-            self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=down)))
-
-    def _start_peer_probe(self, peers: list[str], state: State) -> None:
-        """Ask the other controllers whether they can reach the unresponsive nodes, unless already asked."""
-        if not state.peer_check.is_idle(self.monotonic_s()):
-            return
-        cluster, unanswered = self._cluster(), state.missed_heartbeats.by_node
-        nodes = (cluster.nodes[name] for name in cluster.node_order)
-        names = [node.name for node in nodes if _is_monitored(node) and node.state is not NodeState.DOWN]
-        silent = tuple(name for name in names if name in unanswered and unanswered[name].requests)
-        responsive = tuple(name for name in names if name not in unanswered)
-        state.peer_check.start(self.system, ReachabilitySurvey(silent, responsive), peers)
-
-    def _mark_down(self, silent: list[str], state: State) -> None:
-        """Mark each of the unresponsive nodes down if it has missed enough heartbeats."""
-        limit = self.system.env.config.max_missed_heartbeats
-        for name in silent:
-            if state.missed_heartbeats.by_node[name].heartbeats >= limit and is_keeping_up(self.system, CONSENSUS):
-                self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=True)))
 
     def _prune_deleted_nodes(self) -> None:
         """Remove the entries of deleted nodes, which would accumulate because cloud node names never repeat."""
@@ -530,36 +526,20 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Ping or re-register every monitored node, and resend the outstanding RPCs of active jobs."""
         if not self.system.env.published.is_active_leader:
             return
-        cluster = self._cluster()
-        register_all = state.heartbeats % HEARTBEATS_PER_REGISTRATION == 0
+        context = self._context()
+        cluster = context.cluster
+        event = events.HeartbeatDue(register=state.heartbeats % HEARTBEATS_PER_REGISTRATION == 0)
         state.heartbeats += 1
-        state.missed_heartbeats.start_round(cluster.nodes)
-        state.suspects.retain_nodes(cluster.nodes)
+        state.nodes = {name: record for name, record in state.nodes.items() if name in cluster.nodes}
         for name, node in cluster.nodes.items():
             with self._failures.guard("checking node heartbeats"):
-                if (
-                    problem := state.suspects.on_heartbeat(node, requests_registration=register_all)
-                ) and name not in state.missed_heartbeats.by_node:
-                    self._mark_suspect(node, problem)
-                if _is_monitored(node):
-                    lacks_gres_report = gres_validation.needs_gres_report(cluster, node)
-                    lost_launches = state.suspects.expired_launches(
-                        name, cluster, self.system.env.config.max_missed_heartbeats
-                    )
-                    should_register = (
-                        register_all
-                        or lacks_gres_report
-                        or lost_launches
-                        or name in state.suspects.awaiting_registration
-                    )
-                    self._start_task(
-                        node_rpcs.AgentTask(
-                            node_rpcs.TaskKind.REGISTER if should_register else node_rpcs.TaskKind.PING, name
-                        ),
-                        state,
-                    )
+                self._feed(name, event, context, state)
             if node.lost and node.is_up:
                 self._execute_effects(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
+        self._resend_job_rpcs(cluster, state)
+
+    def _resend_job_rpcs(self, cluster: Cluster, state: State) -> None:
+        """Resend the RPCs that active jobs are waiting for, and check that their sruns and sallocs are alive."""
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
             if job.pinged_by:
@@ -572,12 +552,6 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._execute_effects((SyncSuspendState(job_id, job.suspension.unacked_nodes),), state)
             elif job.is_interactive and self.system.env.config.inactive_limit:
                 self._ping_submitter(node_rpcs.TaskKind.CHECK_INACTIVE, job_id, state)
-
-    def _mark_suspect(self, node: Node, problem: str) -> None:
-        """Report a suspect node and mark it as not responding."""
-        self._report_node_problem(node, problem)
-        if node.is_up and is_keeping_up(self.system, CONSENSUS):
-            self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(node.name,))))
 
     def _ping_submitter(self, kind: node_rpcs.TaskKind, job_id: int, state: State) -> None:
         """Check that a job's srun or salloc is alive, unless a retry is already scheduled.
@@ -608,10 +582,17 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.agents.close()
 
     def format_status(self, state: State) -> Any:
-        failures = {name: silence.requests for name, silence in state.missed_heartbeats.by_node.items()}
+        failures = liveness.unresponsive_nodes(state.nodes)
         return {"under_way": len(state.in_flight), "failures": failures, "requests": state.requests}
 
 
-def _is_monitored(node: Node) -> bool:
-    """Return whether a node gets heartbeats: it is not FUTURE, powered down or powering down."""
-    return node.state is not NodeState.FUTURE and not node.flags & (NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN)
+def _launch_events(result: node_rpcs.TaskResult) -> Iterator[events.Event]:
+    """Yield the liveness events for what an RPC result says about a job launch."""
+    if result.is_stuck or any(isinstance(command, c.LaunchDone) and command.error for command in result.commands):
+        yield events.LaunchFailed()
+    if result.task.kind is node_rpcs.TaskKind.LAUNCH:
+        run = result.task.job_id, result.task.restarts
+        if result.reached or result.done:
+            yield events.LaunchSettled(run)
+        else:
+            yield events.LaunchUnanswered(run, result.error, result.is_too_large)

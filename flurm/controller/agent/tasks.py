@@ -7,7 +7,7 @@ task yields `AgentRpc` requests and returns a `TaskResult`.
 from __future__ import annotations
 
 import enum
-from collections.abc import Generator
+from collections.abc import Collection, Generator
 from typing import Any, NamedTuple
 
 import msgspec
@@ -31,6 +31,7 @@ from flurm.core.effects import (
     TerminateJob,
 )
 from flurm.core.jobs import interactive
+from flurm.core.nodes.heartbeats.liveness import awaits_launch
 from flurm.core.nodes.reboots import has_unsent_reboot
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
@@ -175,9 +176,7 @@ def is_task_needed(task: AgentTask, cluster: Cluster, *, is_retry: bool = False)
                 return False
             return job.state in (JobState.RUNNING, JobState.SUSPENDED)
         case TaskKind.LAUNCH:
-            if job is None or (job.restarts, job.batch_host) != (task.restarts, task.node):
-                return False  # This is a retry left over from an earlier run of the job.
-            return job.state is JobState.RUNNING and job.launch == "wanted"
+            return awaits_launch(job, task.restarts, task.node)
         case TaskKind.TERMINATE:
             if job is None or job.completing >> node.index & 1:
                 return True
@@ -205,6 +204,20 @@ def is_task_needed(task: AgentTask, cluster: Cluster, *, is_retry: bool = False)
         case TaskKind.REBOOT:
             return has_unsent_reboot(node)
     return True
+
+
+def backdate_for_recent_launches(
+    command: c.RegisterNode, launches: Collection[AgentTask], cluster: Cluster
+) -> c.RegisterNode:
+    """Backdate a registration's `since_s` so that launches which may have raced with it are not declared lost.
+
+    The state machine compares job start times, which can be long before the launch if PrologSlurmctld, a burst buffer
+    or an outage intervened. Backdating makes it query the node again for those jobs.
+    """
+    name = command.name
+    jobs = map(cluster.jobs.__getitem__, cluster.nodes[name].jobs)
+    starts_s = (job.start_s for job in jobs if AgentTask(TaskKind.LAUNCH, name, job.id, job.restarts) in launches)
+    return command.with_(since_s=min((command.since_s, *starts_s)))
 
 
 class AgentRpc(NamedTuple):

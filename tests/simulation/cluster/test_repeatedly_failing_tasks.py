@@ -14,6 +14,7 @@ from flurm.bridge.info.response_cache import ResponseCache
 from flurm.controller.agent import node_rpcs
 from flurm.controller.rpc import dispatch
 from flurm.controller.scripts.runner import ProgramRunner
+from flurm.core.nodes.heartbeats import liveness
 from flurm.sched.policies import Fifo
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
@@ -29,8 +30,8 @@ FAILURE_POINTS = {
     "running controller hook programs": (ProgramRunner, "reconcile"),
     "resuming node requests after a leader change": (node_manager, "outstanding_effects"),
     "sending requests to nodes": (node_rpcs, "tasks_for_effect"),
-    "checking node heartbeats": (node_manager, "_is_monitored"),
-    "processing node replies": (node_manager.NodeManager, "_mark_responding"),
+    "checking node heartbeats": (liveness, "is_monitored"),
+    "processing node replies": (liveness, "_on_rpc_answered"),
     "processing node registrations": (node_manager.NodeManager, "_record_registration"),
     "scheduling node health checks": (node_manager, "health_check_schedule"),
     "sorting the pending job queue": (queue_manager.PendingQueue, "_compute_sort_keys"),

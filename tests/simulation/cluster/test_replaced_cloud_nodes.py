@@ -2,9 +2,9 @@
 
 import pytest
 
-from flurm.controller.agent.suspect_nodes import SuspectNodes
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
+from flurm.core.nodes.heartbeats.daemon_identity import reply_to_unverified
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.nodes import NodeFacts
 from tests.support.core.running_job import RunningJob
@@ -61,7 +61,7 @@ def test_new_instance_takes_over_once_old_address_is_unreachable():
 def test_machine_with_stopped_daemon_keeps_node_and_jobs():
     harness = NodeManagerHarness()
     address, second_daemon = harness.node.address, {"start_s": 2, "jobs": (), "reached_at": OTHER_ADDRESS}
-    harness.responds, harness.extra_result_fields = False, {"has_machine": True}
+    harness.responds, harness.extra_result_fields = False, {"is_host_up": True}
     harness.run_heartbeats(1, startup=True, **second_daemon)
     harness.run_heartbeats(1, no_controller_contact=True, **second_daemon)
     harness.responds = True
@@ -70,10 +70,10 @@ def test_machine_with_stopped_daemon_keeps_node_and_jobs():
     assert (harness.node.address, job.state, job.restarts) == (address, JobState.RUNNING, 0)
 
 
-@pytest.mark.parametrize(("has_machine", "heartbeats"), [(False, 2), (True, 6)])
-def test_second_instance_takes_over_if_machine_is_gone_or_node_is_down(has_machine, heartbeats):
+@pytest.mark.parametrize(("is_host_up", "heartbeats"), [(False, 2), (True, 6)])
+def test_second_instance_takes_over_if_machine_is_gone_or_node_is_down(is_host_up, heartbeats):
     harness = NodeManagerHarness()
-    harness.responds, harness.extra_result_fields = False, {"has_machine": has_machine}
+    harness.responds, harness.extra_result_fields = False, {"is_host_up": is_host_up}
     harness.run_heartbeats(heartbeats, no_controller_contact=True, start_s=2, jobs=(), reached_at=OTHER_ADDRESS)
     assert harness.node.address == OTHER_ADDRESS[0]
 
@@ -91,13 +91,12 @@ def test_second_instance_takes_over_if_address_now_serves_another_node():
 
 @pytest.mark.parametrize("current_has_step", [False, True])
 def test_expected_step_is_spared_if_only_duplicate_daemon_runs_it(current_has_step):
-    job, suspects = RunningJob(), SuspectNodes()
+    job = RunningJob()
     steps = ((job.id, job.step(tasks=2, nodes=2).id),)
     current = c.RegisterNode("n2", job.cluster.nodes["n2"].facts, now_s=0, steps=steps if current_has_step else ())
     facts = NodeFacts(cpus=2, real_memory_mib=1000, daemon_start_s=77)
     duplicate = c.RegisterNode(
         "n2", facts, now_s=0, jobs=(job.id, 99), steps=(*steps, (99, 0)), no_controller_contact=True
     )
-    suspects.start_verification(duplicate)
     spared = None if current_has_step else str(job.id)
-    assert suspects.reply_to_unverified(duplicate, current, job.cluster) == Rejected(Refusal.DUPLICATE_JOB_ID, spared)
+    assert reply_to_unverified(duplicate, current, job.cluster) == Rejected(Refusal.DUPLICATE_JOB_ID, spared)

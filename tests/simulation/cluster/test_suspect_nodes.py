@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from flurm.controller.agent.tasks import AgentTask, TaskKind, TaskResult
 from flurm.controller.messages import NodeRequest
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected
@@ -220,3 +221,14 @@ def test_registration_racing_with_late_launch_does_not_requeue_job(after_s, stat
     harness.system.cast("flurm_node_manager", NodeRequest(registration, None))
     harness.run_heartbeats(1)
     assert harness.core.job(job_id).state is state
+
+
+def test_heartbeat_drops_deleted_nodes():
+    harness = NodeManagerHarness()
+    harness.responds = False
+    for name in ("n1", "gone"):
+        missed = TaskResult(AgentTask(TaskKind.PING, name), 0, reached=False, done=False)
+        harness.system.info("flurm_node_manager", missed)
+    assert set(harness.system.call("flurm_node_manager", "status")["failures"]) == {"n1", "gone"}
+    harness.run_heartbeats(1)
+    assert set(harness.system.call("flurm_node_manager", "status")["failures"]) == {"n1"}
