@@ -27,6 +27,7 @@ from flurm.flurmd.environment import NodeEnvironment, NodeSystem
 from flurm.flurmd.sattach import attached_clients
 from flurm.net import rpc
 from flurm.node import spool
+from flurm.node.launch.plan_types import ClientAddress
 from flurm.node.launch.spec import StepKey, TaskEvent
 from flurm.otp import GenServer, NoReply, Ok
 from flurm.util.threads import background_thread
@@ -81,7 +82,7 @@ class SendResult(msgspec.Struct, frozen=True):
 class EventQueue(msgspec.Struct):
     """The task events still to be sent to one srun or sattach, whose address is in `srun`."""
 
-    srun: dict[str, Any]
+    srun: ClientAddress | None
     uid: int
     next_number: int
     waiting: deque[TaskEvent] = msgspec.field(default_factory=deque)
@@ -149,9 +150,10 @@ class SrunNotifier(GenServer[NodeEnvironment]):
         """Return the event queue for a step's srun, creating it from the spool if needed."""
         if key not in state.queues:
             directory = Path(self.system.env.settings.spool_dir) / key.name
-            plan = spool.read_record(directory, spool.PLAN) or {}
+            plan = spool.read_plan(directory)
             delivered = spool.read_record(directory, DELIVERED_FILE) or {}
-            state.queues[key] = EventQueue(plan.get("srun", {}), plan.get("uid", 0), delivered.get("next", 0))
+            srun = plan["srun"] if plan and "srun" in plan else None
+            state.queues[key] = EventQueue(srun, plan["uid"] if plan else 0, delivered.get("next", 0))
         return state.queues[key]
 
     def _notify_sattaches(self, event: TaskEvent, state: State) -> None:
@@ -200,7 +202,7 @@ class SrunNotifier(GenServer[NodeEnvironment]):
             self._send_next(key, state)
 
 
-def _deliver(key: Recipient, event: TaskEvent, srun: dict[str, Any], uid: int, system: NodeSystem) -> SendResult:
+def _deliver(key: Recipient, event: TaskEvent, srun: ClientAddress | None, uid: int, system: NodeSystem) -> SendResult:
     """Send one event to srun or sattach and record srun's progress in the spool. Runs in a thread."""
     if isinstance(key, Sattach):  # sattach exits soon after the step ends, so each attempt gets the full timeout.
         return SendResult(key, _send(event, srun, uid, system, None))
@@ -213,8 +215,10 @@ def _deliver(key: Recipient, event: TaskEvent, srun: dict[str, Any], uid: int, s
     return SendResult(key, outcome)
 
 
-def _send(event: TaskEvent, srun: dict[str, Any], uid: int, system: NodeSystem, connect_s: float | None) -> SendOutcome:
-    if not srun.get("resp_port"):
+def _send(
+    event: TaskEvent, srun: ClientAddress | None, uid: int, system: NodeSystem, connect_s: float | None
+) -> SendOutcome:
+    if not (srun and srun.get("resp_port")):
         return SendOutcome.GONE
     settings = system.env.settings
     msg_type, record = _build_message(event, settings.node_name)

@@ -189,8 +189,9 @@ class StepTracker(GenServer[NodeEnvironment]):
             state.scripts.mark_prolog_done((key.job_id, key.restart_count))
         for step in recovered:
             directory = Path(state.settings.spool_dir) / step.key.name
-            plan = spool.read_record(directory, spool.PLAN) or {}
-            job = state.jobs.setdefault(step.key.job_id, NodeJob(plan.get("uid", 0), plan.get("het_job_id", 0)))
+            plan = spool.read_plan(directory)
+            het_job_id = plan.get("het_job_id", 0) if plan and "srun" in plan else 0
+            job = state.jobs.setdefault(step.key.job_id, NodeJob(plan["uid"] if plan else 0, het_job_id))
             if not isinstance(step, FinishedStep):
                 job.running.add(step.key)
                 if isinstance(step, WaitingStep):

@@ -93,7 +93,7 @@ def machine_with_previous_name(config: Config) -> Machine | None:
     if not config.embedded_node or config.slurm_conf is not None:
         return None
     with contextlib.suppress(OSError, ConfigError):
-        plans = (spool.read_record(item.parent, spool.PLAN) for item in Path(config.slurmd.spool_dir).glob("job*/plan"))
+        plans = (spool.read_plan(item.parent) for item in Path(config.slurmd.spool_dir).glob("job*/plan"))
         name = next((plan["node"] for plan in plans if plan), config.slurmd.node_name)
         if name != config.slurmd.node_name:
             machine = msgspec.structs.replace(detect_machine(), hostname=name)

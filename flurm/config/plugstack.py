@@ -10,24 +10,30 @@ docs/administration/spank.md.
 from __future__ import annotations
 
 import os
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypedDict
 
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
 
-__all__ = ["Plugstack", "plugstack_file", "read_plugstack"]
+__all__ = ["PluginLine", "Plugstack", "plugstack_file", "read_plugstack"]
 
 _DEFAULT_PLUGIN_DIRS = ("/usr/lib/*/slurm-wlm", "/usr/lib64/slurm", "/usr/lib/slurm", "/usr/local/lib/slurm")
 _MAX_INCLUDE_DEPTH = 16
 
 
+class PluginLine(TypedDict):
+    """One plugin in plugstack.conf. `place` is the file and line that define it."""
+
+    path: str
+    required: bool
+    arguments: list[str]
+    place: str
+
+
 class Plugstack(NamedTuple):
-    """The plugins in plugstack.conf and the warnings about its invalid lines.
+    """The plugins in plugstack.conf and the warnings about its invalid lines."""
 
-    Each plugin has the keys `path`, `required`, `arguments` and `place` (the file and line that define it).
-    """
-
-    plugins: list[dict[str, Any]]
+    plugins: list[PluginLine]
     warnings: list[str]
 
 
@@ -62,7 +68,7 @@ def _parse_file(path: str, plugin_dir: str | None, stack: Plugstack, depth: int)
                 for included in _expand_globs(patterns, os.path.dirname(path)):  # noqa: PTH120
                     _parse_file(included, plugin_dir, stack, depth + 1)
             case ["required" | "optional" as kind, name, *arguments]:
-                plugin = {
+                plugin: PluginLine = {
                     "path": _resolve_plugin_path(name, plugin_dir),
                     "required": kind == "required",
                     "arguments": arguments,

@@ -32,7 +32,7 @@ def memory_limit_settings(config: Config, node_name: str, cgroup_conf: Mapping[s
     allowed = parse_percent(cgroup_conf.get("AllowedRAMSpace", "100")) if ram else 100 + swap_percent
     return {
         "ram_percent": allowed,
-        "least_ram_mib": int(parse_percent(cgroup_conf.get("MinRAMSpace", "30"))),
+        "min_ram_mib": int(parse_percent(cgroup_conf.get("MinRAMSpace", "30"))),
         "swap_percent": (swap_percent if ram else 0.0) if swap else None,
     }
 

@@ -139,5 +139,5 @@ class PendingSrunEvents:
             self._cast(m.SRUNS, m.EndOfSrunEvents(key))
 
     def _task_ids(self, key: StepKey) -> tuple[int, ...]:
-        plan = spool.read_record(self._spool_dir / key.name, spool.PLAN) or {}
-        return tuple(task["id"] for task in plan.get("tasks", ()))
+        plan = spool.read_plan(self._spool_dir / key.name)
+        return tuple(task["id"] for task in plan["tasks"]) if plan and "tasks" in plan else ()

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 from pathlib import Path
-from typing import Any
 
 import structlog
 
@@ -16,6 +15,7 @@ from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange
 from flurm.flurmd.srun_launch import srun_host
 from flurm.node import spool
+from flurm.node.launch.plan_types import ClientAddress
 from flurm.node.launch.spec import StepKey
 from flurm.node.launch.srun_plan import sattach_io_init
 from flurm.node.stepd.streams import MAX_ATTACHED
@@ -32,6 +32,12 @@ ATTACHED = "attached"
 log = structlog.get_logger(__name__)
 
 
+class AttachedClient(ClientAddress):
+    """The address and user of an sattach, as stored in the spool."""
+
+    uid: int
+
+
 def attach(exchange: RpcExchange, system: NodeSystem) -> Response:
     """Connect a step's I/O to sattach and reply with the tasks that are still running."""
     record: ReattachTasks = exchange.record
@@ -40,27 +46,27 @@ def attach(exchange: RpcExchange, system: NodeSystem) -> Response:
     key = max((key for key in keys if (key.job_id, key.step_id) == (step.job_id, step.step_id)), default=StepKey(0))
     directory = Path(settings.spool_dir) / key.name
     secret = get_io_key(record.slurm_cred) if record.io_key is None else record.io_key  # 24.11 sends an empty key.
-    plan = spool.read_record(directory, spool.PLAN) or {}
-    pids: dict[int, int] = {}
-    if "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT_BYTES:
-        host = srun_host(exchange)
-        io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
-        client = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
-        try:
-            spool.write_record(directory, ATTACHED, {"who": [*attached_clients(directory), client][-MAX_ATTACHED:]})
-        except FileNotFoundError:  # The step has ended meanwhile.
-            return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
-        except OSError as error:  # sattach would never learn that the tasks have exited.
-            log.warning(
-                "cannot record the sattach connection in the spool directory; refusing it",
-                step=key.name,
-                reason=str(error),
-            )
-            can_report_errno = error.errno != errno.EPERM  # EPERM is reserved for unauthorized users.
-            return sattach_error_response((can_report_errno and error.errno) or errno.EIO, system)
-        pids = system.call(
-            m.STEPS, m.Attach(key, (host, io_port), sattach_io_init(plan, version, secret)), CALL_TIMEOUT_S
+    plan = spool.read_plan(directory)
+    if not (plan and "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT_BYTES):
+        return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
+    host = srun_host(exchange)
+    io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
+    client: AttachedClient = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
+    try:
+        spool.write_record(directory, ATTACHED, {"who": [*attached_clients(directory), client][-MAX_ATTACHED:]})
+    except FileNotFoundError:  # The step has ended meanwhile.
+        return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
+    except OSError as error:  # sattach would never learn that the tasks have exited.
+        log.warning(
+            "cannot record the sattach connection in the spool directory; refusing it",
+            step=key.name,
+            reason=str(error),
         )
+        can_report_errno = error.errno != errno.EPERM  # EPERM is reserved for unauthorized users.
+        return sattach_error_response((can_report_errno and error.errno) or errno.EIO, system)
+    pids: dict[int, int] = system.call(
+        m.STEPS, m.Attach(key, (host, io_port), sattach_io_init(plan, version, secret)), CALL_TIMEOUT_S
+    )
     if not pids:
         return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
     response = ReattachTasksResponse(
@@ -76,6 +82,6 @@ def sattach_error_response(error_code: int, system: NodeSystem) -> Response:
     )
 
 
-def attached_clients(directory: Path) -> list[dict[str, Any]]:
+def attached_clients(directory: Path) -> list[AttachedClient]:
     """Return the addresses of the sattach clients that most recently attached to a spooled step."""
     return list((spool.read_record(directory, ATTACHED) or {}).get("who", ()))

@@ -59,7 +59,7 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     node_gres: NodeGres = NO_NODE_GRES
     confines: tuple[str, ...] = ()
     ram_percent: float = 100.0
-    least_ram_mib: int = 0
+    min_ram_mib: int = 0
     swap_percent: float | None = 0.0
     private_dirs: dict[str, str] = {}
     partitions: tuple[str, ...] = ()

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import msgspec
 import structlog
 
 from flurm.config import Config
-from flurm.config.plugstack import read_plugstack
+from flurm.config.plugstack import PluginLine, read_plugstack
 from flurm.flurmd.settings import FlurmdSettings
+from flurm.node.launch.plan_types import SpankStackSettings
 from flurm.node.prolog_epilog import SPANK_MARKER
 from flurm.node.spank.daemon_side import SlurmdPlugins, check_plugins_load
 from flurm.node.spank.library import DEBUG, INFO
@@ -44,6 +43,6 @@ def check_plugins(settings: FlurmdSettings, config: Config) -> None:
         check_plugins_load(stack)
 
 
-def _stack_settings(plugins: list[dict[str, Any]], settings: FlurmdSettings, config: Config) -> dict[str, Any]:
+def _stack_settings(plugins: list[PluginLine], settings: FlurmdSettings, config: Config) -> SpankStackSettings:
     level = DEBUG if config.log_level == "debug" else INFO
     return {"plugins": plugins, "slurm_conf": settings.programs.slurm_conf, "level": level} if plugins else {}

@@ -238,8 +238,8 @@ def _report_end(steps: StepsActor, result: m.StepResult, state: State) -> None:
     if key in state.jobs[key.job_id].disowned:
         steps.cast(m.STEPS, m.Acknowledged(key, nothing_left=True))
     elif not key.is_batch:
-        plan = spool.read_record(Path(state.settings.spool_dir) / key.name, spool.PLAN) or {}
-        steps.cast(m.REPORTER, reports.step_complete(result, plan.get("node_id", 0)))
+        plan = spool.read_plan(Path(state.settings.spool_dir) / key.name)
+        steps.cast(m.REPORTER, reports.step_complete(result, plan["node_id"] if plan and "node_id" in plan else 0))
     elif result.event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED:
         steps.cast(m.REPORTER, requeue_report(steps, key.job_id, key.restart_count, m.Acknowledged(key)))
     elif isinstance(result.event, StepFailedToStart) and result.event.stage == LOGIN_STAGE and result.event.slurm_rc:

@@ -258,7 +258,7 @@ def _stepd_settings(settings: FlurmdSettings) -> StepdSettings:
         appends=programs.appends,
         vsize_percent=programs.vsize_percent,
         ram_percent=settings.ram_percent,
-        least_ram_mib=settings.least_ram_mib,
+        min_ram_mib=settings.min_ram_mib,
         swap_percent=settings.swap_percent,
         private_dirs=settings.private_dirs,
         topology=settings.topology,

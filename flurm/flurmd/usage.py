@@ -38,8 +38,8 @@ def _read_start_record(spool_dir: str, key: StepKey) -> dict[str, Any]:
 
 
 def _step_socket_path(spool_dir: str, key: StepKey) -> Path:
-    plan = spool.read_record(Path(spool_dir) / key.name, spool.PLAN) or {}
-    return Path(spool_dir, plan.get("socket", key.name))
+    plan = spool.read_plan(Path(spool_dir) / key.name)
+    return Path(spool_dir, plan.get("socket", key.name) if plan else key.name)
 
 
 def step_pids(spool_dir: str, key: StepKey) -> list[int]:

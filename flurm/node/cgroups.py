@@ -15,11 +15,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Literal
 
 from flurm.node import device_filter
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 MOUNT = Path("/sys/fs/cgroup")
 _PREFIX = "flurm-"
@@ -75,7 +77,7 @@ def job_cgroup(root: str, job_id: int) -> Cgroup:
     return Cgroup(Path(root, f"{_PREFIX}job{job_id}"))
 
 
-def create_step_cgroup(plan: Mapping[str, Any]) -> Cgroup | None:
+def create_step_cgroup(plan: StepPlan) -> Cgroup | None:
     """Create the step's cgroup and set its limits. Return None if cgroups are not in use or creation fails."""
     if not plan.get("cgroup_root"):
         return None
@@ -100,14 +102,14 @@ def create_step_cgroup(plan: Mapping[str, Any]) -> Cgroup | None:
     return group
 
 
-def memory_limit_mib(plan: Mapping[str, Any], key: str) -> int:
+def memory_limit_mib(plan: StepPlan, key: Literal["memory_mib", "job_memory_mib"]) -> int:
     """Return the limit for the allocation `plan[key]` after AllowedRAMSpace and MinRAMSpace; 0 is no limit."""
     site = plan.get("programs", {})
     allowed = plan.get(key, 0) * site.get("ram_percent", 100) / 100
     return int(max(allowed, site.get("least_ram_mib", 0), 1)) if allowed else 0
 
 
-def find_step_cgroup(plan: Mapping[str, Any]) -> Cgroup | None:
+def find_step_cgroup(plan: StepPlan) -> Cgroup | None:
     """Return the step's cgroup, or None if it does not exist."""
     path = job_cgroup(plan["cgroup_root"], plan["job_id"]).path / plan["name"]
     return Cgroup(path) if plan["cgroup_root"] and path.is_dir() else None

@@ -15,7 +15,12 @@ import shlex
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+from flurm.node import scratch
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = ["delete_containers", "prepare_container_command"]
 
@@ -26,7 +31,7 @@ _DAEMON_PATH = os.environ.get("PATH", os.defpath)
 
 
 def prepare_container_command(
-    plan: dict[str, Any], task_id: int, argv: list[str], environment: dict[str, str]
+    plan: StepPlan, task_id: int, argv: list[str], environment: dict[str, str]
 ) -> tuple[list[str], dict[str, str]]:
     """Write the task's bundle and return the argv and environment that run it in its container.
 
@@ -38,7 +43,7 @@ def prepare_container_command(
     root = str(Path(bundle).absolute()) if _uses_config_json(runtime) else bundle
     container_env = _exclude_variables(environment | {"SLURM_CONTAINER": root}, runtime.get("EnvExclude"))
     variables = [f"{name}={value}" for name, value in container_env.items()]
-    task_dir = Path(plan["scratch"], str(task_id))
+    task_dir = Path(scratch.path_of(plan), str(task_id))
     task_dir.mkdir()
     if _uses_config_json(runtime):
         config = _build_task_config(Path(root), argv, variables, is_script="tasks" not in plan)
@@ -51,13 +56,13 @@ def prepare_container_command(
     return ["/bin/sh", "-c", command], _exclude_variables(environment, runtime.get("RunTimeEnvExclude"))
 
 
-def delete_containers(plan: dict[str, Any]) -> None:
+def delete_containers(plan: StepPlan) -> None:
     """Run RunTimeDelete for each task of a step, with the daemon's PATH. The caller is in the step's cgroup."""
     runtime = plan["container"]["runtime"]
     if pattern := runtime.get("RunTimeDelete"):
         environment = _exclude_variables(plan["environment"], runtime.get("RunTimeEnvExclude")) | {"PATH": _DAEMON_PATH}
-        for task in plan.get("tasks", [{}]):
-            command = _expand_command(pattern, plan, task.get("id", 0), plan["container"]["bundle"], [])
+        for task_id in [task["id"] for task in plan["tasks"]] if "tasks" in plan else [0]:
+            command = _expand_command(pattern, plan, task_id, plan["container"]["bundle"], [])
             subprocess.run(["/bin/sh", "-c", command], env=environment, check=False)
 
 
@@ -105,7 +110,7 @@ def _exclude_variables(environment: dict[str, str], pattern: str | None) -> dict
     }
 
 
-def _expand_command(pattern: str, plan: dict[str, Any], task_id: int, root: str, argv: list[str]) -> str:
+def _expand_command(pattern: str, plan: StepPlan, task_id: int, root: str, argv: list[str]) -> str:
     """Expand the % patterns in a command from oci.conf."""
     task_dir = f"{plan['scratch']}/{task_id}"
     bundle = task_dir if _uses_config_json(plan["container"]["runtime"]) else root

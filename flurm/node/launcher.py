@@ -23,7 +23,7 @@ import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import structlog
 
@@ -33,6 +33,7 @@ from flurm.node.idle_stepds import IdleStepdPool, wake_stepd
 from flurm.node.launch.environment import DEFAULT_PROPAGATION, Propagation
 from flurm.node.launch.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.launch.plan import DEFAULT_STEPD_SETTINGS, StepdSettings, make_plan
+from flurm.node.launch.plan_types import BatchPlan, StepPlan
 from flurm.node.launch.spec import (
     BATCH_STEP,
     PROLOG_STAGE,
@@ -145,6 +146,7 @@ class Launcher:
         if the spool is full.
         """
         key = spec.key
+        plan: StepPlan
         if isinstance(spec, SrunSpec):
             plan = make_srun_plan(spec, self.node_name, self._host, self._cgroup_root, programs)
         elif isinstance(spec, ExternSpec):
@@ -172,7 +174,7 @@ class Launcher:
             else:
                 self._deferred.register(key)
             if key.is_batch:
-                output_records.record_paths(self.spool_dir, plan)
+                output_records.record_paths(self.spool_dir, cast("BatchPlan", plan))
         return True
 
     def ensure_private_dirs(self, job_id: int, uid: int, gid: int, bases: dict[str, str]) -> dict[str, str]:
@@ -194,7 +196,8 @@ class Launcher:
                 return
             directory = self.spool_dir / key.name
             (directory / spool.PENDING_PROLOG).unlink(missing_ok=True)
-            self._assign_stepd(key, (spool.read_record(directory, spool.PLAN) or {}).get("uid"))
+            plan = spool.read_plan(directory)
+            self._assign_stepd(key, plan["uid"] if plan else None)
             for command in self._deferred.pop(key):
                 self._send_command(key.job_id, command, lambda other: other == key)
 
@@ -210,10 +213,11 @@ class Launcher:
 
     def write_job_error(self, key: StepKey, text: str) -> None:
         """Append a message, as the user, to the stderr file of an unstarted batch step. Does not wait."""
-        with contextlib.suppress(OSError, KeyError):
-            request = output_records.build_append_error_request(
-                spool.read_record(self.spool_dir / key.name, spool.PLAN) or {}, text
-            )
+        with contextlib.suppress(OSError):
+            plan = spool.read_plan(self.spool_dir / key.name)
+            if not plan or "tasks" in plan:
+                return
+            request = output_records.build_append_error_request(plan, text)
             block, reply_socket = socket.socketpair()
             with block, reply_socket:
                 self.send_to_zygote(json.dumps(request), (block.fileno(), reply_socket.fileno()))

@@ -13,9 +13,12 @@ import signal
 import subprocess
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.node.event_loop import wait_readable
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = ["LOGIN_STAGE", "LOGIN_TIMEOUT_S", "LoginEnvironmentError", "login_environment"]
 
@@ -37,7 +40,7 @@ class LoginEnvironmentError(Exception):
     """The user's login environment could not be retrieved."""
 
 
-def login_environment(plan: dict[str, Any], timeout_s: float = LOGIN_TIMEOUT_S) -> dict[str, str]:
+def login_environment(plan: StepPlan, timeout_s: float = LOGIN_TIMEOUT_S) -> dict[str, str]:
     """Run the user's login shell and return the variables it exports. Raises LoginEnvironmentError."""
     shell, home = plan["shell"] or "/bin/sh", plan["home"]
     base = {"PATH": "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"} | _system_variables()

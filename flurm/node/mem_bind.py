@@ -8,9 +8,12 @@ from __future__ import annotations
 import ctypes
 import os
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.portable.machine import usable_cpus
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import MemBindSection
 
 __all__ = ["bind_memory", "numa_mask"]
 
@@ -32,7 +35,7 @@ def numa_mask(kind: str, bind_list: str, local_id: int, numa_by_cpu: dict[int, i
     return sum({1 << node for cpu, node in numa_by_cpu.items() if kind == "NONE" or cpu in task_cpus})
 
 
-def bind_memory(request: dict[str, Any], node: str, task_id: int, local_id: int) -> str:
+def bind_memory(request: MemBindSection, node: str, task_id: int, local_id: int) -> str:
     """Bind this process's memory and return the `--mem-bind=verbose` line.
 
     Raises ValueError if the selected NUMA nodes have no memory.

@@ -12,11 +12,14 @@ import errno
 import os
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
 from flurm.node.output_file import describe_file, make_os_error, open_output
 from flurm.node.stepd.task_files import enter_directory, make_parent_dirs, output_open_flags, write_task_error
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import BatchPlan, StepPlan
 
 __all__ = [
     "append_error",
@@ -37,14 +40,14 @@ OPEN_GRACE_S = 5.0
 """This long after its start, a script is assumed to have opened its files, regardless of the file server's clock."""
 
 
-def record_paths(spool_dir: Path, plan: dict[str, Any]) -> None:
+def record_paths(spool_dir: Path, plan: BatchPlan) -> None:
     """Record a batch step's owner and output paths in the spool, ignoring errors."""
     record = {name: plan[name] for name in ("name", "job_id", "uid", "gid", "gids", "work_dir", "stdout")}
     record["stderr"] = plan["stderr"] or plan["stdout"]
     _write_record(spool_dir, str(plan["job_id"] % MAX_RECORDS), record)
 
 
-def record_opened(spool_dir: Path, plan: dict[str, Any], files: dict[str, list[int]]) -> None:
+def record_opened(spool_dir: Path, plan: StepPlan, files: dict[str, list[int]]) -> None:
     """Record the files that a batch script opened, by stream, in the format of `describe_file`."""
     _write_record(spool_dir, f"{plan['job_id'] % MAX_RECORDS}.opened", {**files, "name": plan["name"]})
 
@@ -76,7 +79,7 @@ def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:
 
     A file last modified before that time holds an earlier job's output and is about to be truncated.
     """
-    step = spool_dir / paths.get("name", "")
+    step: Path = spool_dir / paths.get("name", "")
     with contextlib.suppress(FileNotFoundError):
         if (step / spool.STATUS).exists() or time.time() - (step / spool.STARTED).stat().st_mtime > OPEN_GRACE_S:
             return 0
@@ -105,7 +108,7 @@ def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
         os.write(block_fd, os.pread(file.fd, CHUNK_BYTES, offset))
 
 
-def build_append_error_request(plan: dict[str, Any], text: str) -> dict[str, Any]:
+def build_append_error_request(plan: BatchPlan, text: str) -> dict[str, Any]:
     """Build the file operation that appends a message to the stderr of a batch step that will not start."""
     request = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "work_dir")}
     return request | {"do": "complain", "path": plan["stderr"] or plan["stdout"], "text": text}

@@ -14,10 +14,13 @@ import os
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
 from flurm.util.os_errors import is_resource_exhausted
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = [
     "NEW_NAMESPACE",
@@ -89,7 +92,7 @@ def enter_namespace(sources: Mapping[str, str]) -> None:
         os.close(fd)
 
 
-def enter_step_namespace(plan: dict[str, Any]) -> None:
+def enter_step_namespace(plan: StepPlan) -> None:
     """Mount a step's private directories, if it has any and they are not mounted yet. Raises OSError.
 
     A descriptor of the host's root is kept in the plan until exec.
@@ -99,7 +102,7 @@ def enter_step_namespace(plan: dict[str, Any]) -> None:
         enter_namespace(plan["private"])
 
 
-def host_path(plan: dict[str, Any], path: str) -> str:
+def host_path(plan: StepPlan, path: str) -> str:
     """Return a path to the host's file if a private directory hides `path`, or else `path` itself."""
     if "machines_root" not in plan:
         return path

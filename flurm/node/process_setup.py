@@ -11,13 +11,16 @@ import contextlib
 import os
 import resource
 import signal
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.node import private_dirs
 from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
 from flurm.node.stepd.task_files import SetupError
 from flurm.portable import files, kernel
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = [
     "NON_DEFAULT_SIGNALS",
@@ -76,7 +79,7 @@ def close_fds_except(*keep_fds: int) -> None:
         first = fd + 1
 
 
-def enter_job(plan: dict[str, Any], cgroup: Cgroup | None) -> None:
+def enter_job(plan: StepPlan, cgroup: Cgroup | None) -> None:
     """Apply the job's cgroup, private directories, CPU affinity and limits to this process, as root.
 
     Raises SetupError if the job must be denied devices but has no cgroup.
@@ -101,7 +104,7 @@ def enter_job(plan: dict[str, Any], cgroup: Cgroup | None) -> None:
             resource.setrlimit(kind, (soft, hard))
 
 
-def unmet_limit_warnings(plan: dict[str, Any]) -> list[str]:
+def unmet_limit_warnings(plan: StepPlan) -> list[str]:
     """Return a warning for each limit in --propagate that this process could not be given.
 
     RSS is skipped because it reports the job's memory.
@@ -117,14 +120,14 @@ def unmet_limit_warnings(plan: dict[str, Any]) -> list[str]:
     return warnings
 
 
-def limit_address_space(plan: dict[str, Any]) -> None:
+def limit_address_space(plan: StepPlan) -> None:
     """Apply VSizeFactor as RLIMIT_AS. Call it just before exec, since this process may exceed the limit."""
     if size := (plan["memory_mib"] << 20) * plan.get("programs", {}).get("vsize_percent", 0) // 100:
         with contextlib.suppress(OSError, ValueError, OverflowError):  # flurmd's own limit is lower.
             resource.setrlimit(resource.RLIMIT_AS, (size, size))
 
 
-def become_user(plan: dict[str, Any], *, permanently: bool = True) -> None:
+def become_user(plan: StepPlan, *, permanently: bool = True) -> None:
     """Switch to the job's user, groups and umask, and forbid tracing until the next exec.
 
     With `permanently=False`, the saved UID remains root. Raises OSError.
@@ -159,7 +162,7 @@ def reset_signals() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
 
-def compute_rlimits(plan: dict[str, Any]) -> list[tuple[int, int, int]]:
+def compute_rlimits(plan: StepPlan) -> list[tuple[int, int, int]]:
     """Return the resource limits for a task as (resource, soft, hard).
 
     These are the submitter's soft limits, capped by this process's hard limits, and the advisory limit in which Slurm

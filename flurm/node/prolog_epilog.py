@@ -10,7 +10,6 @@ from __future__ import annotations
 import glob
 import os
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -18,6 +17,7 @@ from flurm.config import Config
 from flurm.config.discovery import CLIENT_CONF, is_started
 from flurm.config.values import strings
 from flurm.node.launch.environment import Propagation, compress_counts, expand_counts
+from flurm.node.launch.plan_types import SpankStackSettings
 
 __all__ = [
     "SPANK_MARKER",
@@ -71,7 +71,7 @@ class ProgramSettings(msgspec.Struct, frozen=True, kw_only=True):
     appends: bool = False
     vsize_percent: int = 0
     propagation: Propagation = Propagation()
-    spank: dict[str, Any] = {}
+    spank: SpankStackSettings = {}
     """The SPANK settings, if the site has plugins: `plugins` (from plugstack.conf), `slurm_conf` and the log
     `level`.
     """

@@ -32,10 +32,13 @@ import shutil
 import struct
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from flurm.portable import files
 from flurm.storage import trusted_paths
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 PLAN, SCRIPT, LOCK, CONTROL, STARTED, STATUS = "plan", "slurm_script", "lock", "control", "started", "status"
 PENDING_PROLOG, DEFERRED_COMMANDS = "waits", "orders"
@@ -73,7 +76,7 @@ def ensure_owned(spool: Path) -> None:
 
 
 def create_step(
-    spool: Path, name: str, plan: Mapping[str, Any], script: bytes | None, uid: int, gid: int, prolog_env: object = None
+    spool: Path, name: str, plan: StepPlan, script: bytes | None, uid: int, gid: int, prolog_env: object = None
 ) -> bool:
     """Atomically create a step's spool directory. Return False if it already exists.
 
@@ -124,9 +127,15 @@ def make_durable(directory: Path | str, name: str) -> None:
 def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
     """Return a JSON record, or None if it is missing or was truncated by a power failure."""
     try:
-        return json.loads(files.read_small_file(f"{directory}/{name}"))
+        record: dict[str, Any] = json.loads(files.read_small_file(f"{directory}/{name}"))
     except (FileNotFoundError, ValueError):
         return None
+    return record
+
+
+def read_plan(directory: Path | str) -> StepPlan | None:
+    """Return a step's plan, which an older release may have written, or None if it is missing or truncated."""
+    return cast("StepPlan | None", read_record(directory, PLAN))
 
 
 def is_corrupt(directory: Path) -> bool:

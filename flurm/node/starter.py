@@ -11,13 +11,16 @@ import os
 import socket
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import process_setup
 from flurm.node.cgroups import Cgroup
 from flurm.node.stepd import task_files
 from flurm.portable import IS_LINUX, files
 from flurm.portable.sockets import message_pair
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan, TaskPlan
 
 __all__ = ["PROGRAM", "SOURCES", "is_available", "spawn"]
 
@@ -44,7 +47,7 @@ def is_available() -> bool:
     return IS_LINUX and os.environ.get("FLURM_NATIVE") != "0" and os.access(PROGRAM, os.X_OK)
 
 
-def spawn(plan: dict[str, Any], task_plan: dict[str, Any], cgroup: Cgroup | None) -> tuple[int, socket.socket] | None:
+def spawn(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> tuple[int, socket.socket] | None:
     """Start a batch script with the native starter and return (pid, setup socket).
 
     Return None if `task.spawn` must be used instead. The starter can also decline later by sending {"declines": true}.
@@ -63,7 +66,7 @@ def spawn(plan: dict[str, Any], task_plan: dict[str, Any], cgroup: Cgroup | None
             return None
 
 
-def _is_supported_plan(plan: dict[str, Any], cgroup: Cgroup | None) -> bool:
+def _is_supported_plan(plan: StepPlan, cgroup: Cgroup | None) -> bool:
     is_confined = cgroup is not None or not plan.get("denied")
     is_known = _uses_only_keys(plan, _SUPPORTED_PLAN_KEYS) and _uses_only_keys(
         plan.get("programs", {}), _SUPPORTED_SETTINGS
@@ -75,7 +78,7 @@ def _uses_only_keys(settings: Mapping[str, Any], known: set[str]) -> bool:
     return not any(settings[name] for name in settings.keys() - known)
 
 
-def _build_args(plan: dict[str, Any], task_plan: dict[str, Any], cgroup: Cgroup | None) -> list[object]:
+def _build_args(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> list[object]:
     """Return the starter's arguments. Each line of the list corresponds to one of its setup steps."""
     variables = [f"{name}={value}" for name, value in plan["environment"].items() if name != "SLURM_TASK_PID"]
     limits = process_setup.compute_rlimits(plan)

@@ -12,6 +12,7 @@ import structlog
 from flurm.node import processes, spool
 from flurm.node.daemon_startup import SpoolLock
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
+from flurm.node.launch.plan_types import StepPlan
 from flurm.node.launch.spec import MeasuredUsage, StepEnded, StepFailedToStart, StepKey, TaskEvent
 from flurm.node.stepd.extern_step import kill_logins
 from flurm.node.stepd.jobacct_gather import UsageSample
@@ -35,11 +36,11 @@ def resolve_step_result(directory: Path, key: StepKey, status: dict[str, Any] | 
     A `status` of None means that the stepd died: kill the orphaned processes and report the step as lost.
     """
     if status is None:
-        plan = spool.read_record(directory, spool.PLAN) or {}
+        plan = spool.read_plan(directory)
         started = spool.read_record(directory, spool.STARTED) or {}
         if not _is_copy_of_live_spool(directory, started):
             _kill_orphans(plan, started, key.job_id)
-        if "socket" in plan:
+        if plan and "socket" in plan:
             remove_stale_socket(directory.with_name(plan["socket"]))
         log.error("step daemon exited without recording the step's result", step=key.name)
         return StepEnded(key, int(signal.SIGKILL), MeasuredUsage(), lost=True)
@@ -97,7 +98,7 @@ def _is_copy_of_live_spool(directory: Path, started: dict[str, Any]) -> bool:
     return bool(original and SpoolLock(original).is_held() and not directory.parent.samefile(original))
 
 
-def _kill_orphans(plan: dict[str, Any], started: dict[str, Any], job_id: int) -> None:
+def _kill_orphans(plan: StepPlan | None, started: dict[str, Any], job_id: int) -> None:
     """Kill a dead stepd's session and its script's descendants, unless the node has rebooted since."""
     if started.get("boot") != boot_id() or not started.get("session"):
         return

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from flurm.node.launch.plan_types import PropagatedEntries
 from flurm.node.launch.spec import MEM_PER_CPU, NO_VAL, LaunchSpec
 from protocol.hostlist import HostlistError, expand
 
@@ -50,7 +51,7 @@ class Propagation(msgspec.Struct, frozen=True):
     exceptions: tuple[str, ...] = ()
     priority: int = 0
 
-    def plan_overrides(self, environment: Iterable[str], uid: int, daemon_nice: int) -> dict[str, object]:
+    def plan_overrides(self, environment: Iterable[str], uid: int, daemon_nice: int) -> PropagatedEntries:
         """Return the step plan entries that these settings change; empty for the default settings."""
         if self == DEFAULT_PROPAGATION:
             return {}

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
-
-import msgspec
 
 from flurm.node import scratch
 from flurm.node.gres.allocated import NodeGres, compute_gres_access
 from flurm.node.launch import from_wire
 from flurm.node.launch.environment import expand_counts
 from flurm.node.launch.plan import StepdSettings, make_plan
+from flurm.node.launch.plan_types import ExternPlan
 from flurm.node.launch.spec import EXTERN_STEP, LaunchSpec
 from flurm.node.launch.srun_spec import Display
 from protocol.messages.credentials import CredentialBody
@@ -47,11 +45,12 @@ def extern_spec(
     )
 
 
-def make_extern_plan(spec: ExternSpec, node: str, cgroup_root: str, programs: StepdSettings) -> dict[str, Any]:
+def make_extern_plan(spec: ExternSpec, node: str, cgroup_root: str, programs: StepdSettings) -> ExternPlan:
     """Build the stepd plan for an extern step. Raises `LaunchRefusedError` if flurmd may not run the job."""
-    return make_plan(spec, node, "", "", cgroup_root, programs) | {
+    return {
+        **make_plan(spec, node, "", "", cgroup_root, programs),
         "tasks": [],
         "node_id": spec.node_id,
-        "display": spec.display and msgspec.structs.asdict(spec.display),
-        "scratch": spec.display and scratch.new_path(),
+        "display": spec.display.to_plan() if spec.display else None,
+        "scratch": scratch.new_path() if spec.display else None,
     }

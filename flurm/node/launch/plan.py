@@ -1,6 +1,7 @@
 """Conversion of a `LaunchSpec` into the plan that a stepd executes. All decisions are made here.
 
 A plan is a plain dictionary stored in the spool as JSON, so the stepd and its tasks need no library to read it.
+`plan_types` documents its keys.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -16,6 +17,7 @@ from flurm.config.oci import load_oci_settings
 from flurm.node import scratch
 from flurm.node.error_numbers import ESLURMD_UID_NOT_FOUND
 from flurm.node.launch import environment, filenames
+from flurm.node.launch.plan_types import BatchPlan, CommonPlan, SiteSection
 from flurm.node.launch.spec import LaunchSpec, OpenMode
 from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.login_env import LOGIN_TIMEOUT_S
@@ -26,9 +28,9 @@ DEFAULT_UMASK = 0o022
 class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The site's settings for a stepd: program paths (empty for none), timeouts and memory limits.
 
-    The field names are keys in the stored plan. `login_required` requeues a job whose login environment is unavailable.
+    `login_required` requeues a job whose login environment is unavailable.
     `appends` makes append the default --open-mode. A step may use `ram_percent` of its memory (0 is unlimited) but at
-    least `least_ram_mib`, plus `swap_percent` of that as swap (None is unlimited).
+    least `min_ram_mib`, plus `swap_percent` of that as swap (None is unlimited).
     """
 
     task_prolog: str = ""
@@ -41,7 +43,7 @@ class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
     slurm_conf: str = ""
     conf_dir: str = ""
     ram_percent: float = 100.0
-    least_ram_mib: int = 0
+    min_ram_mib: int = 0
     swap_percent: float | None = 0.0
     vsize_percent: int = 0
     """VSizeFactor: each process's address space limit as a percentage of the step's memory; 0 is unlimited."""
@@ -68,11 +70,12 @@ def make_plan(
     working_cluster: str = "",
     cgroup_root: str = "",
     programs: StepdSettings = DEFAULT_STEPD_SETTINGS,
-) -> dict[str, Any]:
+) -> BatchPlan:
     """Build the stepd plan for a batch step. Raises `LaunchRefusedError` if flurmd may not run it."""
     spec = resolve_user(spec)
     submitted = environment.parse_submitted_environment(spec.environment)
     variables = environment.batch_environment(spec, node_name, working_cluster, programs.slurm_conf)
+    stdout, stderr = _output_paths(spec, host)
     return {
         **common_plan(spec, submitted, node_name, cgroup_root, programs),
         "arguments": list(spec.argv[1:]),
@@ -81,11 +84,12 @@ def make_plan(
         "login": submitted.wants_login,
         "work_dir": spec.work_dir or "/tmp",  # noqa: S108  # Same default as in Slurm.
         "stdin": filenames.expand_filename(spec.std_in or "/dev/null", spec, host),
-        **_output_paths(spec, host),
+        "stdout": stdout,
+        "stderr": stderr,
     }
 
 
-def _output_paths(spec: LaunchSpec, host: str) -> dict[str, str | None]:
+def _output_paths(spec: LaunchSpec, host: str) -> tuple[str, str | None]:
     """Return the expanded stdout and stderr paths of a batch step."""
     stdout = filenames.expand_filename(filenames.stdout_pattern(spec), spec, host)
     stderr = filenames.expand_filename(spec.std_err, spec, host) if spec.std_err else None
@@ -94,15 +98,15 @@ def _output_paths(spec: LaunchSpec, host: str) -> dict[str, str | None]:
         stderr = None
     elif stderr and stdout in ("/dev/stderr", "/dev/fd/2", "/proc/self/fd/2"):
         stdout = stderr
-    return {"stdout": stdout, "stderr": stderr}
+    return stdout, stderr
 
 
 def common_plan(
     spec: LaunchSpec | SrunSpec, submitted: environment.SubmittedEnvironment, node_name: str, cgroup_root: str,
     programs: StepdSettings,
-) -> dict[str, Any]:  # fmt: skip
+) -> CommonPlan:  # fmt: skip
     """Return the plan entries common to all kinds of step: owner, resources and site settings."""
-    return {
+    plan: CommonPlan = {
         "name": spec.key.name,
         "job_id": spec.job_id,
         "step": spec.key.step,
@@ -121,19 +125,33 @@ def common_plan(
         "cpu_ids": list(spec.cpu_ids),
         "memory_mib": spec.memory_mib,
         "cgroup_root": cgroup_root,
-        "programs": msgspec.structs.asdict(programs),
-        **_container_entries(spec.container, programs),
-        **({"spank": spec.spank} if spec.spank else {}),
+        "programs": _site_section(programs),
     }
+    if spec.container:
+        plan["container"] = {"bundle": spec.container, "runtime": load_oci_settings(programs.conf_dir)}
+        plan["scratch"] = scratch.new_path()
+    if spec.spank:
+        plan["spank"] = spec.spank
+    return plan
 
 
-def _container_entries(bundle: str, programs: StepdSettings) -> dict[str, Any]:
-    """Return the plan entries for running tasks in a container; empty without a bundle."""
-    if not bundle:
-        return {}
+def _site_section(settings: StepdSettings) -> SiteSection:
     return {
-        "container": {"bundle": bundle, "runtime": load_oci_settings(programs.conf_dir)},
-        "scratch": scratch.new_path(),
+        "task_prolog": settings.task_prolog,
+        "task_epilog": settings.task_epilog,
+        "unkillable": settings.unkillable,
+        "unkillable_s": settings.unkillable_s,
+        "login_s": settings.login_s,
+        "login_required": settings.login_required,
+        "appends": settings.appends,
+        "slurm_conf": settings.slurm_conf,
+        "conf_dir": settings.conf_dir,
+        "ram_percent": settings.ram_percent,
+        "least_ram_mib": settings.min_ram_mib,
+        "swap_percent": settings.swap_percent,
+        "vsize_percent": settings.vsize_percent,
+        "private_dirs": settings.private_dirs,
+        "topology": settings.topology,
     }
 
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import enum
 import re
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
+from flurm.node.launch.plan_types import SpankSection
 from flurm.node.stepd.jobacct_gather import UsageSample
 
 BATCH_STEP = 0xFFFFFFFB
@@ -160,7 +161,7 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     start_s: int = 0
     end_s: int = 0
     gres_access: GresAccess = GresAccess()
-    spank: dict[str, Any] = {}
+    spank: SpankSection = {}
     """The data for the site's SPANK plugins, if any (see `spank.launch_options`)."""
 
     @property

@@ -6,13 +6,13 @@ srun sends most of the environment. This module adds the variables that slurmste
 from __future__ import annotations
 
 import base64
-from typing import Any
 
 import msgspec
 
 from flurm.node import scratch
 from flurm.node.launch import environment, filenames
 from flurm.node.launch.plan import StepdSettings, common_plan, resolve_user
+from flurm.node.launch.plan_types import PmiSection, SrunPlan, SrunSection, TaskPlan
 from flurm.node.launch.spec import LaunchSpec
 from flurm.node.launch.srun_spec import PmiAddress, SrunSpec
 from protocol.stdio import decode_init, encode_init
@@ -23,9 +23,7 @@ _PMI2_PREFIX = "SLURM_PMI2_"
 """The prefix of variables that srun sends for the node, not for the tasks."""
 
 
-def make_srun_plan(
-    spec: SrunSpec, node_name: str, host: str, cgroup_root: str, programs: StepdSettings
-) -> dict[str, Any]:
+def make_srun_plan(spec: SrunSpec, node_name: str, host: str, cgroup_root: str, programs: StepdSettings) -> SrunPlan:
     """Build the stepd plan for an srun step. Raises `LaunchRefusedError` if flurmd may not run it."""
     spec = resolve_user(spec)
     submitted = environment.parse_submitted_environment(spec.environment)
@@ -34,7 +32,7 @@ def make_srun_plan(
     )
     return {
         # First, so that a container's entry overrides it.
-        "scratch": (spec.pmix or spec.display) and scratch.new_path(),
+        "scratch": scratch.new_path() if spec.pmix or spec.display else None,
         **common_plan(spec, submitted, node_name, cgroup_root, programs),
         "het_job_id": spec.het_job_id,
         "plus_part": spec.key.component_suffix,
@@ -48,19 +46,19 @@ def make_srun_plan(
         "task_prolog": spec.task_prolog,
         "task_epilog": spec.task_epilog,
         "tasks": [_task_plan(spec, filename_spec, local_id, host, node_name) for local_id in range(len(spec.task_ids))],
-        "mem_bind": spec.mem_bind and msgspec.structs.asdict(spec.mem_bind),
-        "display": spec.display and msgspec.structs.asdict(spec.display),
+        "mem_bind": spec.mem_bind.to_plan() if spec.mem_bind else None,
+        "display": spec.display.to_plan() if spec.display else None,
         "srun": _srun_section(spec, node_name),
     }
 
 
-def sattach_io_init(plan: dict[str, Any], version: int, key: bytes | str | None) -> bytes:
+def sattach_io_init(plan: SrunPlan, version: int, key: bytes | str | None) -> bytes:
     """Return the step's I/O init message, re-encoded with an sattach's protocol version and key."""
     io_init = decode_init(base64.b64decode(plan["srun"]["opening"]))
     return encode_init(msgspec.structs.replace(io_init, version=version, io_key=key))
 
 
-def _srun_section(spec: SrunSpec, node_name: str) -> dict[str, Any]:
+def _srun_section(spec: SrunSpec, node_name: str) -> SrunSection:
     """Return the plan's "srun" section: srun's address and its options for the stepd."""
     srun = spec.srun
     return {
@@ -70,9 +68,9 @@ def _srun_section(spec: SrunSpec, node_name: str) -> dict[str, Any]:
         "version": srun.version,
         "opening": base64.b64encode(srun.io_init).decode(),
         "is_unbuffered": spec.is_unbuffered,
-        "pmi": spec.pmi and _pmi_section(spec, spec.pmi, node_name),
-        "pmix": spec.pmix and msgspec.structs.asdict(spec.pmix),
-        "terminal": spec.terminal and msgspec.structs.asdict(spec.terminal),
+        "pmi": _pmi_section(spec, spec.pmi, node_name) if spec.pmi else None,
+        "pmix": spec.pmix.to_plan() if spec.pmix else None,
+        "terminal": spec.terminal.to_plan() if spec.terminal else None,
         "kills_on_bad_exit": spec.kills_on_bad_exit,
         "grace_s": spec.kill_wait_s,
     }
@@ -111,26 +109,28 @@ def _step_environment(
     return sent | added
 
 
-def _pmi_section(spec: SrunSpec, pmi: PmiAddress, node_name: str) -> dict[str, Any]:
+def _pmi_section(spec: SrunSpec, pmi: PmiAddress, node_name: str) -> PmiSection:
     """Return the settings for the step's PMI server."""
-    node_info = {"node": node_name, "node_id": spec.first_node + spec.node_id, "tasks": len(spec.task_ids)}
     return {
         "host": spec.srun.host,
         "job": f"{spec.het_job_id or spec.job_id}.{spec.step_id}",
-        **node_info,
-        **msgspec.structs.asdict(pmi),
+        "node": node_name,
+        "node_id": spec.first_node + spec.node_id,
+        "tasks": len(spec.task_ids),
+        "port": pmi.port,
+        "mapping": pmi.mapping,
+        "size": pmi.size,
     }
 
 
-def _task_plan(spec: SrunSpec, filename_spec: LaunchSpec, local_id: int, host: str, node_name: str) -> dict[str, Any]:
+def _task_plan(spec: SrunSpec, filename_spec: LaunchSpec, local_id: int, host: str, node_name: str) -> TaskPlan:
     """Return one task's part of the plan: its files, binding and task-specific variables."""
-    files = {"stdin": spec.std_in[local_id], "stdout": spec.std_out[local_id], "stderr": spec.std_err[local_id]}
     rank = spec.first_task + spec.task_ids[local_id]
     task_env = {"SLURM_LOCALID": str(local_id), "SLURM_PROCID": str(rank)}
     if local_id == 0:
         # Slurm's default.
         task_env["TMPDIR"] = environment.parse_submitted_environment(spec.environment).variables.get("TMPDIR", "/tmp")  # noqa: S108
-    binding: dict[str, Any] = {}
+    binding: TaskPlan = {}
     if spec.binding is not None:
         task_env |= spec.binding.variables
         binding["cpu_ids"] = spec.binding.cpu_ids[local_id]
@@ -139,20 +139,23 @@ def _task_plan(spec: SrunSpec, filename_spec: LaunchSpec, local_id: int, host: s
     task_env |= spec.gres_access.variables[local_id % len(spec.gres_access.variables)]
     if any(spec.gres_access.notices):
         binding["notice"] = f"{binding.get('notice', '')}\n{spec.gres_access.notices[local_id]}".strip()
+    stdin, stdout, stderr = (
+        pattern and filenames.expand_filename(pattern, filename_spec, host, rank)
+        for pattern in (spec.std_in[local_id], spec.std_out[local_id], spec.std_err[local_id])
+    )
     return {
         "id": spec.task_ids[local_id],
         **binding,
         **_label_entries(spec, local_id),
         "environment": task_env,
         "has_terminal": spec.terminal is not None and spec.task_ids[local_id] == 0,
-        **{
-            name: pattern and filenames.expand_filename(pattern, filename_spec, host, rank)
-            for name, pattern in files.items()
-        },
+        "stdin": stdin,
+        "stdout": stdout,
+        "stderr": stderr,
     }
 
 
-def _label_entries(spec: SrunSpec, local_id: int) -> dict[str, Any]:
+def _label_entries(spec: SrunSpec, local_id: int) -> TaskPlan:
     """Return the plan entries for labelling a task's output files. srun labels the other streams."""
     files = enumerate((spec.std_out[local_id], spec.std_err[local_id]), 1)
     labelled = [fd for fd, name in files if spec.label_width and name not in (None, "/dev/null")]

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
+from flurm.node.launch.plan_types import DisplaySection, MemBindSection, PmixSection, SpankSection, TerminalSection
 from flurm.node.launch.spec import NO_COMPONENT, GresAccess, OpenMode, StepKey
 
 __all__ = ["Display", "MemBindRequest", "PmiAddress", "PmixLayout", "SrunAddress", "SrunSpec", "Terminal"]
@@ -32,6 +31,10 @@ class Terminal(msgspec.Struct, frozen=True, kw_only=True):
     rows: int = 24
     port: int = 0
 
+    def to_plan(self) -> TerminalSection:
+        """Return this record as it is stored in a step's plan."""
+        return {"columns": self.columns, "rows": self.rows, "port": self.port}
+
 
 class PmiAddress(msgspec.Struct, frozen=True, kw_only=True):
     """The port of srun's PMI-2 server, the mapping of tasks to nodes, and the total task count."""
@@ -49,12 +52,20 @@ class PmixLayout(msgspec.Struct, frozen=True, kw_only=True):
     hub: str
     secret: str
 
+    def to_plan(self) -> PmixSection:
+        """Return this record as it is stored in a step's plan."""
+        return {"nodes": self.nodes, "ranks": self.ranks, "hub": self.hub, "secret": self.secret}
+
 
 class Display(msgspec.Struct, frozen=True):
     """An X11 display number on this node and its authentication cookie."""
 
     number: int
     cookie: str
+
+    def to_plan(self) -> DisplaySection:
+        """Return this record as it is stored in a step's plan."""
+        return {"number": self.number, "cookie": self.cookie}
 
 
 class MemBindRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +75,10 @@ class MemBindRequest(msgspec.Struct, frozen=True, kw_only=True):
     listed: str
     prefers: bool
     is_verbose: bool
+
+    def to_plan(self) -> MemBindSection:
+        """Return this record as it is stored in a step's plan."""
+        return {"kind": self.kind, "listed": self.listed, "prefers": self.prefers, "is_verbose": self.is_verbose}
 
 
 class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,7 +148,7 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     oom_kill_step: bool | None = None
     gres_access: GresAccess = GresAccess()
     job_memory_mib: int = 0
-    spank: dict[str, Any] = {}
+    spank: SpankSection = {}
     """The data for the site's SPANK plugins, if any (see `spank.launch_options`)."""
 
     script = None

@@ -19,7 +19,7 @@ import signal
 import socket
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.node import scratch
 from flurm.node.cgroups import Cgroup
@@ -27,6 +27,9 @@ from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.pmix.fences import FenceClient, FenceHub
 from flurm.node.pmix.library import PmixError, PmixInfo, PmixLibrary, Rank, UInt16
 from flurm.node.stepd import helper_processes, task
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import PmixSection, SrunPlan
 
 __all__ = ["PmixServer"]
 
@@ -40,7 +43,7 @@ class PmixServer:
     """
 
     def __init__(
-        self, loop: EventLoop, plan: dict[str, Any], cgroup: Cgroup | None, abort_step: Callable[[str], None]
+        self, loop: EventLoop, plan: SrunPlan, cgroup: Cgroup | None, abort_step: Callable[[str], None]
     ) -> None:
         self.variables: list[dict[str, str]] = []
         self._connected_tasks: set[int] = set()
@@ -86,7 +89,7 @@ class PmixServer:
         self._loop.unwatch(self._channel.fileno())
 
 
-def _run_server(plan: dict[str, Any], channel: socket.socket) -> None:
+def _run_server(plan: SrunPlan, channel: socket.socket) -> None:
     """Run the PMIx server process. Signals are blocked, since those sent to the step are for its tasks."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -109,10 +112,11 @@ def _run_server(plan: dict[str, Any], channel: socket.socket) -> None:
 
 
 def _start_library(
-    plan: dict[str, Any], fail: Callable[[str], None], on_client_state: Callable[[int, bool], None]
+    plan: SrunPlan, fail: Callable[[str], None], on_client_state: Callable[[int, bool], None]
 ) -> PmixLibrary:
     """Start libpmix for the step, and the fence hub if this is the first of several nodes."""
-    layout, directory = plan["srun"]["pmix"], plan["scratch"]
+    layout, directory = plan["srun"]["pmix"], scratch.path_of(plan)
+    assert layout is not None
     secret = bytes.fromhex(layout["secret"])
     node_of = {rank: node for node, ranks in enumerate(layout["ranks"]) for rank in ranks}
     scratch.create(plan)
@@ -141,11 +145,11 @@ def _start_library(
         ("pmix.hname", plan["node"]),
     ]
     library = PmixLibrary(f"slurm.pmix.{plan['job_id']}.{plan['step']}", server_info, fence, abort, on_client_state)
-    library.register_namespace(len(plan["tasks"]), _namespace_info(plan, library))
+    library.register_namespace(len(plan["tasks"]), _namespace_info(plan, layout, library))
     return library
 
 
-def _send_abort_status(plan: dict[str, Any], status: int) -> None:
+def _send_abort_status(plan: SrunPlan, status: int) -> None:
     """Send an abort's exit status to Slurm's srun, which echoes it and exits with it."""
     with contextlib.suppress(OSError, KeyError, ValueError, OverflowError):
         address = plan["srun"]["host"], int(plan["environment"]["SLURM_PMIXP_ABORT_AGENT_PORT"])
@@ -154,9 +158,9 @@ def _send_abort_status(plan: dict[str, Any], status: int) -> None:
             srun.recv(4)
 
 
-def _namespace_info(plan: dict[str, Any], library: PmixLibrary) -> PmixInfo:
+def _namespace_info(plan: SrunPlan, layout: PmixSection, library: PmixLibrary) -> PmixInfo:
     """Return the PMIx attributes that tasks can query about the step, this node and each other."""
-    nodes, ranks = (plan["srun"]["pmix"][name] for name in ("nodes", "ranks"))
+    nodes, ranks = layout["nodes"], layout["ranks"]
     local_ranks, size, rank_lists = (
         ranks[plan["node_id"]],
         sum(map(len, ranks)),

@@ -15,12 +15,13 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import structlog
 
 from flurm.config import ConfigError
+from flurm.node.launch.plan_types import SpankStackSettings
 from flurm.node.run_program import retry_on_shortage
 from flurm.util.interpreter import package_environment
 
@@ -39,21 +40,21 @@ class PluginCrashError(Exception):
     """A SPANK plugin crashed or did not return in time."""
 
 
-def run_hook(stack: dict[str, Any], hook: str, environment: dict[str, str], timeout_s: float | None) -> bool:
+def run_hook(stack: SpankStackSettings, hook: str, environment: dict[str, str], timeout_s: float | None) -> bool:
     """Run job_prolog or job_epilog in a helper process. Return False if a required plugin fails.
 
     Raises PluginCrashError.
     """
-    helper = retry_on_shortage(lambda: _HelperProcess(stack | {"hook": hook, "environment": environment}))
+    helper = retry_on_shortage(lambda: _HelperProcess({**stack, "hook": hook, "environment": environment}))
     try:
         return helper.wait_for_result(hook, timeout_s or JOB_HOOK_TIMEOUT_S)
     finally:
         helper.stop(_EXIT_TIMEOUT_S)
 
 
-def check_plugins_load(stack: dict[str, Any]) -> None:
+def check_plugins_load(stack: SpankStackSettings) -> None:
     """Raise ConfigError if a required plugin cannot be loaded. A crash does not prevent startup."""
-    helper = _HelperProcess(stack | {"only_loads": True})
+    helper = _HelperProcess({**stack, "only_loads": True})
     try:
         with contextlib.suppress(PluginCrashError):
             if not helper.wait_for_result("dlopen", TIMEOUT_S):
@@ -71,13 +72,13 @@ class SlurmdPlugins:
 
     def __init__(self) -> None:
         self.hooks: list[str] = []
-        self._stack: dict[str, Any] = {}
+        self._stack: SpankStackSettings = {}
         self._fingerprints: list[object] = []
         self._helper: _HelperProcess | None = None
         self._failure_reason = ""
         self._lock = threading.RLock()
 
-    def reload(self, stack: dict[str, Any]) -> None:
+    def reload(self, stack: SpankStackSettings) -> None:
         """Replace the running plugins if the stack or its files have changed.
 
         If a required plugin fails, restart the previous stack and raise ConfigError.
@@ -102,7 +103,7 @@ class SlurmdPlugins:
                 self._helper.stop(TIMEOUT_S)
             self._helper, self._stack, self.hooks = None, {}, []
 
-    def _start(self, stack: dict[str, Any]) -> bool:
+    def _start(self, stack: SpankStackSettings) -> bool:
         """Start a helper process and call the init hook. Return False if a required plugin fails."""
         if not stack:
             return True
@@ -131,7 +132,7 @@ def _file_fingerprint(path: str) -> object:
 class _HelperProcess:
     """A subprocess that loads SPANK plugins and runs their hooks for flurmd."""
 
-    def __init__(self, request: dict[str, Any]) -> None:
+    def __init__(self, request: Mapping[str, object]) -> None:
         self.hooks = ["job_prolog", "job_epilog"]
         """Assumed until the helper reports the actual hooks."""
         self.errors = ""

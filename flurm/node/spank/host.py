@@ -27,7 +27,7 @@ import os
 import signal
 import socket
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import private_dirs, process_setup
 from flurm.node.cgroups import Cgroup
@@ -40,6 +40,9 @@ from flurm.node.stepd.task_files import enter_directory, write_task_error
 from flurm.portable import kernel
 from flurm.portable.sockets import receive_message, send_message
 from protocol.spank import OPTION_PREFIX, strip_spank_options
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan, TaskPlan
 
 __all__ = ["PluginHost"]
 
@@ -54,7 +57,7 @@ class PluginHost:
     """
 
     def __init__(
-        self, plan: dict[str, Any], tasks: list[dict[str, Any]], cgroup: Cgroup | None, channel: socket.socket,
+        self, plan: StepPlan, tasks: list[TaskPlan], cgroup: Cgroup | None, channel: socket.socket,
         output_fd: int,
     ) -> None:  # fmt: skip
         self._plan, self._cgroup, self._channel, self._output_fd = plan, cgroup, channel, output_fd
@@ -72,7 +75,8 @@ class PluginHost:
             {"local_id": local_id, "global_id": task_plan.get("id", 0)} for local_id, task_plan in enumerate(tasks)
         ]
         state.items = plan["spank"]["items"] | {name: plan[name] for name in ("uid", "gid", "gids", "job_id")}
-        state.items |= {"tasks_here": len(tasks), "argv": tasks[0].get("argv") or plan["argv"], "environment": True}
+        argv = plan["argv"] if "argv" in plan else tasks[0]["argv"]
+        state.items |= {"tasks_here": len(tasks), "argv": argv, "environment": True}
 
     def run(self) -> None:
         """Run the step's hooks from init to exit, forking and reaping its tasks in between."""
@@ -155,10 +159,8 @@ class PluginHost:
                 for task_items, pid in zip(self._state.tasks, pids, strict=False):
                     task_items["pid"] = pid
                 return "forked" in command
-            task_plan, fd_by_stream = (
-                self._tasks[len(pids)] | command["task"],
-                dict(zip(command["open"], fds, strict=False)),
-            )
+            task_plan: TaskPlan = self._tasks[len(pids)] | command["task"]
+            fd_by_stream = dict(zip(command["open"], fds, strict=False))
             if "pmi" in task_plan:
                 task_plan["pmi"] = fds[-1]
                 task_plan["environment"]["PMI_FD"] = str(fds[-1])
@@ -211,9 +213,7 @@ class PluginHost:
 class _SpankTaskHooks:
     """The implementation of `task.TaskHooks`, which runs SPANK hooks inside a forked task."""
 
-    def __init__(
-        self, stack: PluginStack, plan: dict[str, Any], task_items: dict[str, int], channel: socket.socket
-    ) -> None:
+    def __init__(self, stack: PluginStack, plan: StepPlan, task_items: dict[str, int], channel: socket.socket) -> None:
         self._stack, self._plan, self._task_items, self._channel = stack, plan, task_items, channel
         self._root_groups = os.getgid(), os.getgroups()
 

@@ -7,10 +7,10 @@ lacks (see `callbacks`).
 from __future__ import annotations
 
 from itertools import groupby
-from typing import Any
 
 from flurm.node.launch.environment import expand_counts, parse_submitted_environment
 from flurm.node.launch.from_wire import allocated_cores
+from flurm.node.launch.plan_types import SpankSection, SpankStackSettings
 from flurm.node.launch.spec import NO_VAL, LaunchSpec
 from flurm.node.launch.srun_spec import SrunSpec
 from protocol.hostlist import expand
@@ -21,7 +21,7 @@ from protocol.spank import OPTION_TYPE, option_env_name
 __all__ = ["batch_spank_section", "srun_spank_section"]
 
 
-def batch_spank_section(stack: dict[str, Any], spec: LaunchSpec, credential: CredentialBody) -> dict[str, Any]:
+def batch_spank_section(stack: SpankStackSettings, spec: LaunchSpec, credential: CredentialBody) -> SpankSection:
     """Return the "spank" plan section for a batch step.
 
     Its options travel in its environment, and its node count is 0, as in Slurm.
@@ -30,25 +30,25 @@ def batch_spank_section(stack: dict[str, Any], spec: LaunchSpec, credential: Cre
         _format_ranges(allocated_cores(credential, spec.node_id)[0]),
         (spec.cpus_per_node, spec.cpu_count_reps),
     )
-    items = {
+    items: dict[str, int | str] = {
         "step_id": spec.step_id, "nodes": 0, "node_id": 0, "tasks": spec.ntasks, "restarts": spec.restart_count,
         "cpus": [*expand_counts(*cpus)[spec.node_id :], 1][0], "cpus_per_task": spec.cpus_per_task or 1,
         "job_cores": cores, "step_cores": cores, "job_memory_mib": spec.memory_mib, "step_memory_mib": spec.memory_mib,
         "array_job_id": spec.array_job_id, "array_task_id": spec.array_task_id,
     }  # fmt: skip
-    return stack | {"items": items, "options": {}}
+    return {**stack, "items": items, "options": {}}
 
 
 def srun_spank_section(
-    stack: dict[str, Any], spec: SrunSpec, launch: LaunchTasks, credential: CredentialBody, node: str
-) -> dict[str, Any]:
+    stack: SpankStackSettings, spec: SrunSpec, launch: LaunchTasks, credential: CredentialBody, node: str
+) -> SpankSection:
     """Return the "spank" plan section for an srun step."""
     hosts, variables = expand(credential.job_hostlist or node), parse_submitted_environment(spec.environment).variables
     index = hosts.index(node) if node in hosts else 0
     job_cores, step_cores = (
         _format_ranges(allocated_cores(credential, index, for_step=entry)[0]) for entry in (False, True)
     )
-    items = {
+    items: dict[str, int | str] = {
         "step_id": spec.step_id, "nodes": len(launch.node_tasks), "node_id": spec.node_id, "tasks": launch.ntasks,
         "restarts": spec.restart_count, "cpus": spec.cpus_on_node, "cpus_per_task": launch.cpus_per_task or 1,
         "job_cores": job_cores, "step_cores": step_cores, "job_memory_mib": spec.job_memory_mib,
@@ -60,7 +60,7 @@ def srun_spank_section(
         (*(entry.option or "").rpartition(":"), entry) for entry in launch.options.items if entry.type == OPTION_TYPE
     )
     options = {option_env_name(plugin, name): entry.optarg for name, _, plugin, entry in sent}
-    return stack | {"items": items, "options": options}
+    return {**stack, "items": items, "options": options}
 
 
 def _parse_int(text: str | None, default: int) -> int:

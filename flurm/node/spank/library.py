@@ -8,7 +8,10 @@ import enum
 import os
 from collections.abc import Callable
 from ctypes import POINTER, c_char_p, c_int, c_ssize_t, c_void_p
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from flurm.config.plugstack import PluginLine
 
 __all__ = ["DEBUG", "ERROR", "INFO", "OptionStruct", "Plugin", "PluginLoadError", "SpankContext", "SpankInterface"]
 
@@ -83,7 +86,7 @@ class SpankInterface:
 class Plugin:
     """A loaded SPANK plugin, from one line of plugstack.conf. Raises PluginLoadError."""
 
-    def __init__(self, line: dict[str, Any], slurm_conf: str = "") -> None:
+    def __init__(self, line: PluginLine, slurm_conf: str = "") -> None:
         self.is_required: bool = line["required"]
         self.file: str = line["path"].rpartition("/")[2]
         self._library = _dlopen_plugin(line["path"])
@@ -113,7 +116,7 @@ class Plugin:
 
     def call(self, hook: str, handle: int) -> int:
         """Call a hook that the plugin implements and return its return code."""
-        return _HOOK(self.address_of(f"slurm_spank_{hook}"))(handle, self._count, self._arguments)
+        return int(_HOOK(self.address_of(f"slurm_spank_{hook}"))(handle, self._count, self._arguments))
 
 
 def _dlopen_plugin(path: str) -> ctypes.CDLL:

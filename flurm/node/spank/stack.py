@@ -6,11 +6,14 @@ import contextlib
 import ctypes
 import os
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.node.spank.callbacks import SpankCallbacks, SpankState
 from flurm.node.spank.library import ERROR, OptionStruct, Plugin, PluginLoadError, SpankContext, SpankInterface
 from protocol.spank import option_env_name
+
+if TYPE_CHECKING:
+    from flurm.config.plugstack import PluginLine
 
 __all__ = ["LogTarget", "PluginOption", "PluginStack"]
 
@@ -63,7 +66,7 @@ class PluginStack:
         self._log_targets = {"user": user, "log": log}
         self._interface: SpankInterface | None = None
 
-    def load(self, lines: list[dict[str, Any]], slurm_conf: str = "") -> bool:
+    def load(self, lines: list[PluginLine], slurm_conf: str = "") -> bool:
         """Load the plugins listed in plugstack.conf. Return False if a required one cannot be loaded."""
         for line in lines:
             self.before_call(line["path"].rpartition("/")[2], "dlopen")
@@ -129,7 +132,7 @@ class PluginStack:
             with contextlib.suppress(OSError):
                 os.write(target.fd, os.fsencode(f"{target.prefix}error: {text}\n"))
 
-    def _add_plugin(self, line: dict[str, Any], slurm_conf: str) -> None:
+    def _add_plugin(self, line: PluginLine, slurm_conf: str) -> None:
         """Load one plugin and register the options in its `spank_options` table."""
         if self._interface is None:
             self._interface = SpankInterface(

@@ -19,7 +19,7 @@ import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import process_setup, processes
 from flurm.node.cgroups import Cgroup
@@ -34,6 +34,9 @@ from flurm.node.stepd.task_process import TaskProcess
 from flurm.node.stepd.termination import StepTerminator
 from flurm.portable.sockets import message_pair, receive_message, send_message
 
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import SrunPlan, StepPlan
+
 __all__ = ["SpankSrunStepd", "SpankStepd"]
 
 _MAX_PENDING_OUTPUT_BYTES = 1 << 16
@@ -43,7 +46,7 @@ _FLUSH_TIMEOUT_S = 5.0
 class _HostSparingTerminator(StepTerminator):
     """A step terminator that spares the plugin host until its grace period expires."""
 
-    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None) -> None:
+    def __init__(self, plan: StepPlan, cgroup: Cgroup | None) -> None:
         super().__init__(plan, cgroup)
         self.host_pid = 0
 
@@ -67,7 +70,7 @@ class _HostSparingTerminator(StepTerminator):
 class SpankStepd(Stepd):
     """The stepd of a batch step with SPANK plugins, and the base class for such srun steps."""
 
-    def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
+    def __init__(self, plan: StepPlan, directory: Path, channel: socket.socket | None) -> None:
         super().__init__(plan, directory, channel)
         self.terminator: _HostSparingTerminator = _HostSparingTerminator(plan, self.cgroup)
         self._host = TaskProcess({})
@@ -275,6 +278,8 @@ class SpankStepd(Stepd):
 
 class SpankSrunStepd(SpankStepd, SrunStepd):
     """The stepd of an srun step with SPANK plugins."""
+
+    plan: SrunPlan
 
     def _launch_failure(self) -> dict[str, Any]:
         """Return the failure record with a nonzero `slurm_rc`, the only way srun learns of a failed launch."""

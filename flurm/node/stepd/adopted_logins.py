@@ -11,7 +11,7 @@ import contextlib
 import operator
 import os
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from flurm.node import processes
 from flurm.node.cgroups import Cgroup
@@ -19,6 +19,9 @@ from flurm.node.processes import Process
 from flurm.node.stepd.jobacct_gather import UsageSample
 from flurm.portable import kernel
 from flurm.portable import processes as table
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = ["AdoptedLogins"]
 
@@ -33,7 +36,7 @@ class _ProcessSample(NamedTuple):
 class AdoptedLogins:
     """The SSH login processes adopted into one job. `adopted` lists known ones as (pid, start time)."""
 
-    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None, adopted: Iterable[list[int]] = ()) -> None:
+    def __init__(self, plan: StepPlan, cgroup: Cgroup | None, adopted: Iterable[list[int]] = ()) -> None:
         self.adopted = [Process.create(*process) for process in adopted]
         self._plan, self._cgroup = plan, cgroup
         self._known = list(self.adopted)

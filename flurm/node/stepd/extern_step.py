@@ -15,7 +15,7 @@ import sys
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import cgroups, private_dirs, processes, scratch
 from flurm.node.cgroups import Cgroup
@@ -28,6 +28,9 @@ from flurm.node.stepd.termination import StepTerminator
 from protocol import step_socket as wire
 from protocol.step_socket import StepSocketRequest
 
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import ExternPlan, StepPlan
+
 __all__ = ["ExternStepd", "kill_logins"]
 
 POLL_INTERVAL_MS, TERMINATION_POLL_INTERVAL_MS = 1000, 50
@@ -38,9 +41,10 @@ _PLACEHOLDER_PID = -1
 class ExternStepd(Stepd):
     """The stepd of one job's extern step on this node."""
 
+    plan: ExternPlan
     needs_durable_status = False
 
-    def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
+    def __init__(self, plan: ExternPlan, directory: Path, channel: socket.socket | None) -> None:
         super().__init__(plan, directory, channel)
         self.sessions = AdoptedLogins(plan, self.cgroup)
         self.terminator = _LoginTerminator(plan, self.cgroup, self.sessions)
@@ -106,10 +110,12 @@ class ExternStepd(Stepd):
     def _set_up_display(self) -> SocketHandler:
         """Write the X authority file as the user and return the handler for display requests."""
         number, authority = 0, ""
-        if self.plan["display"]:
-            number, authority = self.plan["display"]["number"], str(scratch.xauthority_path(self.plan, 0))
+        if display := self.plan["display"]:
+            number, authority = display["number"], str(scratch.xauthority_path(self.plan, 0))
             with contextlib.suppress(OSError):
-                helper_processes.fork_as_user_unconfined(self.plan, partial(scratch.write_xauthority, self.plan, 0))
+                helper_processes.fork_as_user_unconfined(
+                    self.plan, partial(scratch.write_xauthority, self.plan, display, 0)
+                )
         return SocketHandler(AccessLevel.OWNER, lambda: wire.pack_uint32s(number) + wire.pack_string(authority))
 
     def _adopt(self, pid: int) -> bytes:
@@ -163,7 +169,7 @@ class ExternStepd(Stepd):
 class _LoginTerminator(StepTerminator):
     """A step terminator that acts on adopted logins instead of the stepd's descendants."""
 
-    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None, sessions: AdoptedLogins) -> None:
+    def __init__(self, plan: StepPlan, cgroup: Cgroup | None, sessions: AdoptedLogins) -> None:
         super().__init__(plan, cgroup)
         self._sessions = sessions
 
@@ -180,7 +186,7 @@ class _LoginTerminator(StepTerminator):
         return super().next_timeout_ms() if self._sessions.has_processes else None
 
 
-def kill_logins(plan: dict[str, Any], started: dict[str, Any]) -> int:
+def kill_logins(plan: StepPlan, started: dict[str, Any]) -> int:
     """Kill the recorded logins of an extern step whose stepd died; return the number of processes."""
     group = cgroups.find_step_cgroup(plan)
     killed = processes.signal_all(AdoptedLogins(plan, group, started.get("adopted", ())).scan(), signal.SIGKILL)

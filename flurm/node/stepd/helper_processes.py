@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.node.cgroups import Cgroup
 from flurm.node.event_loop import wait_readable
@@ -20,6 +20,9 @@ from flurm.node.process_setup import become_user, close_fds_except, enter_job, f
 from flurm.node.stepd import task_prolog
 from flurm.node.stepd.task import message_prefix
 from flurm.node.stepd.task_files import write_task_error
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = [
     "fork_as_user",
@@ -33,7 +36,7 @@ __all__ = [
 _WRITE_TIMEOUT_S = 1.0
 
 
-def fork_as_user(plan: dict[str, Any], cgroup: Cgroup | None, work: Callable[[], object], *keep_fds: int) -> int:
+def fork_as_user(plan: StepPlan, cgroup: Cgroup | None, work: Callable[[], object], *keep_fds: int) -> int:
     """Fork a child that calls `work` inside the job as the job's user, and return its PID."""
     pid = fork_with_signals_blocked()
     if pid == 0:
@@ -48,20 +51,23 @@ def fork_as_user(plan: dict[str, Any], cgroup: Cgroup | None, work: Callable[[],
     return pid
 
 
-def fork_as_user_unconfined(plan: dict[str, Any], work: Callable[[], object]) -> int:
+def fork_as_user_unconfined(plan: StepPlan, work: Callable[[], object]) -> int:
     """Fork a child that calls `work` as the job's user outside the job's cgroup, and return its PID.
 
     `work` must not execute any program.
     """
-    return fork_as_user(plan | {"denied": ()}, None, work)
+    unconfined = plan.copy()
+    unconfined["denied"] = []
+    return fork_as_user(unconfined, None, work)
 
 
-def task_epilog_paths(plan: dict[str, Any]) -> list[str]:
+def task_epilog_paths(plan: StepPlan) -> list[str]:
     """Return the programs to run after a task: srun's --task-epilog, then the site's TaskEpilog."""
-    return [path for path in (plan.get("task_epilog"), plan.get("programs", {}).get("task_epilog")) if path]
+    user_epilog = plan["task_epilog"] if "srun" in plan else ""
+    return [path for path in (user_epilog, plan.get("programs", {}).get("task_epilog")) if path]
 
 
-def run_epilogs(plan: dict[str, Any], task_env: dict[str, str], stderr: int) -> None:
+def run_epilogs(plan: StepPlan, task_env: dict[str, str], stderr: int) -> None:
     """Run a task's epilogs with its environment and stderr. Call it through `fork_as_user`."""
     os.dup2(stderr, 2)
     with contextlib.suppress(OSError, ValueError):
@@ -70,14 +76,14 @@ def run_epilogs(plan: dict[str, Any], task_env: dict[str, str], stderr: int) -> 
         _run_epilog(path, plan, plan["environment"] | task_env)
 
 
-def _run_epilog(path: str, plan: dict[str, Any], environment: dict[str, str]) -> None:
+def _run_epilog(path: str, plan: StepPlan, environment: dict[str, str]) -> None:
     try:
         task_prolog.run_task_epilog(path, environment, plan["programs"]["slurm_conf"])
     except OSError as error:
         write_task_error(2, f"TaskEpilog {path} cannot be executed: {error.strerror}", message_prefix(plan))
 
 
-def write_as_user(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
+def write_as_user(plan: StepPlan, stderr: int, data: bytes) -> bool:
     """Write `data` to the job's stderr from a child process that runs as the user.
 
     Return False if the write blocks for more than a second, for example on a pipe with no reader.
@@ -101,7 +107,7 @@ def write_as_user(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
     return bool(ended)
 
 
-def spawn_unkillable_step_program(program: str, plan: dict[str, Any]) -> None:
+def spawn_unkillable_step_program(program: str, plan: StepPlan) -> None:
     """Start UnkillableStepProgram as this process's user without waiting for it."""
     environment = {"SLURM_JOB_ID": str(plan["job_id"]), "SLURM_STEP_ID": plan["step"]}
     try:

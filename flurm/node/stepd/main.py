@@ -20,6 +20,7 @@ import os
 import resource
 import socket
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flurm.node import process_setup, spool
 from flurm.node.event_loop import wait_readable
@@ -28,6 +29,9 @@ from flurm.node.stepd.manager import Stepd
 from flurm.node.stepd.srun_step import SrunStepd
 from flurm.portable import files, kernel
 from flurm.portable.sockets import NO_SIGNAL
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = ["run_stepd"]
 
@@ -71,22 +75,30 @@ def _run_step(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
     fcntl.flock(lock, fcntl.LOCK_EX)
     if os.access(spool.STARTED, os.F_OK):
         return False, False
-    plan = spool.read_record(os.curdir, spool.PLAN)
+    plan = spool.read_plan(os.curdir)
     if plan is None:
         raise RuntimeError(
             f"step directory {directory} contains no launch plan (the file that tells the step daemon what to run)"
         )
-    stepd_class = SrunStepd if "srun" in plan else ExternStepd if plan.get("step") == "extern" else Stepd
-    if "spank" in plan:
-        from flurm.node.spank.steps import SpankSrunStepd, SpankStepd
-
-        stepd_class = SpankSrunStepd if "srun" in plan else SpankStepd
-    stepd = stepd_class(plan, directory, daemon)
+    stepd = _create_stepd(plan, directory, daemon)
     stepd.run()
     is_clean = stepd.close()
     os.close(lock)
     os.chdir("/")
     return is_clean, stepd.needs_durable_status
+
+
+def _create_stepd(plan: StepPlan, directory: Path, daemon: socket.socket) -> Stepd:
+    """Return the stepd for this kind of plan."""
+    if "spank" in plan:
+        from flurm.node.spank.steps import SpankSrunStepd, SpankStepd
+
+        return (SpankSrunStepd if "srun" in plan else SpankStepd)(plan, directory, daemon)
+    if "srun" in plan:
+        return SrunStepd(plan, directory, daemon)
+    if "tasks" in plan and plan["step"] == "extern":
+        return ExternStepd(plan, directory, daemon)
+    return Stepd(plan, directory, daemon)
 
 
 def _process_state() -> object:

@@ -24,7 +24,7 @@ import sys
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node import cgroups, containers, output_records, processes, scratch, shutdown, spool, starter
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
@@ -38,6 +38,9 @@ from flurm.node.stepd.task_process import TaskProcess
 from flurm.node.stepd.termination import StepTerminator
 from flurm.node.usage_history import UsageHistory
 from flurm.portable.processes import orphans_of
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 WRITE_RETRY_DELAY_MS = 1000
 START_TIMEOUT_S = 0.5
@@ -59,7 +62,7 @@ class Stepd:
     needs_durable_status = True
     """Whether the step's result must survive a power failure."""
 
-    def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
+    def __init__(self, plan: StepPlan, directory: Path, channel: socket.socket | None) -> None:
         self.plan = plan
         self.spool_dir = directory.parent
         self.loop = EventLoop()

@@ -19,11 +19,14 @@ import socket
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.node.async_send import send_async
 from flurm.node.event_loop import EventLoop
 from flurm.portable.sockets import NO_SIGNAL
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import PmiSection
 
 __all__ = ["PmiServer"]
 
@@ -36,7 +39,7 @@ _HEADER_BYTES = 6
 class PmiServer:
     """The PMI server for a step's tasks on this node. `settings` is the PMI section of the step's plan."""
 
-    def __init__(self, loop: EventLoop, settings: dict[str, Any], abort_step: Callable[[str], None]) -> None:
+    def __init__(self, loop: EventLoop, settings: PmiSection, abort_step: Callable[[str], None]) -> None:
         self._loop = loop
         self._settings = settings
         self._abort_step = abort_step

@@ -34,6 +34,7 @@ from flurm.node.stepd.terminal import WindowResizer, open_terminal, resize
 from protocol.io_packets import PacketType
 
 if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import SrunPlan
     from flurm.node.pmix.server import PmixServer
 
 __all__ = ["SrunStepd"]
@@ -50,9 +51,10 @@ PROBE_DELAY_AFTER_RESET_S = 60.0
 class SrunStepd(Stepd):
     """The stepd of one srun step on this node."""
 
+    plan: SrunPlan
     needs_durable_status = False
 
-    def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
+    def __init__(self, plan: SrunPlan, directory: Path, channel: socket.socket | None) -> None:
         super().__init__(plan, directory, channel)
         self.srun = plan["srun"]
         self.streams = IoForwarder(
@@ -168,6 +170,7 @@ class SrunStepd(Stepd):
     def _open_pty(self, gtaskid: int, local_id: int) -> task.StdioFds:
         """Create the terminal for --pty and return it as the task's stdin, stdout and stderr."""
         window = self.srun["terminal"]
+        assert window is not None
         master_fd, slave_fd = open_terminal(self.plan["uid"], raw_output=False)
         resize(master_fd, window["columns"], window["rows"])
         self.streams.add_output(master_fd, PacketType.STDOUT, gtaskid, local_id)
@@ -229,11 +232,9 @@ class SrunStepd(Stepd):
             self._abort(f"task {child.plan['id']} failed; terminating the step")
         others_alive = any(other.is_alive for other in self.tasks)
         skipped_finalize = self.pmix and self.pmix.is_unfinalized(child.plan["id"]) and not child.termination_requested
-        if (
-            skipped_finalize
-            and (others_alive or len(self.srun["pmix"]["nodes"]) > 1)
-            and not self.terminator.is_terminating
-        ):
+        layout = self.srun.get("pmix")
+        has_other_nodes = layout is not None and len(layout["nodes"]) > 1
+        if skipped_finalize and (others_alive or has_other_nodes) and not self.terminator.is_terminating:
             self._abort(f"mpi/pmix: task {child.plan['id']} exited without MPI_Finalize; terminating the step")
         self.unreported_exits.append(child)
         self.report_at_s = self.report_at_s or time.monotonic() + EXIT_BATCH_DELAY_S if others_alive else None

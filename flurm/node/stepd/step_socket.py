@@ -16,13 +16,16 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from flurm.node.event_loop import EventLoop
 from flurm.node.stepd.task_process import TaskProcess
 from flurm.portable.sockets import NO_SIGNAL, connect_unix, get_peer_ids
 from protocol import step_socket as wire
 from protocol.step_socket import UINT32, StepSocketRequest
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = ["AccessLevel", "SocketHandler", "StepSocket", "remove_stale_socket"]
 
@@ -71,7 +74,7 @@ class StepSocket:
     """
 
     def __init__(
-        self, loop: EventLoop, plan: dict[str, Any], tasks: Sequence[TaskProcess], pids: Callable[[], list[int]]
+        self, loop: EventLoop, plan: StepPlan, tasks: Sequence[TaskProcess], pids: Callable[[], list[int]]
     ) -> None:
         self.handlers: dict[int, SocketHandler] = {
             StepSocketRequest.UID: SocketHandler(AccessLevel.ANYBODY, lambda: wire.pack_uint32s(plan["uid"])),

@@ -24,7 +24,7 @@ import os
 import re
 import socket
 from pathlib import Path
-from typing import Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from flurm.node import containers, scratch
 from flurm.node.bcast import resolve_bcast_path
@@ -49,6 +49,9 @@ from flurm.node.stepd.terminal import set_controlling_terminal
 from flurm.portable.kernel import bind_cpus
 from flurm.portable.sockets import message_pair, receive_message, send_message
 
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import SrunPlan, StepPlan, TaskPlan
+
 MESSAGE_BYTES = 65536
 StdioFds = tuple[int, int, int]
 """A task's stdin, stdout and stderr descriptors; -1 for a file that the task opens itself."""
@@ -72,19 +75,22 @@ class TaskHooks(Protocol):
         """Run the task hooks as the user and return the arguments to prepend to the task's command."""
 
 
-def task_plans(plan: dict[str, Any], script: Path) -> list[dict[str, Any]]:
+def task_plans(plan: StepPlan, script: Path) -> list[TaskPlan]:
     """Return the per-task settings, such as I/O paths, for each of a step's tasks on this node.
 
     A batch step has one task, its script. A path of None means that the task is given an open descriptor.
     """
     if "tasks" in plan:
         return plan["tasks"]
-    files: dict[str, Any] = {name: plan[name] for name in ("stdin", "stdout", "stderr") if name in plan}
-    return [{"argv": [str(script), *plan.get("arguments", ())], **files}]
+    task_plan: TaskPlan = {"argv": [str(script), *plan.get("arguments", ())]}
+    for stream in ("stdin", "stdout", "stderr"):
+        if stream in plan:
+            task_plan[stream] = plan[stream]
+    return [task_plan]
 
 
 def spawn(
-    plan: dict[str, Any], task_plan: dict[str, Any], cgroup: Cgroup | None, streams: StdioFds = NO_STREAMS,
+    plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None, streams: StdioFds = NO_STREAMS,
     plugins: TaskHooks | None = None,
 ) -> tuple[int, socket.socket]:  # fmt: skip
     """Fork a task in a new process group and return (pid, setup socket).
@@ -109,9 +115,7 @@ def spawn(
 class _TaskSetup:
     """The setup of a forked task up to exec. It never returns to the stepd's code."""
 
-    def __init__(
-        self, plan: dict[str, Any], task_plan: dict[str, Any], channel: socket.socket, plugins: TaskHooks | None
-    ) -> None:
+    def __init__(self, plan: StepPlan, task_plan: TaskPlan, channel: socket.socket, plugins: TaskHooks | None) -> None:
         self.plan, self.task_plan, self.channel, self.plugins = plan, task_plan, channel, plugins
         self.stage, self.program = "setup", ""
         """The current stage and the program to execute, for error messages."""
@@ -171,7 +175,7 @@ class _TaskSetup:
         open_files(plan, task_plan, streams, prefix)
         if is_script:
             _send_to_stepd(self.channel, {"output_files": {"stdout": describe_file(1), "stderr": describe_file(2)}})
-        if task_plan.get("labelled"):
+        if "srun" in plan and task_plan.get("labelled"):
             stderr = os.dup(2)  # The real file, for epilogs and the stepd after the labeller exits.
             labeller = start_labeller(
                 task_plan["label"], task_plan["labelled"], whole_lines=not plan["srun"]["is_unbuffered"]
@@ -193,7 +197,8 @@ class _TaskSetup:
             os.write(2, f"{notice.format(pid=os.getpid())}\n".encode())
         for text in unmet_limit_warnings(self.plan):
             write_task_error(2, text, message_prefix(self.plan))
-        environment |= _set_up_mem_bind_and_x11(self.plan, self.task_plan)
+        if "srun" in self.plan:
+            environment |= _set_up_mem_bind_and_x11(self.plan, self.task_plan)
         self.stage = LOGIN_STAGE
         return _load_login_environment(self.plan, self.channel) | environment if self.plan["login"] else environment
 
@@ -209,7 +214,8 @@ class _TaskSetup:
         if self.plugins:
             self.channel.close()
             argv_prefix = self.plugins.run_unprivileged(environment)
-        prologs = {"TaskProlog": plan.get("programs", {}).get("task_prolog"), "--task-prolog": plan.get("task_prolog")}
+        user_prolog = plan["task_prolog"] if "srun" in plan else ""
+        prologs = {"TaskProlog": plan.get("programs", {}).get("task_prolog"), "--task-prolog": user_prolog}
         for name, path in prologs.items():
             if path:
                 self.channel.close()
@@ -239,20 +245,21 @@ def _wait_for_release(channel: socket.socket) -> None:
         os._exit(1)
 
 
-def _set_up_mem_bind_and_x11(plan: dict[str, Any], task_plan: dict[str, Any]) -> dict[str, str]:
+def _set_up_mem_bind_and_x11(plan: SrunPlan, task_plan: TaskPlan) -> dict[str, str]:
     """Apply --mem-bind and set up X11 access if requested. Return the variables to add."""
     try:
         if request := plan.get("mem_bind"):
             notice = bind_memory(request, plan["node"], task_plan["id"], int(task_plan["environment"]["SLURM_LOCALID"]))
             if request["is_verbose"]:
                 os.write(2, f"{notice}\n".encode())
-        return scratch.write_xauthority(plan, task_plan["id"]) if plan.get("display") else {}
+        display = plan.get("display")
+        return scratch.write_xauthority(plan, display, task_plan["id"]) if display else {}
     except ValueError as error:
         _exit_with_error(plan, str(error))
 
 
 def _wrap_in_container(
-    plan: dict[str, Any], task_plan: dict[str, Any], argv: list[str], environment: dict[str, str]
+    plan: StepPlan, task_plan: TaskPlan, argv: list[str], environment: dict[str, str]
 ) -> tuple[list[str], dict[str, str]]:
     """Return the argv and environment that run the task in its container, or exit with an error."""
     try:
@@ -262,7 +269,7 @@ def _wrap_in_container(
         _exit_with_error(plan, f"container {plan['container']['bundle']}: {error}")
 
 
-def _exit_with_error(plan: dict[str, Any], text: str) -> NoReturn:
+def _exit_with_error(plan: StepPlan, text: str) -> NoReturn:
     """Write an error message to the task's stderr and exit with status 1."""
     write_task_error(2, text, message_prefix(plan))
     os._exit(1)
@@ -273,12 +280,14 @@ def _close(streams: tuple[int, ...]) -> None:
         os.close(fd)
 
 
-def _task_argv(plan: dict[str, Any], task_plan: dict[str, Any]) -> list[str]:
+def _task_argv(plan: StepPlan, task_plan: TaskPlan) -> list[str]:
     """Return the task's command line, resolving --multi-prog."""
+    if "argv" not in plan:
+        return task_plan["argv"]
     if plan.get("is_multi_prog"):
         _, text, *common_args = plan["argv"]
         return [*(multi_prog_command(text, task_plan["id"]) or [""]), *common_args]
-    return task_plan.get("argv") or plan["argv"]
+    return plan["argv"]
 
 
 def find_program(name: str, environment: dict[str, str]) -> str:
@@ -297,12 +306,12 @@ def find_program(name: str, environment: dict[str, str]) -> str:
     return denied if denied and not os.access(name, os.X_OK) else name
 
 
-def message_prefix(plan: dict[str, Any]) -> str:
+def message_prefix(plan: StepPlan) -> str:
     """Return the slurmstepd name that prefixes a stepd's messages in the job's output."""
     return f"slurmstepd-{plan['node']}" if "tasks" in plan else "slurmstepd"
 
 
-def _load_login_environment(plan: dict[str, Any], channel: socket.socket) -> dict[str, str]:
+def _load_login_environment(plan: StepPlan, channel: socket.socket) -> dict[str, str]:
     """Return the user's login environment, or an empty one if it is unavailable, as slurmd does.
 
     Raises SetupError instead if the site requeues such jobs.
@@ -327,7 +336,7 @@ def _report_failure(channel: socket.socket, stage: str, error: str, **codes: int
         _send_to_stepd(channel, {"stage": stage, "error": error[:_MAX_ERROR_LENGTH], **codes})
 
 
-def _apply_task_prolog(name: str, path: str, plan: dict[str, Any], environment: dict[str, str]) -> dict[str, str]:
+def _apply_task_prolog(name: str, path: str, plan: StepPlan, environment: dict[str, str]) -> dict[str, str]:
     """Run a task prolog and return the updated environment. If it fails, exit with its status."""
     prefix = f"slurmstepd-{plan['node']}"
     try:

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.node.error_numbers import ESLURMD_IO_ERROR
 from flurm.node.private_dirs import host_path
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan, TaskPlan
 
 __all__ = [
     "SetupError",
@@ -39,23 +42,25 @@ class SetupError(Exception):
         self.slurm_rc = slurm_rc
 
 
-def open_files(plan: dict[str, Any], task_plan: dict[str, Any], streams: tuple[int, int, int], prefix: str) -> None:
+def open_files(plan: StepPlan, task_plan: TaskPlan, streams: tuple[int, int, int], prefix: str) -> None:
     """Enter the job's working directory and set up stdin, stdout and stderr. Raises SetupError.
 
     Descriptors in `streams` take precedence over the files in the task's plan.
     """
     work_dir = plan["work_dir"]
-    if (warning := enter_directory(work_dir)) and "tasks" not in plan and _is_within(work_dir, task_plan["stdout"]):
+    if (warning := enter_directory(work_dir)) and "tasks" not in plan and _is_within(work_dir, plan["stdout"]):
         make_parent_dirs(f"{host_path(plan, work_dir)}/")  # Create it like any other missing output directory.
         warning = enter_directory(work_dir)
     stdin, stdout, stderr = streams
     if stdin < 0:
+        assert task_plan["stdin"] is not None
         stdin = _open(plan, "stdin", task_plan["stdin"], os.O_RDONLY)
     if stdout < 0:
+        assert task_plan["stdout"] is not None
         stdout = _open_output(plan, "stdout", task_plan["stdout"])
     if stderr < 0:
-        same = task_plan["stderr"] in (None, task_plan["stdout"])
-        stderr = stdout if same else _open_output(plan, "stderr", task_plan["stderr"])
+        path = task_plan["stderr"]
+        stderr = stdout if path is None or path == task_plan["stdout"] else _open_output(plan, "stderr", path)
     for target, source in enumerate((stdin, stdout, stderr)):
         os.dup2(source, target, inheritable=True)
     for source in {stdin, stdout, stderr}:
@@ -65,7 +70,7 @@ def open_files(plan: dict[str, Any], task_plan: dict[str, Any], streams: tuple[i
             write_task_error(2, warning, prefix)
 
 
-def output_open_flags(plan: dict[str, Any]) -> int:
+def output_open_flags(plan: StepPlan) -> int:
     """Return the open(2) flags for the job's output files."""
     return os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if plan["append"] else os.O_TRUNC)
 
@@ -121,7 +126,7 @@ def _try_create_tmpdir(tmpdir: str) -> str:
     return ""
 
 
-def _open_output(plan: dict[str, Any], stream: str, path: str) -> int:
+def _open_output(plan: StepPlan, stream: str, path: str) -> int:
     """Open an output file, creating missing directories as slurmd does since 23.02."""
     try:
         return _open(plan, stream, path, output_open_flags(plan))
@@ -132,7 +137,7 @@ def _open_output(plan: dict[str, Any], stream: str, path: str) -> int:
     return _open(plan, stream, path, output_open_flags(plan))
 
 
-def _open(plan: dict[str, Any], stream: str, path: str, flags: int) -> int:
+def _open(plan: StepPlan, stream: str, path: str, flags: int) -> int:
     try:
         return os.open(host_path(plan, path), flags | os.O_CLOEXEC | os.O_NOCTTY, 0o666)
     except (OSError, ValueError) as error:

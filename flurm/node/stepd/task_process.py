@@ -5,10 +5,13 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.node.stepd import task
 from flurm.portable.sockets import receive_message, send_message
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import TaskPlan
 
 __all__ = ["TaskProcess"]
 
@@ -19,7 +22,7 @@ class TaskProcess:
     `plan` describes what the task runs. `channel` carries its setup messages and is closed once setup is over.
     """
 
-    def __init__(self, plan: dict[str, Any]) -> None:
+    def __init__(self, plan: TaskPlan) -> None:
         self.plan = plan
         self.pid = 0
         self.channel: socket.socket | None = None

@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import signal
 import time
-from typing import Any
+from typing import TYPE_CHECKING
 
 from flurm.node import processes
 from flurm.node.cgroups import Cgroup, memory_limit_mib
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
 
 __all__ = ["StepTerminator"]
 
@@ -21,7 +24,7 @@ KILL_RETRY_DELAY_S = 1.0
 class StepTerminator:
     """The signals and timers that terminate, suspend and memory-limit the descendants of a stepd."""
 
-    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None) -> None:
+    def __init__(self, plan: StepPlan, cgroup: Cgroup | None) -> None:
         self.killed_s: float | None = None
         self._oom_kills = 0
         self.helper_pids: set[int] = set()

@@ -1,0 +1,267 @@
+"""The types of a step's plan: the JSON document in the spool that tells a stepd what to run.
+
+`StepPlan` is a `BatchPlan`, `SrunPlan` or `ExternPlan`. Only an srun plan has the key "srun", and only a batch plan
+lacks "tasks". Testing for these keys narrows the type.
+
+A plan outlives the flurmd that wrote it, and a later release may read or execute it. Never rename a key. Declare a new
+key `NotRequired` and read it with `get`.
+
+Modules that run in a stepd import this one only under `TYPE_CHECKING`, to keep that process small.
+"""
+
+from typing import NotRequired, TypedDict, final
+
+from flurm.config.plugstack import PluginLine
+
+
+class SiteSection(TypedDict, total=False):
+    """The stored form of `plan.StepdSettings`, which documents the values. Older releases wrote only some keys."""
+
+    task_prolog: str
+    task_epilog: str
+    unkillable: str
+    unkillable_s: float
+    login_s: float
+    login_required: bool
+    appends: bool
+    slurm_conf: str
+    conf_dir: str
+    ram_percent: float
+    least_ram_mib: int
+    swap_percent: float | None
+    vsize_percent: int
+    private_dirs: dict[str, str]
+    topology: dict[str, str]
+
+
+class ContainerSection(TypedDict):
+    """The OCI bundle of --container, and the settings of oci.conf."""
+
+    bundle: str
+    runtime: dict[str, str]
+
+
+class SpankStackSettings(TypedDict, total=False):
+    """The site's SPANK plugins, the path of slurm.conf and the plugins' log level. Empty if there are no plugins."""
+
+    plugins: list[PluginLine]
+    slurm_conf: str
+    level: int
+
+
+class SpankSection(SpankStackSettings, total=False):
+    """The site's SPANK plugins with the data of one step. Empty if there are no plugins."""
+
+    items: dict[str, int | str]
+    """The values for spank_get_item that the rest of the plan lacks."""
+    options: dict[str, str | None]
+    """The arguments of the plugin options that srun sent, by environment variable name."""
+
+
+class DisplaySection(TypedDict):
+    """An X11 display number on this node, and its cookie in hex."""
+
+    number: int
+    cookie: str
+
+
+class MemBindSection(TypedDict):
+    """The --mem-bind option. `kind` is NONE, RANK, LOC, MAP or MASK, and `listed` is the map or mask list."""
+
+    kind: str
+    listed: str
+    prefers: bool
+    is_verbose: bool
+
+
+class TerminalSection(TypedDict):
+    """The window size of `srun --pty`, and the port on which srun reports resizes (0 for none)."""
+
+    columns: int
+    rows: int
+    port: int
+
+
+class PmiSection(TypedDict):
+    """The settings of a step's PMI server on this node. srun's PMI server listens on `host` and `port`."""
+
+    host: str
+    port: int
+    job: str
+    """The value of PMI_JOBID."""
+    node: str
+    node_id: int
+    tasks: int
+    """The number of tasks on this node."""
+    size: int
+    """The number of tasks on all nodes."""
+    mapping: str
+    """The value of PMI_process_mapping."""
+
+
+class PmixSection(TypedDict):
+    """A PMIx step's nodes, the ranks on each, the first node's address, and a shared secret in hex."""
+
+    nodes: list[str]
+    ranks: list[list[int]]
+    hub: str
+    secret: str
+
+
+class ClientAddress(TypedDict):
+    """The address and protocol version for task events to an srun or sattach. The port is 0 if there is no client."""
+
+    host: str
+    resp_port: int
+    version: int
+
+
+class SrunSection(ClientAddress):
+    """The address of a step's srun, and its options for the stepd."""
+
+    io_port: int
+    opening: str
+    """The I/O init message in base64."""
+    is_unbuffered: bool
+    pmi: PmiSection | None
+    pmix: PmixSection | None
+    terminal: TerminalSection | None
+    kills_on_bad_exit: bool
+    grace_s: float
+    """The time between SIGTERM and SIGKILL if srun disappears (KillWait)."""
+
+
+class TaskPlan(TypedDict, total=False):
+    """The settings of one task. A batch script's are derived from its step's plan: only `argv` and the paths."""
+
+    id: int
+    """The task's ID within its step."""
+    argv: list[str]
+    environment: dict[str, str]
+    """The variables to add to the step's."""
+    stdin: str | None
+    stdout: str | None
+    stderr: str | None
+    """A path of None is a stream connected to srun, or a batch script's stderr that is merged with its stdout."""
+    has_terminal: bool
+    cpu_ids: tuple[int, ...] | list[int]
+    notice: str
+    """The verbose binding message for stderr, in which "{pid}" is replaced."""
+    label: str
+    labelled: list[int]
+    """The descriptors of the output files whose lines start with `label`."""
+    pmi: int
+    """The descriptor of the task's PMI socket. The stepd adds it; it is not stored."""
+
+
+class PropagatedEntries(TypedDict, total=False):
+    """The entries of `CommonPlan` that PropagateResourceLimits and PropagatePrioProcess override."""
+
+    limits: dict[str, int]
+    nicer_by: int
+
+
+class CommonPlan(TypedDict):
+    """The entries that are built in the same way for all kinds of step: owner, resources and site settings."""
+
+    name: str
+    """The name of the step's spool directory and cgroup."""
+    job_id: int
+    step: str
+    """The step ID as Slurm prints it: "batch", "extern" or a number."""
+    node: str
+    user: str
+    home: str
+    shell: str
+    uid: int
+    gid: int
+    gids: list[int]
+    denied: NotRequired[list[str]]
+    """The device files that the step must not open."""
+    limits: dict[str, int]
+    """Soft resource limits, by name without "RLIMIT_"."""
+    named_limits: NotRequired[list[str]]
+    """The limits that --propagate names. The user is warned if they cannot be set."""
+    nicer_by: NotRequired[int]
+    """The amount that tasks add to the stepd's nice value."""
+    umask: int
+    append: bool
+    """Whether output files are appended to instead of truncated."""
+    cpu_ids: list[int]
+    """The step's CPUs on this node; empty for no binding."""
+    memory_mib: int
+    """The step's memory on this node; 0 for no limit."""
+    cgroup_root: str
+    """The parent of all job cgroups; empty if cgroups are not in use."""
+    programs: SiteSection
+    container: NotRequired[ContainerSection]
+    spank: NotRequired[SpankSection]
+    scratch: NotRequired[str | None]
+    """The step's temporary directory. It is set if the step uses a container, PMIx or X11."""
+    socket: NotRequired[str]
+    """The name of the step socket in the spool. The launcher adds it."""
+    private: NotRequired[dict[str, str]]
+    """The job's private directories by mount point. The launcher adds it."""
+    machines_root: NotRequired[int]
+    """A descriptor of the host's root directory, added on entering the job's mount namespace. It is not stored."""
+
+
+class _ExecutablePlan(CommonPlan):
+    """The entries that every complete plan has."""
+
+    environment: dict[str, str]
+    job_memory_mib: NotRequired[int]
+    """The memory on this node that all steps of the job share; 0 for no limit."""
+    login: bool
+    """Whether to load the user's login environment (--get-user-env)."""
+    work_dir: str
+
+
+class _ScriptPlan(_ExecutablePlan):
+    """A plan with a batch script's arguments and expanded file names."""
+
+    arguments: list[str]
+    stdin: str
+    stdout: str
+    stderr: str | None
+    """None merges stderr with stdout."""
+
+
+@final
+class BatchPlan(_ScriptPlan):
+    """The plan of a batch step. Its only task is the script, which is stored next to the plan."""
+
+
+@final
+class ExternPlan(_ScriptPlan):
+    """The plan of an extern step. `tasks` is empty, and the entries for a script are unused."""
+
+    tasks: list[TaskPlan]
+    node_id: int
+    """This node's index in the job."""
+    display: DisplaySection | None
+
+
+@final
+class SrunPlan(_ExecutablePlan):
+    """The plan of an srun step's tasks on this node."""
+
+    het_job_id: int
+    """The ID of the heterogeneous job's leader, or 0."""
+    plus_part: str
+    """The suffix of the step ID for a component of a heterogeneous step, such as "+1"; otherwise empty."""
+    node_id: int
+    """This node's index in the step."""
+    argv: list[str]
+    """The command line. With `is_multi_prog`: the configuration file's name and text, then common arguments."""
+    is_multi_prog: bool
+    task_prolog: str
+    task_epilog: str
+    """The user's --task-prolog and --task-epilog. The site's are in `programs`."""
+    tasks: list[TaskPlan]
+    mem_bind: MemBindSection | None
+    display: DisplaySection | None
+    srun: SrunSection
+
+
+StepPlan = BatchPlan | ExternPlan | SrunPlan
