@@ -1,7 +1,7 @@
 """The actor that notifies each srun of the launch and exit of its tasks on this node.
 
 Casts    NotifySrun(event), EndOfSrunEvents(key)
-Infos    SendResult(key, outcome), from the sending threads; ("again", key)
+Infos    SendResult(key, outcome), from the sending threads; ("retry", key)
 Effects  sends each srun its messages in order, using up to `MAX_THREADS_PER_USER` threads per user so that a slow
          srun delays no other; notifies the steps actor when an srun has received everything
 
@@ -50,8 +50,8 @@ log = structlog.get_logger(__name__)
 class SendOutcome(enum.Enum):
     """The outcome of sending a task event to srun or sattach."""
 
-    DELIVERED = "heard"
-    UNRESPONSIVE = "silent"
+    DELIVERED = "delivered"
+    UNRESPONSIVE = "unresponsive"
     GONE = "gone"
 
 
@@ -113,7 +113,7 @@ class SrunNotifier(GenServer[NodeEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        return Ok(State(), continue_="ask")
+        return Ok(State(), continue_="request_events")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
         self.cast(m.STEPS, m.ResendSrunEvents())
@@ -138,7 +138,7 @@ class SrunNotifier(GenServer[NodeEnvironment]):
         match message:
             case SendResult():
                 self._on_send_result(message, state)
-            case ("again", key) if key in state.queues:
+            case ("retry", key) if key in state.queues:
                 state.queues[key].is_sending = False
                 self._send_next(key, state)
         return NoReply(state)
@@ -191,7 +191,7 @@ class SrunNotifier(GenServer[NodeEnvironment]):
         now_s, timeout_s = time.monotonic(), SATTACH_TIMEOUT_S if queue.is_sattach else TIMEOUT_S
         queue.silent_since_s = (queue.silent_since_s or now_s) if result.outcome is SendOutcome.UNRESPONSIVE else None
         if queue.silent_since_s is not None and now_s < queue.silent_since_s + timeout_s:
-            self.send_after(RETRY_DELAY_S, ("again", result.key))
+            self.send_after(RETRY_DELAY_S, ("retry", result.key))
         elif result.outcome is SendOutcome.DELIVERED:
             queue.waiting.popleft()
             queue.next_number, queue.is_sending = queue.next_number + 1, False

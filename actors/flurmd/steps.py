@@ -90,14 +90,7 @@ class StepTracker(GenServer[NodeEnvironment]):
             case m.Launch() | m.LaunchProlog() if request.deadline_s < time.monotonic():
                 return Reply(LAUNCH_TIMED_OUT, state)
             case m.Launch():
-                rc = step_launch.launch(self, request, state)
-                if rc or not (request.wait_for_prolog and request.spec.key in state.jobs[request.spec.job_id].waiting):
-                    return Reply(rc, state)
-                if request.reply_fallback and state.scripts.is_prolog_running(request.spec.job_id):
-                    self._start_reply_fallback(request.reply_fallback, state)
-                state.srun_events.defer_launch_reply(request.spec.key, sender)
-                self.send_after(m.LAUNCH_REPLY_TIMEOUT_S, ("answer", request.spec.key))
-                return NoReply(state)
+                return self._launch(request, sender, state)
             case m.LaunchProlog():
                 return Reply(step_launch.launch_prolog(self, request, state), state)
             case m.ResolveComponent(job_id, uid):
@@ -164,7 +157,7 @@ class StepTracker(GenServer[NodeEnvironment]):
                 step_launch.on_allocation_checked(self, message, state)
             case EpilogFinished():
                 step_completion.on_epilog_finished(self, message, state)
-            case ("answer", key):
+            case ("launch_reply_timeout", key):
                 state.srun_events.reply_to_launch(key, 0)
             case ("release", key):
                 state.srun_events.release(key)
@@ -178,6 +171,17 @@ class StepTracker(GenServer[NodeEnvironment]):
 
     def format_status(self, state: State) -> Any:
         return {"jobs": {job_id: len(job.running) for job_id, job in state.jobs.items()}}
+
+    def _launch(self, request: m.Launch, sender: Sender, state: State) -> Reply | NoReply:
+        """Launch a step, deferring the reply if the caller wants the result of a prolog that is still to finish."""
+        rc = step_launch.launch(self, request, state)
+        if rc or not (request.wait_for_prolog and request.spec.key in state.jobs[request.spec.job_id].waiting):
+            return Reply(rc, state)
+        if request.reply_fallback and state.scripts.is_prolog_running(request.spec.job_id):
+            self._start_reply_fallback(request.reply_fallback, state)
+        state.srun_events.defer_launch_reply(request.spec.key, sender)
+        self.send_after(m.LAUNCH_REPLY_TIMEOUT_S, ("launch_reply_timeout", request.spec.key))
+        return NoReply(state)
 
     def _recover(self, state: State) -> None:
         """Rebuild the job table from the spool after a restart of flurmd or of this actor."""

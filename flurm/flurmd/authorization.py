@@ -17,11 +17,11 @@ __all__ = ["RpcAccess", "authorization_error"]
 class RpcAccess(enum.Enum):
     """The users who may make a type of request to flurmd."""
 
-    CONTROLLER = "root, SlurmUser and the user that the daemon runs as"
-    DAEMON = "the same, though it is no controller that asks"
-    OWNER = "those, and the owner of the job that it is about"
-    CREDENTIAL_HOLDER = "those, and the user for whom a controller has signed the launch credential that it carries"
-    ANYBODY = "whoever has a valid credential"
+    CONTROLLER = "a controller running as a trusted user: root, SlurmUser or flurmd's own user"
+    DAEMON = "a trusted user that need not be a controller"
+    OWNER = "a trusted user or the job's owner"
+    CREDENTIAL_HOLDER = "a trusted user or the user named in the request's signed credential"
+    ANYBODY = "any authenticated user"
 
 
 def authorization_error(

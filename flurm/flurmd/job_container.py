@@ -25,18 +25,9 @@ def private_dir_bases(config: Config, conf_dir: str, node: str, host: str) -> di
     """
     if not (config.namespace_type or config.job_container_type or "").endswith("tmpfs"):
         return {}
-    path, values = Path(conf_dir, JOB_CONTAINER_CONF.file), dict[str, str]()
-    if path.exists():
-        parsed = parse_file(str(path), JOB_CONTAINER_CONF).require_valid()
-        lines = parsed.records.get("NodeName", ())
-        node_settings = [entry.settings for entry in lines if node in expand_setting(entry.name)]
-        values = {
-            key: entry.value
-            for settings in (parsed.effective_settings(), *node_settings)
-            for key, entry in settings.items()
-        }
-        if not node_settings and "BasePath" not in values and any(_has_base_path(entry.settings) for entry in lines):
-            return {}  # The file applies only to other nodes.
+    path = Path(conf_dir, JOB_CONTAINER_CONF.file)
+    if (values := _read_node_settings(path, node)) is None:
+        return {}
     base = values.get("BasePath", "").replace("%n", node).replace("%h", host)
     dir_names = [] if base.lower() == "none" else values.get("Dirs", _DEFAULT_DIRS).split(",")
     directories = [os.path.normpath(entry) for entry in dir_names if entry]
@@ -54,6 +45,23 @@ def private_dir_bases(config: Config, conf_dir: str, node: str, host: str) -> di
                 value=entry,
             )
     return {entry: base if base and entry != _SHARED_MEMORY else entry for entry in directories}
+
+
+def _read_node_settings(path: Path, node: str) -> dict[str, str] | None:
+    """Return a node's settings in job_container.conf, or None if the file applies only to other nodes."""
+    if not path.exists():
+        return {}
+    parsed = parse_file(str(path), JOB_CONTAINER_CONF).require_valid()
+    lines = parsed.records.get("NodeName", ())
+    node_settings = [entry.settings for entry in lines if node in expand_setting(entry.name)]
+    values = {
+        key: entry.value
+        for settings in (parsed.effective_settings(), *node_settings)
+        for key, entry in settings.items()
+    }
+    if not node_settings and "BasePath" not in values and any(_has_base_path(entry.settings) for entry in lines):
+        return None
+    return values
 
 
 def _has_base_path(settings: Mapping[str, Setting]) -> bool:

@@ -11,6 +11,7 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
+from typing import TypeVar
 
 import msgspec
 import structlog
@@ -88,7 +89,7 @@ class PrologEpilogRunner:
             if result is not None:
                 self._notify(result)
             return
-        _put_bounded(self._prologs, run, None)
+        put_bounded(self._prologs, run, None)
         self._running_prologs.add(run)
         programs = self._programs()
 
@@ -106,12 +107,12 @@ class PrologEpilogRunner:
         should_report = run in self._to_report
         self._running_prologs.discard(run)
         self._to_report.discard(run)
-        _put_bounded(self._prologs, run, result)
+        put_bounded(self._prologs, run, result)
         return should_report
 
     def mark_prolog_done(self, run: JobRun) -> None:
         """Record that a job's prolog need not run, for example because an earlier flurmd ran it."""
-        _put_bounded(self._prologs, run, PrologFinished(*run, None))
+        put_bounded(self._prologs, run, PrologFinished(*run, None))
 
     def skip_prolog(self, run: JobRun, environment: dict[str, str], *, persist: bool) -> None:
         """Record that a job started with no prolog configured, so that one added later does not run for it.
@@ -165,7 +166,7 @@ class PrologEpilogRunner:
 
     def mark_end_acknowledged(self, end: tuple[int, ...]) -> None:
         """Record that a controller has acknowledged this end of a job, which needs no further epilog."""
-        _put_bounded(self._acknowledged_ends, end, None)
+        put_bounded(self._acknowledged_ends, end, None)
 
     def is_end_acknowledged(self, end: tuple[int, ...]) -> bool:
         """Return whether a controller has already acknowledged this end of a job."""
@@ -200,7 +201,11 @@ class PrologEpilogRunner:
         return failure, plugin_crash
 
 
-def _put_bounded(table: OrderedDict, key: object, value: object) -> None:
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+
+
+def put_bounded(table: OrderedDict[_K, _V], key: _K, value: _V) -> None:
     """Store an entry and evict the oldest ones beyond `MAX_REMEMBERED`."""
     table[key] = value
     while len(table) > MAX_REMEMBERED:

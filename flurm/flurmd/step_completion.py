@@ -11,9 +11,7 @@ request and one commit.
 from __future__ import annotations
 
 import time
-from collections import OrderedDict
 from pathlib import Path
-from typing import Any
 
 import structlog
 from msgspec import structs
@@ -22,14 +20,13 @@ from flurm.bridge.nodes.reports import PROLOG_ERROR
 from flurm.flurmd import messages as m
 from flurm.flurmd import reports
 from flurm.flurmd.job_state import NodeJob, State, StepsActor, current_settings, job_owner_uid
-from flurm.flurmd.prolog_epilog import EpilogFinished
+from flurm.flurmd.prolog_epilog import EpilogFinished, put_bounded
 from flurm.node import private_dirs, spool
 from flurm.node.launch.spec import PROLOG_STAGE, StepEnded, StepFailedToStart, StepKey
 from flurm.node.login_env import LOGIN_STAGE
 from protocol.errno import Errno
 
 REPORTED = "reported"
-MAX_REMEMBERED = 10_000
 SRUN_RELEASE_TIMEOUT_S = 2.0
 """How long srun's last task exits are withheld while the controller has not acknowledged the step's end."""
 PURGE_AFTER_S = 3600.0
@@ -39,7 +36,7 @@ log = structlog.get_logger(__name__)
 
 def terminate(steps: StepsActor, request: m.Terminate, state: State) -> m.TerminateResult:
     """Handle a job termination request: stop the job's steps and revoke all earlier launches."""
-    _put_bounded(state.revoked, request.job_id, (request.decided_s, request.next_run))
+    put_bounded(state.revoked, request.job_id, (request.decided_s, request.next_run))
     request = _resolve_epilog(request, state)
     state.scripts.discard_prolog_record(request.job_id)
     state.suspended.discard(request.job_id)
@@ -158,7 +155,7 @@ def purge_step(key: StepKey, state: State) -> None:
     if job is not None and key.is_srun_step and key in job.acknowledged and key not in state.srun_events:
         job.acknowledged.discard(key)
         state.launcher.purge(key.job_id, only=lambda other: other == key)
-        _put_bounded(state.purged_steps, key, job.start_s)
+        put_bounded(state.purged_steps, key, job.start_s)
 
 
 def purge_job(job_id: int, state: State) -> None:
@@ -175,7 +172,7 @@ def purge_job(job_id: int, state: State) -> None:
     state.launcher.purge(job_id)
     state.launcher.clean_up_job(job_id)
     for key in job.acknowledged:
-        _put_bounded(state.purged_steps, key, job.start_s)
+        put_bounded(state.purged_steps, key, job.start_s)
 
 
 def sweep(state: State) -> None:
@@ -267,10 +264,3 @@ def _mark_as_reported(key: StepKey, state: State) -> None:
             step=key.name,
             reason=str(error),
         )
-
-
-def _put_bounded(table: OrderedDict, key: Any, value: Any) -> None:
-    """Store an entry and evict the oldest ones beyond `MAX_REMEMBERED`."""
-    table[key] = value
-    while len(table) > MAX_REMEMBERED:
-        table.popitem(last=False)

@@ -201,23 +201,28 @@ def _release_waiting_steps(steps: StepsActor, result: PrologFinished, state: Sta
             state.launcher.start_waiting_step(key)
             state.srun_events.reply_to_launch(key, 0)
         else:
-            error = result.failure or "the step was terminated before the job's prolog finished"
-            # An extern step always ends with its job.
-            terminated_status = 0 if key.step_id == EXTERN_STEP else int(signal.SIGTERM)
-            status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (terminated_status, 0)
-            if failed and key.is_batch:  # Omit the reason, which may contain the prolog's output.
-                state.launcher.write_job_error(
-                    key, f"the job did not start: its prolog failed on {state.settings.node_name}"
-                )
-            if key.is_srun_step:  # srun gets this in the launch reply, or as an event if that was already sent.
-                # This also applies to a terminating job: another node's prolog may have failed first.
-                rc = int(Errno.ESLURMD_CREDENTIAL_REVOKED if result.failure is None else Errno.ESLURMD_PROLOG_FAILED)
-                state.srun_events.reply_to_launch(key, rc)
-            stage = PROLOG_STAGE if result.is_node_fault else "plugins"
-            failure = state.launcher.fail_waiting_step(key, error, wait_status=status, slurm_rc=rc, stage=stage)
-            step_completion.on_step_ended(steps, failure, state)
+            _fail_waiting_step(steps, key, result, state, prolog_failed=failed)
     if not waiting:
         step_completion.finish_termination(steps, result.job_id, state)
+
+
+def _fail_waiting_step(
+    steps: StepsActor, key: StepKey, result: PrologFinished, state: State, *, prolog_failed: bool
+) -> None:
+    """End a step that never started: as a prolog failure, or else as terminated with its job."""
+    error = result.failure or "the step was terminated before the job's prolog finished"
+    # An extern step always ends with its job.
+    terminated_status = 0 if key.step_id == EXTERN_STEP else int(signal.SIGTERM)
+    status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if prolog_failed else (terminated_status, 0)
+    if prolog_failed and key.is_batch:  # Omit the reason, which may contain the prolog's output.
+        state.launcher.write_job_error(key, f"the job did not start: its prolog failed on {state.settings.node_name}")
+    if key.is_srun_step:  # srun gets this in the launch reply, or as an event if that was already sent.
+        # This also applies to a terminating job: another node's prolog may have failed first.
+        rc = int(Errno.ESLURMD_CREDENTIAL_REVOKED if result.failure is None else Errno.ESLURMD_PROLOG_FAILED)
+        state.srun_events.reply_to_launch(key, rc)
+    stage = PROLOG_STAGE if result.is_node_fault else "plugins"
+    failure = state.launcher.fail_waiting_step(key, error, wait_status=status, slurm_rc=rc, stage=stage)
+    step_completion.on_step_ended(steps, failure, state)
 
 
 def await_prolog(key: StepKey, prolog: dict[str, str], job: NodeJob, state: State) -> None:

@@ -3,4 +3,7 @@
 Start with `launcher`, which flurmd uses to start and control steps. `launch` turns launch RPCs into step plans, and
 `stepd` is the step daemon that executes a plan, like slurmstepd. `gres`, `pmix` and `spank` implement the Slurm
 features of those names.
+
+This package may import `flurm.net` and the layers below it. Modules marked "Standard library only" run in a stepd and
+must not import third-party packages.
 """

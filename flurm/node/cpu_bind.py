@@ -7,7 +7,7 @@ tasks share all of the step's CPUs. CPUs are identified by their Linux numbers.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import cycle, islice
 from typing import NamedTuple
 
@@ -110,20 +110,32 @@ def _auto_bind(
         CpuBindType.TO_SOCKETS: sockets, CpuBindType.TO_LDOMS: domains,
     }  # fmt: skip
     requested = [units for flag, units in levels.items() if bind_type & flag]
-    units = next(
-        iter(requested or [units for units in levels.values() if len(units) == tasks * cpus_per_task]),
-        [tuple(in_order)],
-    )
+    units = requested[0] if requested else _default_level(levels.values(), tasks * cpus_per_task, in_order)
     use_whole_cores = units is cores and tasks * -(-cpus_per_task // len(cores[0])) <= len(cores)
     pieces = cores if use_whole_cores else single_cpus
     count = -(-cpus_per_task // len(cores[0])) if use_whole_cores and requested else min(cpus_per_task, len(pieces))
-    distribution = layout.distribution & _SOCKET_DISTRIBUTION_MASK
-    rows = (
-        [pieces] if distribution == TaskDistribution.SOCKBLOCK else [[e for e in pieces if e[0] in s] for s in sockets]
-    )
-    assigned = _distribute_cyclic(rows, tasks, count, full_cyclic=distribution == TaskDistribution.SOCKCFULL)
+    assigned = _distribute_over_sockets(pieces, sockets, tasks, count, layout.distribution)
     units = list(_restrict_groups(layout.cores, cpu_ids).values()) if requested and units is cores else units
     return [tuple(sorted(cpu for unit in units if not cpus.isdisjoint(unit) for cpu in unit)) for cpus in assigned]
+
+
+def _default_level(
+    levels: Iterable[list[tuple[int, ...]]], needed: int, cpu_ids: Sequence[int]
+) -> list[tuple[int, ...]]:
+    """Return the first binding level that has exactly `needed` units, or else a single unit of all `cpu_ids`."""
+    return next((units for units in levels if len(units) == needed), [tuple(cpu_ids)])
+
+
+def _distribute_over_sockets(
+    groups: list[tuple[int, ...]], sockets: list[tuple[int, ...]], tasks: int, count: int, distribution: int
+) -> Iterator[set[int]]:
+    """Yield each task's CPUs, `count` CPU groups per task, by the socket part of --distribution."""
+    method = distribution & _SOCKET_DISTRIBUTION_MASK
+    if method == TaskDistribution.SOCKBLOCK:
+        rows = [groups]
+    else:
+        rows = [[group for group in groups if group[0] in socket] for socket in sockets]
+    return _distribute_cyclic(rows, tasks, count, full_cyclic=method == TaskDistribution.SOCKCFULL)
 
 
 def _distribute_cyclic(

@@ -9,9 +9,9 @@
     processes       the process table, from /proc or psutil
     syscalls        Linux calls that some Python builds lack
 
-A Linux-only call belongs here or in a Linux-only module (cgroups, multiple controllers). `tests.integration.install.test_macos`
-checks for others and runs jobs with all of them removed. Standard library only, except for psutil on systems without
-/proc.
+A Linux-only call belongs here or in a Linux-only module (cgroups, multiple controllers).
+tests/integration/install/test_macos.py checks for others and runs jobs with all of them removed. This package imports
+only the standard library, `flurm.util`, and psutil on systems without /proc.
 """
 
 import sys

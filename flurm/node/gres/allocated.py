@@ -7,7 +7,7 @@ SLURM_STEP_GPUS always use the node's own numbering.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES
@@ -59,36 +59,41 @@ def compute_gres_access(
         name: "" for device in devices if device.name == GPU and device.files for name in device.env_var_names
     }
     variables, notices = [dict(no_devices) for _ in tasks or [0]], [""] * len(tasks)
-    denied = {file for device in devices for file in device.files}
+    device_files = {file for device in devices for file in device.files}
+    allowed: set[str] = set()
     for allocation in _allocations(devices, states, node_index):
-        denied -= {file for index in allocation.indexes for file in allocation.devices[index].files}
-        bind_spec, near = (
-            binding.bind_spec_for(allocation.name, tres_bind),
-            [allocation.devices[index].cores for index in allocation.indexes],
-        )
-        numbers = list(range(len(allocation.indexes))) if node_gres.constrains_devices else allocation.indexes
-        for local_id, bound_indexes in enumerate(
-            binding.bind_devices(bind_spec if allocation.indexes else "", near, tasks or [0], numbers)
-        ):
-            is_unmatched = bool(allocation.indexes) and not bound_indexes
-            task_devices = {
-                allocation.indexes[index]: numbers[index] for index in ([0] if is_unmatched else bound_indexes)
-            }
+        allowed |= {file for index in allocation.indexes for file in allocation.devices[index].files}
+        bindings = _bind_tasks(allocation, tasks or [0], tres_bind, renumber=node_gres.constrains_devices)
+        for local_id, (task_devices, notice) in enumerate(bindings):
             variables[local_id] |= _task_variables(allocation, task_devices, global_ids_var)
-            if tasks and (is_unmatched or bind_spec.startswith("verbose")):
-                reason = ", because the binding matches none of the step's devices" if is_unmatched else ""
-                notices[local_id] = (
-                    f"{allocation.name}-bind: task {local_id} is bound to devices "
-                    f"{','.join(map(str, task_devices))}{reason}"
-                )
-    stale = (
-        (*_STALE_VARIABLES, global_ids_var)
-        if any(device.files for device in devices)
-        else (*_COUNT_VARIABLES, global_ids_var)
-    )
-    return GresAccess(
-        tuple(variables), stale, tuple(sorted(denied)) if node_gres.constrains_devices else (), tuple(notices)
-    )
+            if tasks and notice:
+                notices[local_id] = notice
+    stale = _STALE_VARIABLES if device_files else _COUNT_VARIABLES
+    denied = tuple(sorted(device_files - allowed)) if node_gres.constrains_devices else ()
+    return GresAccess(tuple(variables), (*stale, global_ids_var), denied, tuple(notices))
+
+
+def _bind_tasks(
+    allocation: _GresAllocation, task_cores: Sequence[int], tres_bind: str | None, *, renumber: bool
+) -> Iterator[tuple[dict[int, int], str]]:
+    """Yield each task's devices, as {node device index: number that the task sees}, and its notice or "".
+
+    A task whose binding matches none of the step's devices gets the first one.
+    """
+    bind_spec, indexes = binding.bind_spec_for(allocation.name, tres_bind), allocation.indexes
+    device_cores = [allocation.devices[index].cores for index in indexes]
+    numbers = list(range(len(indexes))) if renumber else indexes
+    bound_by_task = binding.bind_devices(bind_spec if indexes else "", device_cores, task_cores, numbers)
+    for local_id, bound in enumerate(bound_by_task):
+        is_unmatched = bool(indexes) and not bound
+        devices = {indexes[index]: numbers[index] for index in ([0] if is_unmatched else bound)}
+        notice = ""
+        if is_unmatched or bind_spec.startswith("verbose"):
+            reason = ", because the binding matches none of the step's devices" if is_unmatched else ""
+            notice = (
+                f"{allocation.name}-bind: task {local_id} is bound to devices {','.join(map(str, devices))}{reason}"
+            )
+        yield devices, notice
 
 
 def prolog_gres_variables(devices: tuple[GresDevice, ...], states: Sequence[Any], node_index: int) -> dict[str, str]:

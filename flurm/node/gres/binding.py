@@ -30,10 +30,7 @@ def bind_devices(
         [index for index in all_devices if (device_cores[index] or -1) & (cores or -1)] or all_devices
         for cores in task_cores
     ]
-    values = [
-        int(number, 16 if "x" in number else 10) for number, times in _NUMBER.findall(argument)[: len(task_cores)]
-        for _ in range(min(int(times or 1), len(task_cores)))
-    ]  # fmt: skip
+    values = _parse_numbers(argument, len(task_cores))
     match mode.removesuffix("_gpu") if values or mode == "closest" else "none":
         case "closest":
             return near
@@ -48,6 +45,15 @@ def bind_devices(
                 for n in range(len(task_cores))
             ]
     return [all_devices] * len(task_cores)
+
+
+def _parse_numbers(text: str, task_count: int) -> list[int]:
+    """Expand a list such as `0*2,0x3`, with at most `task_count` entries and repetitions of each."""
+    return [
+        int(number, 16 if "x" in number else 10)
+        for number, times in _NUMBER.findall(text)[:task_count]
+        for _ in range(min(int(times or 1), task_count))
+    ]
 
 
 def _assign_balanced(near: list[list[int]], count: int, per_task: int, tasks_per_device: int) -> list[list[int]]:

@@ -41,31 +41,43 @@ def load_gres_devices(
     found count as missing even without AutoDetect.
     """
     lines, declared_gres = _read_node_lines(Path(conf_dir, GRES_CONF.file), node), parse_node_gres(gres)
-    configured = [device for line in lines if "Name" in line for device in _parse_devices(line)]
-    for (_, files), times in Counter((entry.name, entry.files) for entry in configured if entry.files).items():
-        if times > 1:
-            raise ConfigError(
-                "this device file is listed twice", file=f"{conf_dir}/{GRES_CONF.file}", key="File", value=files[0]
-            )
-    gpus = sorted((entry for entry in configured if entry.name == GPU and entry.files), key=_file_sort_key)
+    configured = _configured_devices(lines, conf_dir)
     mode = _autodetect_mode(lines)
-    if mode or (not gpus and (any(entry.name == GPU for entry in declared_gres) if gres else detects)):
-        gpus = _merge_detected(
-            gpus, [_with_declared_type(entry, declared_gres) for entry in detect_gpus(host, mode or "full")]
-        )
-    devices = [
-        *gpus,
-        *(entry for entry in configured if entry.name not in SHARED_GRES and (entry.name != GPU or not gpus)),
-    ]
-    for name in SHARED_GRES:
-        amounts = [GresDevice(name, count=entry.count) for entry in declared_gres if entry.name == name]
-        devices += _spread_shares([entry for entry in configured if entry.name == name] or amounts, gpus)
+    expects_gpus = any(entry.name == GPU for entry in declared_gres) if gres else detects
+    gpus = sorted((entry for entry in configured if entry.name == GPU and entry.files), key=_file_sort_key)
+    if mode or (expects_gpus and not gpus):
+        detected = [_with_declared_type(entry, declared_gres) for entry in detect_gpus(host, mode or "full")]
+        gpus = _merge_detected(gpus, detected)
+    devices = _in_index_order(gpus, configured, declared_gres)
     must_be_found = as_slurmd if mode is None else mode != "off"
     known = {*(entry.name for entry in devices), *([GPU] if must_be_found else [])}
     return (
         *devices,
         *(GresDevice(entry.name, entry.type, count=entry.count) for entry in declared_gres if entry.name not in known),
     )
+
+
+def _configured_devices(lines: list[ConfLine], conf_dir: str) -> list[GresDevice]:
+    """Return the devices that these gres.conf lines define. Raises ConfigError, also for a duplicate file."""
+    devices = [device for line in lines if "Name" in line for device in _parse_devices(line)]
+    for (_, files), times in Counter((entry.name, entry.files) for entry in devices if entry.files).items():
+        if times > 1:
+            raise ConfigError(
+                "this device file is listed twice", file=f"{conf_dir}/{GRES_CONF.file}", key="File", value=files[0]
+            )
+    return devices
+
+
+def _in_index_order(
+    gpus: list[GresDevice], configured: list[GresDevice], declared_gres: Sequence[Devices]
+) -> list[GresDevice]:
+    """Return the GPUs, then the other configured devices, then the shards and MPS spread over the GPUs."""
+    others = [entry for entry in configured if entry.name not in SHARED_GRES and (entry.name != GPU or not gpus)]
+    devices = [*gpus, *others]
+    for name in SHARED_GRES:
+        amounts = [GresDevice(name, count=entry.count) for entry in declared_gres if entry.name == name]
+        devices += _spread_shares([entry for entry in configured if entry.name == name] or amounts, gpus)
+    return devices
 
 
 def gres_conf_errors(parsed: ParsedFile, nodes: Collection[str] | None = None) -> Iterator[ConfigError]:

@@ -1,0 +1,10 @@
+"""Conversion of launch RPCs into the plans that step daemons execute. Start with `plan_types`.
+
+    step      RPC to spec       spec           spec to plan
+    batch     from_wire         spec           plan
+    srun      srun_from_wire    srun_spec      srun_plan
+    extern    extern_plan       extern_plan    extern_plan
+
+`environment` and `filenames` compute a step's variables and output paths. This package may import the rest of
+`flurm.node` and the layers below it. `multi_prog` also runs in a stepd, so it must not import third-party packages.
+"""

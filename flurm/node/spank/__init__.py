@@ -9,5 +9,6 @@ job. It can crash, hang or alter its process, so neither flurmd nor a stepd ever
     host, steps                   remote context: the process that loads plugins and forks tasks; the stepd's side
     helper_process, daemon_side   slurmd and job_script contexts: a process for each; flurmd's side
 
-srun, sbatch and salloc load plugins themselves (`flurm.client.plugins`).
+srun, sbatch and salloc load plugins themselves (`flurm.client.spank`). Only `launch_options` and `daemon_side` run in
+flurmd; the other modules must not import third-party packages.
 """

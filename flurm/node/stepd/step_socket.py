@@ -36,9 +36,9 @@ MAX_CLIENTS = 128
 class AccessLevel(enum.Enum):
     """The users who may make a request on the step socket."""
 
-    ANYBODY = "what the table of processes shows him too"
-    OWNER = "the job's user, and those below"
-    ROOT = "root, and the user that the daemon runs as"
+    ANYBODY = "any user, since the process table shows the same"
+    OWNER = "the job's owner, root or flurmd's own user"
+    ROOT = "root or flurmd's own user"
 
 
 class SocketHandler(NamedTuple):
