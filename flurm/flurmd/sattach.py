@@ -70,7 +70,7 @@ def attach(exchange: RpcExchange, system: NodeSystem) -> Response:
     if not pids:
         return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
     response = ReattachTasksResponse(
-        settings.node_name, 0, len(pids), list(pids), list(pids.values()), plan["argv"][:1] * len(pids)
+        settings.node_name, 0, len(pids), list(pids), list(pids.values()), list(plan["argv"][:1] * len(pids))
     )
     return Response(MessageType.RESPONSE_REATTACH_TASKS, response)
 

@@ -154,7 +154,7 @@ class Launcher:
         else:
             plan = make_plan(spec, self.node_name, self._host, self.working_cluster, self._cgroup_root, programs)
         if not isinstance(spec, ExternSpec):
-            plan |= propagation.plan_overrides(spec.environment, spec.uid, os.getpriority(os.PRIO_PROCESS, 0))
+            propagation.apply_to(plan, spec.environment, os.getpriority(os.PRIO_PROCESS, 0))
         plan["environment"] |= programs.topology
         plan["socket"] = format_socket_name(self.node_name, key.job_id, key.step_id)
         with self._lock:

@@ -121,7 +121,7 @@ def append_error(request: dict[str, Any], block_fd: int) -> None:
     """
     enter_directory(request["work_dir"])
     make_parent_dirs(request["path"])
-    fd = os.open(request["path"], output_open_flags({"append": True}) | os.O_NONBLOCK | os.O_NOCTTY, 0o666)
+    fd = os.open(request["path"], output_open_flags(append=True) | os.O_NONBLOCK | os.O_NOCTTY, 0o666)
     write_task_error(fd, request["text"], "slurmstepd")
 
 

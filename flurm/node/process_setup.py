@@ -20,7 +20,7 @@ from flurm.node.stepd.task_files import SetupError
 from flurm.portable import files, kernel
 
 if TYPE_CHECKING:
-    from flurm.node.launch.plan_types import StepPlan
+    from flurm.node.launch.plan_types import StepPlan, UserIdentity
 
 __all__ = [
     "NON_DEFAULT_SIGNALS",
@@ -127,20 +127,20 @@ def limit_address_space(plan: StepPlan) -> None:
             resource.setrlimit(resource.RLIMIT_AS, (size, size))
 
 
-def become_user(plan: StepPlan, *, permanently: bool = True) -> None:
+def become_user(user: UserIdentity, *, permanently: bool = True) -> None:
     """Switch to the job's user, groups and umask, and forbid tracing until the next exec.
 
     With `permanently=False`, the saved UID remains root. Raises OSError.
     """
     if os.getuid() == 0:
-        set_supplementary_groups(plan["gids"], plan["uid"])
-        os.setgid(plan["gid"])
+        set_supplementary_groups(user["gids"], user["uid"])
+        os.setgid(user["gid"])
         if permanently:
-            os.setuid(plan["uid"])
+            os.setuid(user["uid"])
         else:
-            os.setresuid(plan["uid"], plan["uid"], 0)
+            os.setresuid(user["uid"], user["uid"], 0)
     kernel.forbid_tracing()
-    os.umask(plan["umask"])
+    os.umask(user["umask"])
 
 
 def set_supplementary_groups(gids: list[int], uid: int) -> None:

@@ -83,6 +83,7 @@ def _build_args(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> l
     variables = [f"{name}={value}" for name, value in plan["environment"].items() if name != "SLURM_TASK_PID"]
     limits = process_setup.compute_rlimits(plan)
     stderr = task_plan["stdout"] if task_plan["stderr"] is None else task_plan["stderr"]
+    open_flags = task_files.output_open_flags(append=plan["append"])
     tmpdir = plan["environment"]["TMPDIR"]
     return [
         SOURCES, *_with_count(task_plan["argv"]), *_with_count(variables),
@@ -91,7 +92,7 @@ def _build_args(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> l
         *_with_count(plan["cpu_ids"]),
         len(limits), *(number for limit in limits for number in limit),
         *_with_count(plan["gids"]), plan["gid"], plan["uid"], plan["umask"],
-        plan["work_dir"], task_files.output_open_flags(plan), task_plan["stdin"], task_plan["stdout"], stderr, tmpdir,
+        plan["work_dir"], open_flags, task_plan["stdin"], task_plan["stdout"], stderr, tmpdir,
         '{"opened": true}', '{"begins": true}',
     ]  # fmt: skip
 

@@ -10,13 +10,16 @@ import contextlib
 import errno
 import signal
 import socket
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node import private_dirs
 from flurm.node.bcast import write_block
 from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.portable.sockets import NO_SIGNAL
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import UserIdentity
 
 __all__ = ["TIMEOUT_S", "run_file_op"]
 
@@ -34,7 +37,7 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
         signal.alarm(TIMEOUT_S + 1)
         if request.get("private"):
             private_dirs.enter_namespace(request["private"])
-        become_user({"umask": 0o022} | request)
+        become_user(cast("UserIdentity", {"umask": 0o022} | request))
         _OPERATIONS[request["do"]](request, block_fd)
         error_number = 0
     except OSError as error:

@@ -68,9 +68,7 @@ def _configured_devices(lines: list[ConfLine], conf_dir: str) -> list[GresDevice
     return devices
 
 
-def _in_index_order(
-    gpus: list[GresDevice], configured: list[GresDevice], declared_gres: Sequence[Devices]
-) -> list[GresDevice]:
+def _in_index_order(gpus: list[GresDevice], configured: list[GresDevice], declared_gres: Devices) -> list[GresDevice]:
     """Return the GPUs, then the other configured devices, then the shards and MPS spread over the GPUs."""
     others = [entry for entry in configured if entry.name not in SHARED_GRES and (entry.name != GPU or not gpus)]
     devices = [*gpus, *others]

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from flurm.node.launch.plan_types import PropagatedEntries
+from flurm.node.launch.plan_types import StepPlan
 from flurm.node.launch.spec import MEM_PER_CPU, NO_VAL, LaunchSpec
 from protocol.hostlist import HostlistError, expand
 
@@ -51,15 +51,12 @@ class Propagation(msgspec.Struct, frozen=True):
     exceptions: tuple[str, ...] = ()
     priority: int = 0
 
-    def plan_overrides(self, environment: Iterable[str], uid: int, daemon_nice: int) -> PropagatedEntries:
-        """Return the step plan entries that these settings change; empty for the default settings."""
-        if self == DEFAULT_PROPAGATION:
-            return {}
-        submitted = parse_submitted_environment(environment)
-        return {
-            "limits": self.propagated_limits(submitted),
-            "nicer_by": self.nice_increment(submitted, uid, daemon_nice),
-        }
+    def apply_to(self, plan: StepPlan, environment: Iterable[str], daemon_nice: int) -> None:
+        """Set a plan's resource limits and nice value. The default settings leave it unchanged."""
+        if self != DEFAULT_PROPAGATION:
+            submitted = parse_submitted_environment(environment)
+            plan["limits"] = self.propagated_limits(submitted)
+            plan["nicer_by"] = self.nice_increment(submitted, plan["uid"], daemon_nice)
 
     def propagated_limits(self, submitted: SubmittedEnvironment) -> dict[str, int]:
         """Return the submitter's soft limits that apply to the tasks."""

@@ -144,7 +144,7 @@ class TaskPlan(TypedDict, total=False):
     stderr: str | None
     """A path of None is a stream connected to srun, or a batch script's stderr that is merged with its stdout."""
     has_terminal: bool
-    cpu_ids: tuple[int, ...] | list[int]
+    cpu_ids: list[int]
     notice: str
     """The verbose binding message for stderr, in which "{pid}" is replaced."""
     label: str
@@ -154,14 +154,16 @@ class TaskPlan(TypedDict, total=False):
     """The descriptor of the task's PMI socket. The stepd adds it; it is not stored."""
 
 
-class PropagatedEntries(TypedDict, total=False):
-    """The entries of `CommonPlan` that PropagateResourceLimits and PropagatePrioProcess override."""
+class UserIdentity(TypedDict):
+    """The IDs and umask that a process takes on when it becomes the job's user."""
 
-    limits: dict[str, int]
-    nicer_by: int
+    uid: int
+    gid: int
+    gids: list[int]
+    umask: int
 
 
-class CommonPlan(TypedDict):
+class CommonPlan(UserIdentity):
     """The entries that are built in the same way for all kinds of step: owner, resources and site settings."""
 
     name: str
@@ -173,9 +175,6 @@ class CommonPlan(TypedDict):
     user: str
     home: str
     shell: str
-    uid: int
-    gid: int
-    gids: list[int]
     denied: NotRequired[list[str]]
     """The device files that the step must not open."""
     limits: dict[str, int]
@@ -184,7 +183,6 @@ class CommonPlan(TypedDict):
     """The limits that --propagate names. The user is warned if they cannot be set."""
     nicer_by: NotRequired[int]
     """The amount that tasks add to the stepd's nice value."""
-    umask: int
     append: bool
     """Whether output files are appended to instead of truncated."""
     cpu_ids: list[int]

@@ -133,7 +133,7 @@ def _task_plan(spec: SrunSpec, filename_spec: LaunchSpec, local_id: int, host: s
     binding: TaskPlan = {}
     if spec.binding is not None:
         task_env |= spec.binding.variables
-        binding["cpu_ids"] = spec.binding.cpu_ids[local_id]
+        binding["cpu_ids"] = list(spec.binding.cpu_ids[local_id])
         if spec.binding.is_verbose:
             binding["notice"] = spec.binding.verbose_message(node_name, spec.task_ids[local_id], local_id)
     task_env |= spec.gres_access.variables[local_id % len(spec.gres_access.variables)]

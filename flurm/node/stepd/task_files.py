@@ -70,9 +70,9 @@ def open_files(plan: StepPlan, task_plan: TaskPlan, streams: tuple[int, int, int
             write_task_error(2, warning, prefix)
 
 
-def output_open_flags(plan: StepPlan) -> int:
+def output_open_flags(*, append: bool) -> int:
     """Return the open(2) flags for the job's output files."""
-    return os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if plan["append"] else os.O_TRUNC)
+    return os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if append else os.O_TRUNC)
 
 
 def enter_directory(work_dir: str) -> str:
@@ -129,12 +129,12 @@ def _try_create_tmpdir(tmpdir: str) -> str:
 def _open_output(plan: StepPlan, stream: str, path: str) -> int:
     """Open an output file, creating missing directories as slurmd does since 23.02."""
     try:
-        return _open(plan, stream, path, output_open_flags(plan))
+        return _open(plan, stream, path, output_open_flags(append=plan["append"]))
     except SetupError as error:
         if not isinstance(error.__cause__, FileNotFoundError):
             raise
     make_parent_dirs(host_path(plan, path))
-    return _open(plan, stream, path, output_open_flags(plan))
+    return _open(plan, stream, path, output_open_flags(append=plan["append"]))
 
 
 def _open(plan: StepPlan, stream: str, path: str, flags: int) -> int:
