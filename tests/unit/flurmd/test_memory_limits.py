@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from flurm.config.errors import ConfigError
@@ -19,7 +18,8 @@ RAM = "ConstrainRAMSpace=yes"
 def memory_limits(config, requested_mib):
     """Return the memory limit in MiB and the swap percentage of a job on n1, or 0 if unlimited."""
     settings = build_flurmd_settings(config, own_uid=0)
-    plan = {"memory_mib": requested_mib, "programs": msgspec.structs.asdict(settings)}
+    site = {"ram_percent": settings.ram_percent, "least_ram_mib": settings.min_ram_mib}
+    plan = {"memory_mib": requested_mib, "programs": site}
     return memory_limit_mib(plan, "memory_mib") and (memory_limit_mib(plan, "memory_mib"), settings.swap_percent)
 
 
