@@ -7,7 +7,8 @@
     executor     `concurrent.futures`, built on `call_queue`, `worker_pool` and `worker_listener`
     errors       the exceptions
 
-Requests go through the same client code as the command line (`flurm.client`).
+Requests go through the same client code as the command line (`flurm.client`). This package may import any other
+except `flurm.aio` and `flurm.testing`.
 """
 
 from flurm.api.cluster import Cluster

@@ -49,6 +49,7 @@ class Cluster:
 
     def submit(
         self,
+        /,
         command: Command,
         *,
         cpus: int | None = None,

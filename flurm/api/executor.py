@@ -122,8 +122,8 @@ class Executor(concurrent.futures.Executor):
         job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # Ignore SBATCH_* values.
         with translate_errors(controller):
             nodes = load_nodes(controller)
-            capacity = sum(node.cpus // (1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task) for node in nodes)
-            max_jobs = 1 if is_one_job else max_workers or min(max(capacity, 1), DEFAULT_MAX_WORKERS)
+            default_workers = _default_worker_count(job, [node.cpus for node in nodes])
+            max_jobs = 1 if is_one_job else max_workers or default_workers
             self._pool = WorkerPool(
                 controller,
                 lambda number: _submit_worker_job(job, dependencies, controller, listener, number),
@@ -246,6 +246,12 @@ def _pickle_function(function: Callable[..., Any]) -> Any:
     if not callable(function):
         raise TypeError(f"{function!r} is not callable; use flurm.submit to run a command")
     return _PickledFunction(pickling.dumps(function))
+
+
+def _default_worker_count(job: JobDescription, node_cpus: list[int]) -> int:
+    """Return how many worker jobs fit on the nodes' CPUs, between 1 and DEFAULT_MAX_WORKERS."""
+    cpus_per_worker = 1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task
+    return min(max(sum(cpus // cpus_per_worker for cpus in node_cpus), 1), DEFAULT_MAX_WORKERS)
 
 
 def _validate_arguments(

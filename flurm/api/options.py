@@ -58,18 +58,11 @@ def build_job_description(
     Raises TypeError or ValueError for invalid arguments, OSError for an unreadable script, and the errors of
     `check_purged_dependencies`.
     """
-    for name, value in env.items():
-        if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
-            raise ValueError(f"env: invalid variable {name!r}={value!r}; use strings without NUL, and no = in the name")
+    _check_variables(env)
     for item in (dependencies := [] if after is None else list(as_iterable(after))):
         check_same_cluster(item, controller)
-    if after_ids := ["_".join(str(n) for n in parse_job_ref(item) if n is not None) for item in dependencies]:
-        extra = [_format_value("dependency", dependency)] if (dependency := options.get("dependency")) else []
-        if any("?" in item for item in extra):
-            raise ValueError(
-                f"after= cannot be combined with dependency={dependency!r}, because '?' means any one of the jobs"
-            )
-        options = {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *after_ids]), *extra]}
+    if dependencies:
+        options = _with_afterok(options, dependencies)
     script, sbatch_options = _build_script(command), to_sbatch_options(options)
     submit_line = " ".join(
         ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)]
@@ -85,6 +78,24 @@ def build_job_description(
     if sys.getfilesystemencoding() != "utf-8":
         _restore_os_bytes(job)
     return job
+
+
+def _check_variables(env: Mapping[str, str]) -> None:
+    """Raise ValueError for a variable that a process environment cannot hold."""
+    for name, value in env.items():
+        if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
+            raise ValueError(f"env: invalid variable {name!r}={value!r}; use strings without NUL, and no = in the name")
+
+
+def _with_afterok(options: Mapping[str, OptionValue], dependencies: list[JobRef]) -> dict[str, OptionValue]:
+    """Return the options with an `afterok` dependency on the given jobs, in addition to any `dependency` option."""
+    after_ids = ["_".join(str(n) for n in parse_job_ref(item) if n is not None) for item in dependencies]
+    extra = [_format_value("dependency", dependency)] if (dependency := options.get("dependency")) else []
+    if any("?" in item for item in extra):
+        raise ValueError(
+            f"after= cannot be combined with dependency={dependency!r}, because '?' means any one of the jobs"
+        )
+    return {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *after_ids]), *extra]}
 
 
 def check_env(env: object) -> None:

@@ -37,7 +37,7 @@ def dumps(value: object) -> bytes:
         return file.getvalue()
 
 
-class _Pickler(cloudpickle.Pickler):
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no type information
     """A cloudpickle pickler that supports functools wrappers and preserves locally defined classes."""
 
     def reducer_override(self, obj: Any) -> Any:

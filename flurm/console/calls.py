@@ -133,10 +133,8 @@ class Scheduler(ConsoleObject):
 
     def status(self) -> dict[str, Any]:
         """Return the active scheduler plugin and its cycle statistics."""
-        status, published = (
-            to_jsonable(self._system.call(SCHEDULER, "status", CALL_TIMEOUT_S)),
-            self._system.env.published,
-        )
+        status: dict[str, Any] = to_jsonable(self._system.call(SCHEDULER, "status", CALL_TIMEOUT_S))
+        published = self._system.env.published
         if not published.is_active_leader:
             status["note"] = f"only the leader schedules jobs: run this command on {published.leader or 'the leader'}"
         return status
@@ -147,7 +145,8 @@ class Scheduler(ConsoleObject):
             raise CallRefusedError(
                 f"this controller is not the leader: run the command on {published.leader or 'the leader'}"
             )
-        return to_jsonable(self._system.call(SCHEDULER, m.RunCycle(), CYCLE_TIMEOUT_S))
+        summary: dict[str, Any] = to_jsonable(self._system.call(SCHEDULER, m.RunCycle(), CYCLE_TIMEOUT_S))
+        return summary
 
     def timetable(self, days: float = 1) -> dict[str, Any]:
         """Forecast the schedule, assuming that no new jobs arrive and all jobs run to their time limits."""
@@ -201,7 +200,8 @@ class Health(ConsoleObject):
 
     def check(self) -> dict[str, Any]:
         """Run the health check and return the result that /health reports."""
-        return to_jsonable(self._system.call("flurm_health_checker", "health", CALL_TIMEOUT_S))
+        health: dict[str, Any] = to_jsonable(self._system.call("flurm_health_checker", "health", CALL_TIMEOUT_S))
+        return health
 
 
 class Log(ConsoleObject):

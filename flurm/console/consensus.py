@@ -29,7 +29,8 @@ class Consensus:
 
     def status(self) -> dict[str, Any]:
         """Return this controller's Raft role, term, leader, and committed and durable log indexes."""
-        return to_jsonable(self._members.status())
+        status: dict[str, Any] = to_jsonable(self._members.status())
+        return status
 
     def cluster_status(self) -> dict[str, Any]:
         """Return the role, replication progress, release and state machine versions of every controller."""

@@ -2,6 +2,8 @@
 
 Start with `gen_server` (how to write a process) and `specs` (how to supervise it). `runtime` runs processes, and
 `upgrade` replaces their code without a restart. See docs/internals/actor-runtime.md.
+
+This package knows nothing of clusters. It imports only general helpers such as `flurm.util` and `flurm.portable`.
 """
 
 from flurm.otp.environment import Environment

@@ -22,33 +22,34 @@ Down = Downgrade
 Target = str | Pid
 
 
-def get_state(system: SystemCore, target: Target, timeout_s: float = 5.0) -> Any:
+def get_state(system: SystemCore[Any], target: Target, timeout_s: float = 5.0) -> Any:
     """Return the process's current state (not a copy), or `(state, data)` for a GenStatem."""
     return system.sys_request(target, "get_state", timeout_s=timeout_s)
 
 
-def replace_state(system: SystemCore, target: Target, change: Callable[[Any], Any], timeout_s: float = 5.0) -> Any:
+def replace_state(system: SystemCore[Any], target: Target, change: Callable[[Any], Any], timeout_s: float = 5.0) -> Any:
     """Replace the process's state with `change(state)` and return the new state."""
     return system.sys_request(target, "replace_state", change, timeout_s)
 
 
-def get_status(system: SystemCore, target: Target, timeout_s: float = 5.0) -> Status:
+def get_status(system: SystemCore[Any], target: Target, timeout_s: float = 5.0) -> Status:
     """Return the process's status, including its state as filtered by `format_status`."""
-    return system.sys_request(target, "get_status", timeout_s=timeout_s)
+    status: Status = system.sys_request(target, "get_status", timeout_s=timeout_s)
+    return status
 
 
-def suspend(system: SystemCore, target: Target, timeout_s: float = 5.0) -> None:
+def suspend(system: SystemCore[Any], target: Target, timeout_s: float = 5.0) -> None:
     """Suspend message handling until `resume` is called. Exit signals are still handled."""
     system.sys_request(target, "suspend", timeout_s=timeout_s)
 
 
-def resume(system: SystemCore, target: Target, timeout_s: float = 5.0) -> None:
+def resume(system: SystemCore[Any], target: Target, timeout_s: float = 5.0) -> None:
     """Resume a suspended process, which then handles its queued messages in arrival order."""
     system.sys_request(target, "resume", timeout_s=timeout_s)
 
 
 def change_code(
-    system: SystemCore,
+    system: SystemCore[Any],
     target: Target,
     start: Any = None,
     old_vsn: Any = None,
@@ -67,40 +68,42 @@ def change_code(
     system.sys_request(target, "change_code", (start, old_vsn, extra), timeout_s)
 
 
-def terminate(system: SystemCore, target: Target, reason: Any, timeout_s: float = 5.0) -> None:
+def terminate(system: SystemCore[Any], target: Target, reason: Any, timeout_s: float = 5.0) -> None:
     """Ask the process to exit with `reason`. Unlike `System.stop_process`, do not wait for the exit."""
     system.sys_request(target, "terminate", reason, timeout_s)
 
 
-def statistics(system: SystemCore, target: Target, on: bool, timeout_s: float = 5.0) -> None:
+def statistics(system: SystemCore[Any], target: Target, on: bool, timeout_s: float = 5.0) -> None:
     """Enable or disable counting of the process's messages."""
     system.sys_request(target, "statistics", on, timeout_s)
 
 
-def get_statistics(system: SystemCore, target: Target, timeout_s: float = 5.0) -> Statistics | None:
+def get_statistics(system: SystemCore[Any], target: Target, timeout_s: float = 5.0) -> Statistics | None:
     """Return the process's message counts, or None if counting is disabled."""
-    return system.sys_request(target, "statistics", "get", timeout_s)
+    counters: Statistics | None = system.sys_request(target, "statistics", "get", timeout_s)
+    return counters
 
 
-def trace(system: SystemCore, target: Target, on: bool, timeout_s: float = 5.0) -> None:
+def trace(system: SystemCore[Any], target: Target, on: bool, timeout_s: float = 5.0) -> None:
     """Enable or disable logging of every debug event of the process."""
     system.sys_request(target, "trace", on, timeout_s)
 
 
-def log(system: SystemCore, target: Target, size: int, timeout_s: float = 5.0) -> None:
+def log(system: SystemCore[Any], target: Target, size: int, timeout_s: float = 5.0) -> None:
     """Keep the process's last `size` debug events in memory. A size of 0 disables the event log."""
     system.sys_request(target, "log", size, timeout_s)
 
 
-def get_log(system: SystemCore, target: Target, timeout_s: float = 5.0) -> list[Any]:
+def get_log(system: SystemCore[Any], target: Target, timeout_s: float = 5.0) -> list[Any]:
     """Return the recorded debug events, oldest first.
 
     Events are tuples such as `("in", "call", request, pid)` and `("out", value, pid)`.
     """
-    return system.sys_request(target, "log", "get", timeout_s)
+    events: list[Any] = system.sys_request(target, "log", "get", timeout_s)
+    return events
 
 
-def log_to_file(system: SystemCore, target: Target, path: Any, timeout_s: float = 5.0) -> None:
+def log_to_file(system: SystemCore[Any], target: Target, path: Any, timeout_s: float = 5.0) -> None:
     """Append each debug event to a file as one line, or stop doing so if `path` is None.
 
     Raises CallbackFailed if the file cannot be opened.
@@ -109,7 +112,7 @@ def log_to_file(system: SystemCore, target: Target, path: Any, timeout_s: float 
 
 
 def install(
-    system: SystemCore,
+    system: SystemCore[Any],
     target: Target,
     function: Callable[[Any, Any, str], Any],
     state: Any = None,
@@ -124,11 +127,11 @@ def install(
     system.sys_request(target, "install", (function if name is None else name, function, state), timeout_s)
 
 
-def remove(system: SystemCore, target: Target, name: Any, timeout_s: float = 5.0) -> None:
+def remove(system: SystemCore[Any], target: Target, name: Any, timeout_s: float = 5.0) -> None:
     """Remove a debug hook, identified by its name or by the function that was installed."""
     system.sys_request(target, "remove", name, timeout_s)
 
 
-def no_debug(system: SystemCore, target: Target, timeout_s: float = 5.0) -> None:
+def no_debug(system: SystemCore[Any], target: Target, timeout_s: float = 5.0) -> None:
     """Disable all tracing, event logs, statistics and debug hooks of the process."""
     system.sys_request(target, "no_debug", timeout_s=timeout_s)

@@ -54,7 +54,7 @@ class Behaviour(Generic[E]):
         """
         return arrived
 
-    def code_class(self) -> type[Behaviour]:
+    def code_class(self) -> type[Behaviour[Any]]:
         """Return the class that implements the process's callbacks."""
         return type(self)
 
@@ -87,7 +87,8 @@ class Behaviour(Generic[E]):
 
     def send_after(self, delay_s: float, message: Any, target: str | Pid | None = None) -> TimerRef:
         """Deliver `message` to the `handle_info` of `target` (default: this process) after a delay."""
-        return self.system.send_after(delay_s, message, self.pid if target is None else target)
+        timer: TimerRef = self.system.send_after(delay_s, message, self.pid if target is None else target)
+        return timer
 
     def cancel_timer(self, ref: TimerRef) -> float | None:
         """Cancel a timer and return its remaining seconds.
@@ -218,10 +219,10 @@ class GenServer(Behaviour[E]):
         """Return the migrated state for `debug.change_code`."""
         return self.code_change(old_vsn, state, extra)
 
-    def system_new_module(self, start: Any) -> GenServer:
+    def system_new_module(self, start: Any) -> GenServer[Any]:
         """Return an instance of the class `start` with this instance's attributes, for `debug.change_code`."""
         cls = resolve_start(start)
-        module: GenServer = cls.__new__(cls)
+        module: GenServer[Any] = cls.__new__(cls)
         module.__dict__.update(self.__dict__)
         return module
 

@@ -249,34 +249,39 @@ class BadAction(TypeError):
     """A state machine callback returned an invalid action, or one that its event does not allow."""
 
 
-class StatemServer(GenServer):
+class StatemServer(GenServer[Any]):
     """An adapter that runs a GenStatem as a GenServer whose state is a `StatemState`."""
 
-    def __init__(self, module: GenStatem) -> None:
+    def __init__(self, module: GenStatem[Any]) -> None:
         self.module = module
         self.max_mailbox, self.coalesced = module.max_mailbox, module.coalesced
 
     def init(self, args: dict[str, Any]) -> Ok | StopInit | Ignore:
+        """Run the state machine's `init` and set up its first state."""
         inner = self.module
         inner.system, inner.name, inner.pid, inner._process = self.system, self.name, self.pid, self._process
-        result: Any = inner.init(args)
+        result = inner.init(args)
         if not isinstance(result, Begin):
             return result
         machine = StatemState(result.state, result.data)
         return Ok(machine, continue_=result.actions or _NOTHING)
 
     def handle_continue(self, what: Any, state: StatemState) -> NoReply | Stop:
+        """Enter the first state and run the actions that `init` returned."""
         transition = _Transition()
         self._collect_actions(() if what is _NOTHING else what, transition, None)
         return self._complete_transition(state, transition, entered_from=state.state) or self._drain(state)
 
     def handle_call(self, request: Any, sender: Any, state: StatemState) -> NoReply | Stop:
+        """Pass a call to the state machine as an event."""
         return self._enqueue_and_drain(Call(request, sender), state)
 
     def handle_cast(self, message: Any, state: StatemState) -> NoReply | Stop:
+        """Pass a cast to the state machine as an event."""
         return self._enqueue_and_drain(Cast(message), state)
 
     def handle_info(self, message: Any, state: StatemState) -> NoReply | Stop:
+        """Pass a timeout or another message to the state machine as an event."""
         if not isinstance(message, _TimerFired):
             return self._enqueue_and_drain(Info(message), state)
         armed = message.armed
@@ -286,35 +291,44 @@ class StatemServer(GenServer):
         return self._enqueue_and_drain(TimedOut(armed.name, armed.content), state)
 
     def terminate(self, reason: Any, state: StatemState) -> None:
+        """Run the state machine's `terminate`."""
         for name in list(state.armed):
             self._cancel_timeout(state, name)
         self.module.terminate(reason, state.state, state.data)
 
     def coalesce(self, waiting: Any, arrived: Any) -> Any:
+        """Let the state machine merge a queued and a new message."""
         return self.module.coalesce(waiting, arrived)
 
-    def code_class(self) -> type[Behaviour]:
+    def code_class(self) -> type[Behaviour[Any]]:
+        """Return the state machine's class instead of this adapter's."""
         return type(self.module)
 
     def runs_code_of(self, state: StatemState) -> tuple[str, ...]:
+        """Return the other modules whose code the state machine runs."""
         return self.module.runs_code_of(state.state, state.data)
 
     def format_status(self, state: StatemState) -> Any:
+        """Return the state machine's status for reports."""
         return self.module.format_status(state.state, state.data)
 
     def system_get_state(self, state: StatemState) -> Any:
+        """Return the state machine's state and data."""
         return state.state, state.data
 
     def system_replace_state(self, change: Callable[[Any], Any], state: StatemState) -> StatemState:
+        """Replace the state machine's state and data with the result of `change`."""
         state.state, state.data = change((state.state, state.data))
         return state
 
     def system_code_change(self, old_vsn: Any, state: StatemState, extra: Any) -> StatemState:
+        """Migrate the state and data with the state machine's `code_change`."""
         name, data = self.module.code_change(old_vsn, state.state, state.data, extra)
         # A copy, so that a failed upgrade can restore the old state.
         return msgspec.structs.replace(state, state=name, data=data)
 
-    def system_new_module(self, start: Any) -> GenServer:
+    def system_new_module(self, start: Any) -> GenServer[Any]:
+        """Return an adapter for the state machine class of a hot upgrade."""
         cls = resolve_start(start)
         module = cls.__new__(cls)
         module.__dict__.update(self.module.__dict__)

@@ -55,7 +55,7 @@ class BadReturnError(OtpError):
         self.reason = ("bad_return", (start, "init", value))
 
 
-class SupervisorServer(GenServer):
+class SupervisorServer(GenServer[Any]):
     """The supervisor actor. Its state is a `Supervision`.
 
     Calls: `AdminRequest`.
@@ -70,6 +70,7 @@ class SupervisorServer(GenServer):
     """Each child's process, kept so that its exit reason is available if it exits just before it is stopped."""
 
     def init(self, args: dict[str, Any]) -> Ok | StopInit | Ignore:
+        """Start the children of the supervisor's specification."""
         self.trap_exit(True)
         self._source = (args["start"], args["args"])
         self._handles = {}
@@ -86,7 +87,8 @@ class SupervisorServer(GenServer):
         failure = self._run_plan(machine.init())
         return Ok(machine) if failure is None else StopInit(("shutdown", failure))
 
-    def system_new_module(self, start: Any) -> GenServer:
+    def system_new_module(self, start: Any) -> GenServer[Any]:
+        """Return the server for the supervisor specification of a hot upgrade."""
         module = type(self).__new__(type(self))
         module.__dict__.update(self.__dict__)
         module._source = (start, self._source[1])
@@ -98,6 +100,7 @@ class SupervisorServer(GenServer):
         return self._source[0]
 
     def system_code_change(self, old_vsn: Any, state: Supervision, extra: Any) -> Supervision:
+        """Apply the new specification to the running supervisor."""
         flags = load_supervisor_spec(*self._source)
         changed = state.with_spec(flags) if flags is not None else state
         if isinstance(changed, ErrorResult):
@@ -105,18 +108,22 @@ class SupervisorServer(GenServer):
         return changed
 
     def format_status(self, state: Supervision) -> Any:
+        """Return a summary of the children for reports."""
         return {"strategy": state.flags.strategy, "children": state.which_children() if not state.simple else "dynamic"}
 
     def handle_call(self, request: Any, sender: Any, state: Supervision) -> Reply:
+        """Serve a request to manage or inspect the children."""
         if request.method == "get_callback_module":
             return Reply(self._source[0], state)
         result = getattr(state, request.method)(*request.args)
         return Reply(self._run_plan(result) if hasattr(result, "send") else result, state)
 
     def handle_cast(self, message: Any, state: Supervision) -> NoReply | Stop:
+        """Retry a restart that failed."""
         return self._continue_or_stop(self._run_plan(state.retry(message.key, self.monotonic_s())), state)
 
     def handle_info(self, message: Any, state: Supervision) -> NoReply | Stop:
+        """Handle the exit of a child."""
         if isinstance(message, Exit):
             if message.pid is not None:
                 self._handles.pop(message.pid, None)
@@ -127,6 +134,7 @@ class SupervisorServer(GenServer):
         return NoReply(state)
 
     def terminate(self, reason: Any, state: Supervision) -> None:
+        """Stop all children."""
         self._run_plan(state.shutdown())
 
     def _continue_or_stop(self, alive: bool, state: Supervision) -> NoReply | Stop:
@@ -231,7 +239,7 @@ def load_supervisor_spec(start: Any, args: dict[str, Any]) -> Supervisor | None:
     return target
 
 
-def instantiate_server(start: Any, args: dict[str, Any]) -> tuple[GenServer, dict[str, Any]]:
+def instantiate_server(start: Any, args: dict[str, Any]) -> tuple[GenServer[Any], dict[str, Any]]:
     """Create the GenServer for a start target, and return it with the arguments for its `init`."""
     target = resolve_start(start)
     if isinstance(target, type) and issubclass(target, GenServer):
@@ -265,7 +273,8 @@ class SupervisorCallsMixin:
 
         For simple_one_for_one, `child` holds the extra arguments, and `name` is an optional name to register.
         """
-        return self._call_supervisor(supervisor, "start_child", child, name)
+        pid: Pid | None = self._call_supervisor(supervisor, "start_child", child, name)
+        return pid
 
     def terminate_child(self, supervisor: Any, id: Any) -> None:
         """Stop a child by ID (by pid for simple_one_for_one) and wait for it to exit."""
@@ -273,7 +282,8 @@ class SupervisorCallsMixin:
 
     def restart_child(self, supervisor: Any, id: str) -> Pid | None:
         """Start a terminated child again."""
-        return self._call_supervisor(supervisor, "restart_child", id)
+        pid: Pid | None = self._call_supervisor(supervisor, "restart_child", id)
+        return pid
 
     def delete_child(self, supervisor: Any, id: str) -> None:
         """Remove the specification of a terminated child."""
@@ -281,11 +291,13 @@ class SupervisorCallsMixin:
 
     def which_children(self, supervisor: Any) -> list[tuple[str, Any, str]]:
         """Return `(id, pid | None | "restarting", kind)` for each child, in start order."""
-        return self._call_supervisor(supervisor, "which_children")
+        children: list[tuple[str, Any, str]] = self._call_supervisor(supervisor, "which_children")
+        return children
 
     def which_child(self, supervisor: Any, id: Any) -> tuple[str, Any, str]:
         """Return one child's `which_children` entry, by ID (by pid for simple_one_for_one)."""
-        return self._call_supervisor(supervisor, "which_child", id)
+        child: tuple[str, Any, str] = self._call_supervisor(supervisor, "which_child", id)
+        return child
 
     def get_callback_module(self, supervisor: Any) -> Any:
         """Return the source of the supervisor's specification: a string, a Supervisor or a function."""
@@ -293,11 +305,13 @@ class SupervisorCallsMixin:
 
     def count_children(self, supervisor: Any) -> dict[str, int]:
         """Return the supervisor's child counts: specs, active, supervisors and workers."""
-        return self._call_supervisor(supervisor, "count_children")
+        counts: dict[str, int] = self._call_supervisor(supervisor, "count_children")
+        return counts
 
     def get_childspec(self, supervisor: Any, id: Any) -> Child:
         """Return a child's specification, by ID or pid."""
-        return self._call_supervisor(supervisor, "get_childspec", id)
+        spec: Child = self._call_supervisor(supervisor, "get_childspec", id)
+        return spec
 
     def _call_supervisor(self, supervisor: Any, method: str, *args: Any) -> Any:
         """Make an administrative call with no timeout. Raises RequestRejectedError."""
@@ -309,7 +323,7 @@ class SupervisorCallsMixin:
         return reply
 
 
-def describe_tree(system: SystemPort, process: ProcessPort, thread_counts: ThreadCounts) -> dict[str, Any]:
+def describe_tree(system: SystemPort[Any], process: ProcessPort, thread_counts: ThreadCounts) -> dict[str, Any]:
     """Return a process and its descendants as nested dictionaries.
 
     The entries of these processes are removed from `thread_counts`.
@@ -330,7 +344,7 @@ def flatten_thread_counts(thread_counts: ThreadCounts) -> dict[str, int]:
 
 
 def _describe_process(
-    system: SystemPort,
+    system: SystemPort[Any],
     thread_counts: ThreadCounts,
     id: str,
     process: ProcessPort | None,
@@ -360,7 +374,7 @@ def _describe_process(
     return node
 
 
-def _describe_child(system: SystemPort, thread_counts: ThreadCounts, child: Any) -> dict[str, Any]:
+def _describe_child(system: SystemPort[Any], thread_counts: ThreadCounts, child: Any) -> dict[str, Any]:
     """Return the supervision tree entry of a supervisor's child."""
     process = system.find(child.pid) if child.pid is not None else None
     node = _describe_process(system, thread_counts, child.id, process, child.name, child.restarts, child.spec.kind)

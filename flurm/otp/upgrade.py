@@ -451,7 +451,7 @@ class Upgrader:
         # A process that has exited needs no migration, because it restarts with the new code.
         if process.exited or entry.module is None:
             return
-        old_class: type[Behaviour] = entry.module.code_class()
+        old_class: type[Behaviour[Any]] = entry.module.code_class()
         new_class = load.swapped.get(old_class)
         if new_class is None and not _modules_used_by(process) & load.changed.keys():
             return

@@ -4,6 +4,9 @@ A test cluster consists of a real controller and real node daemons. They run as 
 directory and on free loopback ports.
 """
 
+# Start reading at `cluster`. `launcher` runs the daemons, and `plugin` has the pytest fixtures. This package is in the
+# top layer and may import any other except `flurm.aio`.
+
 from __future__ import annotations
 
 import json

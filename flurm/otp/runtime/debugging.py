@@ -127,7 +127,7 @@ class SysRequestsMixin:
 
     pid: Pid
     name: str | None
-    module: GenServer
+    module: GenServer[Any]
     state: Any
     suspended: bool
     parent: Any

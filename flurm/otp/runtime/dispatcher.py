@@ -122,7 +122,7 @@ class DispatchedProcess(ThreadProcess):
         return PAUSE
 
 
-def _is_dispatched(module: GenServer) -> bool:
+def _is_dispatched(module: GenServer[Any]) -> bool:
     return module.dispatched
 
 
@@ -133,7 +133,7 @@ class Dispatcher(System[E]):
     also accepts other work and watches file descriptors.
     """
 
-    def __init__(self, env: E | None = None, dispatches: Callable[[GenServer], bool] = _is_dispatched) -> None:
+    def __init__(self, env: E | None = None, dispatches: Callable[[GenServer[Any]], bool] = _is_dispatched) -> None:
         super().__init__(env)
         self.turns = RunQueue()
         self._dispatches = dispatches
@@ -147,7 +147,7 @@ class Dispatcher(System[E]):
             self.info(target, message)
 
     def new_process(
-        self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
+        self, module: GenServer[Any], args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
         """Create a dispatched process if `dispatches` selects the module, otherwise a threaded one."""
         if not self._dispatches(module):

@@ -51,8 +51,8 @@ class Process(SysRequestsMixin):
 
     def __init__(
         self,
-        system: SystemPort,
-        module: GenServer,
+        system: SystemPort[Any],
+        module: GenServer[Any],
         args: dict[str, Any],
         pid: Pid,
         name: str | None,
@@ -100,7 +100,8 @@ class Process(SysRequestsMixin):
     @property
     def mailbox(self) -> int:
         """The number of queued messages."""
-        return self.actor_inbox.qsize() + len(self._deferred)
+        count: int = self.actor_inbox.qsize() + len(self._deferred)
+        return count
 
     @property
     def label(self) -> str:

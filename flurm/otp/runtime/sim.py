@@ -464,7 +464,7 @@ class Simulation(SystemCore[E]):
         return SimSender(self.scheduler, callee, pid)
 
     def new_process(
-        self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
+        self, module: GenServer[Any], args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
         """Create a simulated process without starting it."""
         return SimProcess(self.scheduler, self, module, args, pid, name, parent)

@@ -97,7 +97,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         raise NotImplementedError
 
     def new_process(
-        self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
+        self, module: GenServer[Any], args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
         """Create a process without starting it."""
         raise NotImplementedError
@@ -333,7 +333,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
 
     def await_exit(self, process: Process, timeout_s: float | None = None) -> bool:
         """Wait for a process to exit. Return False on timeout."""
-        ended = process.actor_stopped.wait(timeout_s)
+        ended: bool = process.actor_stopped.wait(timeout_s)
         caller = self.current()
         if caller is not None:
             caller.ensure_alive()
@@ -387,11 +387,13 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
 
     def send_after(self, delay_s: float, message: Any, target: Target) -> TimerRef:
         """Deliver `message` to the target's `handle_info` after `delay_s` seconds."""
-        return self._timers.send_after(delay_s, target, message)
+        timer: TimerRef = self._timers.send_after(delay_s, target, message)
+        return timer
 
     def cancel_timer(self, ref: TimerRef) -> float | None:
         """Cancel a timer. Return its remaining seconds, or None if it has already fired."""
-        return self._timers.cancel(ref)
+        remaining_s: float | None = self._timers.cancel(ref)
+        return remaining_s
 
     def unregister_process(self, process: Process) -> None:
         """Release the name and pid of an exiting process, and keep its message counts.

@@ -100,7 +100,7 @@ class System(SystemCore[E]):
             process.put((CAST, message, None))
 
     def new_process(
-        self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
+        self, module: GenServer[Any], args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
         """Create a threaded process without starting it."""
         return ThreadProcess(self, module, args, pid, name, parent)
