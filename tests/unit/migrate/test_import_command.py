@@ -118,7 +118,7 @@ def test_a_missing_slurm_conf_is_named(conf, capsys, tmp_path):
 @pytest.fixture
 def slurmctld(monkeypatch):
     """Return a mock client for a slurmctld that has no jobs and no nodes."""
-    client = mock.Mock(import_.SlurmctldClient, endpoint="ctl:6817")
+    client = mock.Mock(import_.SlurmctldClient, endpoint="ctl:6817", signer=mock.Mock())
     client.fetch_snapshot.return_value = SlurmSnapshot(NEWEST, 1, "site", "26.05", 0)
     client.wait_for_dbd_queue.return_value = 0
     monkeypatch.setattr(import_, "SlurmctldClient", lambda *_: client)
