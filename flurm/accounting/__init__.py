@@ -7,4 +7,7 @@ Start reading at `requests.py`, the table of slurmdbd requests. See also docs/ad
                                          sacctmgr --> registry/ (pure) --'
 
 The modules that use SQLAlchemy are imported only when a database is first needed.
+
+May import `flurm.bridge` and the layers below it in pyproject.toml, but not `flurm.controller`, `flurm.dbd` or
+`actors`. Conversions that the bridge also needs are in `flurm.bridge.accounting`.
 """

@@ -201,7 +201,7 @@ REQUESTS: dict[int, RequestSpec] = {
     Dbd.DBD_SEND_MULT_MSG: RequestSpec(Role.DAEMONS, controller_rpc.handle_message_batch, Dbd.DBD_GOT_MULT_MSG),
     Dbd.DBD_SEND_MULT_JOB_START: RequestSpec(Role.DAEMONS, controller_rpc.handle_job_starts,
                                              Dbd.DBD_GOT_MULT_JOB_START),
-    **{message_type: _controller_message_spec(message_type) for message_type in sorted(controller_rpc.CONTROLLER_MESSAGE_TYPES)},
+    **{kind: _controller_message_spec(kind) for kind in sorted(controller_rpc.CONTROLLER_MESSAGE_TYPES)},
 }  # fmt: skip
 _ADMIN_LEVEL_BY_ROLE = {
     Role.ANYBODY: AdminLevel.NONE,

@@ -1,6 +1,7 @@
 """Administrative requests that act on the controller process instead of the cluster state.
 
-RPC handlers return them and `flurm.app.admin_requests` executes them. Their class and field names appear in audit records.
+RPC handlers return them and `flurm.app.admin_requests` executes them. Their class and field names appear in audit
+records.
 """
 
 from __future__ import annotations

@@ -9,7 +9,6 @@ from flurm.bridge.admin_requests import ReadAccounts, Reconfigure, SetDebugFlags
 from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import PARTITION_MANAGER, Action, ManagerCall, to_job_manager
-from flurm.bridge.nodes.features import has_valid_active_features
 from flurm.bridge.nodes.node_sets import expand_node_sets, node_set_changes
 from flurm.config import ConfigError
 from flurm.config.cpu_bind import has_conflicting_bindings
@@ -29,11 +28,13 @@ from flurm.core.commands import (
 from flurm.core.effects import Done, Rejected
 from flurm.core.nodes import gres_validation
 from flurm.core.nodes.partitions import SIGNS
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, PartitionState, Refusal
 from flurm.core.records.enums import NodeState as CoreNodeState
 from flurm.core.records.nodes import CREATED, Node, Partition
 from flurm.core.records.power import POWER_SAVING_OFF
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select.demand import features_of
 from flurm.core.select.node_names import known_nodes
 from protocol import messages as wire
 from protocol.constants import (
@@ -105,7 +106,7 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Action:
             return Rejected(Refusal.INVALID_NODE_STATE)
         if state.startswith("power_") and context.cluster.settings.power is None:
             return Rejected(Refusal.INVALID_NODE_STATE, POWER_SAVING_OFF)
-    if not has_valid_active_features(record, names, context.cluster):
+    if not _has_valid_active_features(record, names, context.cluster):
         return Rejected(Refusal.ACTIVE_FEATURE_NOT_SUBSET)
     if record.gres and (shortage := _find_gres_shortage(record.gres, names, context)):
         return Rejected(Refusal.INVALID_GRES, f"{shortage}; the node daemon must report the additional devices first")
@@ -118,6 +119,18 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Action:
         changes=_node_changes(record) | _resume_after_change(record.resume_after, state, context.now_s),
     )
     return to_job_manager(command)
+
+
+def _has_valid_active_features(record: wire.NodeUpdate, nodes: str, cluster: Cluster) -> bool:
+    """Return whether each node's active features would be a subset of its available ones after the update."""
+    if record.features is None and record.features_act is None:
+        return True
+    for node in map(cluster.nodes.__getitem__, known_nodes(cluster, nodes) or ()):
+        available = node.features if record.features is None else _split_commas(record.features)
+        active = features_of(node) if record.features_act is None else _split_commas(record.features_act)
+        if not set(active) <= set(available):
+            return False
+    return True
 
 
 def _find_gres_shortage(gres: str, names: str, context: Context) -> str | None:

@@ -809,8 +809,9 @@ AnyCommand = (
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
-    | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest | AccountingAcked
-    | DecayUsage | RecalculatePriorities | SetUsage | SuspendJob | GangTick | SuspendAcked | SetReservation | DeleteReservation | ReservationTick
+    | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
+    | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SuspendJob | GangTick | SuspendAcked
+    | SetReservation | DeleteReservation | ReservationTick
     | BurstBufferTick | BufferCallDone
     | ClaimFutureNode | SetCrontab | ScheduleCronJobs | ReceiveSiblingMessages | SiblingAcked | FederationTick
 )  # fmt: skip

@@ -8,7 +8,7 @@ renames a class, computes the same digest as its predecessor for as long as the 
 The digest is the sum of one hash for each table row and each other stored field. After a change, only the rows that
 changed are hashed again. It detects accidents and is not meant to resist a malicious controller.
 
-Controllers of different releases compare digests, so this algorithm is a stored format. `tests/upgrade` pins it.
+Controllers of different releases compare digests, so this algorithm is a stored format. `tests/unit/upgrade` pins it.
 """
 
 from __future__ import annotations

@@ -3,4 +3,7 @@
 Start with `plan`, which runs one scheduling cycle over the order from `queue`. It uses `eligibility`, `backfill` and
 `preemption`. `policies` is the plugin interface. The subpackages hold fair share (`priority`), caches kept between
 cycles (`cache`), and explanations and forecasts (`diagnostics`).
+
+May import `flurm.core` and the other layers below `flurm.sched` in pyproject.toml, but not `flurm.otp`, `flurm.config`,
+`flurm.bridge` or `actors`.
 """

@@ -2,6 +2,8 @@
 
 Events come from comparing the states before and after a command. No command handler can forget to emit one, and every
 controller derives the same events.
+
+May import `flurm.accounting`, `flurm.bridge` and the layers below them.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from functools import lru_cache
 from operator import attrgetter
 
 from flurm.accounting.event_types import AccountingEvent
-from flurm.bridge.info import jobs as shown
+from flurm.bridge.info import jobs as info_jobs
 from flurm.bridge.info import requested
 from flurm.bridge.info.resources import NodeSizesCache
 from flurm.bridge.nodes.credentials import sluid_of
@@ -202,7 +202,7 @@ def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
         container=spec.container,
         db_index=make_db_index(job.id, queued_s),
         eligible_time=0
-        if shown.has_unknown_eligible_time(old_job if job.state.is_finished else job)
+        if info_jobs.has_unknown_eligible_time(old_job if job.state.is_finished else job)
         else max(job.startable_s, queued_s),
         gid=spec.group_id,
         job_id=job.id,
@@ -245,7 +245,7 @@ def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
 
 def _blocking_reason(job: Job) -> int:
     """Return the job's pending reason code, or 0 for Priority and Resources. The history keeps the last one."""
-    reason = shown.reason_code(job, NEWEST)
+    reason = info_jobs.reason_code(job, NEWEST)
     return 0 if reason in (JobReason.PRIORITY, JobReason.RESOURCES) else reason
 
 
@@ -276,7 +276,7 @@ def format_job_tres(amounts: tres.Amounts) -> str:
 
 def _fill_array_fields(record: DbdJobStart, cluster: Cluster, job: Job) -> None:
     if (array := job.array) is not None:
-        record.array_job_id, record.array_max_tasks = array.job_id, shown.wire_array_throttle(array)
+        record.array_job_id, record.array_max_tasks = array.job_id, info_jobs.wire_array_throttle(array)
         record.array_task_id = NO_VAL if array.task_id is None else array.task_id
         if array.task_id is None:
             record.array_task_str, record.array_task_pending = f"0x{array.waiting:X}", array.waiting.bit_count()

@@ -65,7 +65,8 @@ def _node_state_event(cluster: Cluster, name: str, now_s: int) -> AccountingEven
             outage,
             node.reason_uid,
         )
-        record.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={_total_billing(cluster, [node])}{_format_gres_suffix(cluster, [node])}"
+        billing, gres = _total_billing(cluster, [node]), _format_gres_suffix(cluster, [node])
+        record.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={billing}{gres}"
     return Dbd.DBD_NODE_STATE, record
 
 
@@ -76,7 +77,8 @@ def _tres_of_named_nodes(cluster: Cluster, names: list[str]) -> str:
 
 def _format_total_tres(cluster: Cluster, nodes: list[Node]) -> str:
     cpus, memory_mib = sum(node.cpus for node in nodes), sum(node.real_memory_mib for node in nodes)
-    return f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={_total_billing(cluster, nodes)},6=0,7=0,8=0{_format_gres_suffix(cluster, nodes)}"
+    billing, gres = _total_billing(cluster, nodes), _format_gres_suffix(cluster, nodes)
+    return f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={billing},6=0,7=0,8=0{gres}"
 
 
 def _total_billing(cluster: Cluster, nodes: list[Node]) -> int:

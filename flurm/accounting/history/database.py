@@ -11,7 +11,7 @@ from importlib import import_module
 from itertools import chain
 from operator import itemgetter
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import sqlalchemy as sa
 import structlog
@@ -274,10 +274,9 @@ def _upsert_statement(dialect: str, table: sa.Table, names: frozenset[str]) -> s
     """Build the dialect's insert-or-update statement for the named columns."""
     insert = import_module(f"sqlalchemy.dialects.{dialect}").insert(table)
     changed = sorted(names - {*table.primary_key.columns.keys()} or names)
-    statement: sa.Insert
     if dialect == "mysql":
         statement = insert.on_duplicate_key_update({name: insert.inserted[name] for name in changed})
     else:
         values = {name: insert.excluded[name] for name in changed}
         statement = insert.on_conflict_do_update(index_elements=table.primary_key, set_=values)
-    return statement
+    return cast("sa.Insert", statement)

@@ -2,4 +2,6 @@
 
 Start with `jobs`, `nodes` and `partitions`. `response_cache`, `listing` and `job_templates` make large job listings
 fast.
+
+May import `flurm.bridge` and the layers below it, but not `flurm.accounting`.
 """

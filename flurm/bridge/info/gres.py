@@ -27,9 +27,8 @@ def format_node_gres(node: Node) -> str | None:
         count = sum(item.count for item in group)
         power = min(5, ((count & -count).bit_length() - 1) // 10) if count else 0
         amount = f"{count >> 10 * power}{' KMGTP'[power]}".strip()
-        entries.append(
-            f"{label}{':no_consume' * (not group[0].is_consumed)}:{amount}{f'(S:{format_tasks(sockets)})' * (sockets > 0)}"
-        )
+        affinity = f"(S:{format_tasks(sockets)})" if sockets else ""
+        entries.append(f"{label}{':no_consume' * (not group[0].is_consumed)}:{amount}{affinity}")
     return ",".join(entries) or node.gres
 
 

@@ -13,7 +13,7 @@ from functools import cache
 from operator import attrgetter
 from typing import Any, TypeVar
 
-from flurm.bridge.info import jobs as plain
+from flurm.bridge.info import jobs as info_jobs
 from flurm.bridge.info.jobs import SpecInfoCache, UserNameLookup
 from flurm.bridge.sanitize import restore_text
 from flurm.core.jobs.dependencies import format_dependencies
@@ -49,7 +49,11 @@ _NUMBERS = (
     *("job_id", "step_id.job_id", "array_job_id", "array_task_id", "priority"),
     *("submit_time", "eligible_time", "accrue_time", "start_time", "end_time", "last_sched_eval", "preemptable_time"),
 )
-_FIELD_GROUPS = {"script": plain.SCRIPT_FIELDS, "place": plain.PLACEMENT_FIELDS, "dependency": ("dependency",)}
+_FIELD_GROUPS = {
+    "script": info_jobs.SCRIPT_FIELDS,
+    "placement": info_jobs.PLACEMENT_FIELDS,
+    "dependency": ("dependency",),
+}
 _HELD, _NODE, _GRES = attrgetter("held", "gres"), attrgetter("node"), attrgetter("gres")
 _NO_DEPENDENCY = (STRING_CACHE[None],)
 
@@ -65,8 +69,8 @@ class _JobTemplate:
 
     def __init__(self, job: Job, info: JobInfo, segments: EncodedChunks) -> None:
         self.segments = segments
-        self.shows_priority, self.is_blocked = not job.suspension.is_manual, plain.has_unknown_eligible_time(job)
-        self.expected_s = plain.expected_duration_s(info.time_limit) if job.state is JobState.PENDING else None
+        self.shows_priority, self.is_blocked = not job.suspension.is_manual, info_jobs.has_unknown_eligible_time(job)
+        self.expected_s = info_jobs.expected_duration_s(info.time_limit) if job.state is JobState.PENDING else None
         self.exempt_s = info.preemptable_time - job.start_s if info.preemptable_time else None
         self.last: _Prepared = None, None, (), ()
 
@@ -121,7 +125,7 @@ class JobEncoder:
                 array and (array.max_running, array.waiting, array.highest, array.task_id is None),
                 allocation and tuple(map(_HELD, allocation.shares + allocation.deleted_shares)),
                 job.queued_s and job.resized_s,
-                job.completing and plain.remaining_nodes(job).bit_count(),
+                job.completing and info_jobs.remaining_nodes(job).bit_count(),
                 job.het_components and job_id,
                 job.federation and (job.federation.viable, job.federation.active, origin_of(job_id)),
             )  # fmt: skip
@@ -144,7 +148,7 @@ class JobEncoder:
         return encoded
 
     def _job_info(self, cluster: Cluster, job: Job, user_name: UserNameLookup) -> JobInfo:
-        return plain.job_info(cluster, job, self._version, self._show_flags, user_name, self._spec_cache)
+        return info_jobs.job_info(cluster, job, self._version, self._show_flags, user_name, self._spec_cache)
 
     def _add_template(self, cluster: Cluster, job: Job, key: object, user_name: UserNameLookup) -> _JobTemplate:
         info = self._job_info(cluster, job, user_name)
@@ -155,7 +159,9 @@ class JobEncoder:
         """Fill in a job's script, placement and dependency, leaving only the numeric fields open."""
         script, _, texts, _ = template.last
         if script != job.script:
-            texts = self._layout.encode_set("script", _restore_all(plain.script_values(cluster, job, self._version)))
+            texts = self._layout.encode_set(
+                "script", _restore_all(info_jobs.script_values(cluster, job, self._version))
+            )
         placement_key = self._placement_key(job) if job.allocation or job.node_names else job.planned_nodes
         placement = self._placements.get(placement_key) or self._encode_placement(cluster, job, placement_key)
         dependency = (STRING_CACHE[format_dependencies(job.dependencies)],) if job.dependencies else _NO_DEPENDENCY
@@ -165,7 +171,7 @@ class JobEncoder:
 
     def _placement_key(self, job: Job) -> object:
         """Return the cache key for an allocated job's placement fields, or None if they cannot be cached."""
-        if job.allocation is None or plain.remaining_nodes(job):
+        if job.allocation is None or info_jobs.remaining_nodes(job):
             return None
         shares = job.allocation.shares
         if any(map(_GRES, shares)):
@@ -176,7 +182,7 @@ class JobEncoder:
 
     def _encode_placement(self, cluster: Cluster, job: Job, placement_key: object) -> EncodedChunks:
         encoded = self._layout.encode_set(
-            "place", plain.placement_values(cluster, job, self._version, self._show_flags)
+            "placement", info_jobs.placement_values(cluster, job, self._version, self._show_flags)
         )
         return encoded if placement_key is None else _cache_put(self._placements, placement_key, encoded)
 

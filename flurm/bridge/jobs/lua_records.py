@@ -1,6 +1,7 @@
 """Jobs, partitions and reservations for job_submit.lua, with the names and units of slurmctld 24.11.
 
-They are based on the info records of `flurm.bridge.jobs.job_submit_fields`. This module adds the fields that are specific to Lua.
+They are based on the info records of `flurm.bridge.jobs.job_submit_fields`. This module adds the fields that are
+specific to Lua.
 """
 
 from __future__ import annotations

@@ -2,4 +2,6 @@
 
 Start with `launch` (starting jobs), `control_messages` (terminating and signalling them) and `reports` (registrations
 and completions from nodes).
+
+May import `flurm.bridge` and the layers below it, but not `flurm.accounting`.
 """

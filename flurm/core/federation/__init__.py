@@ -21,4 +21,6 @@ to which it is LENT. The origin releases a lock only on a message from its holde
     sync                  reconciliation after lost state or messages
     members               clusters that join and leave
     command_wrappers      federation-specific handling of ordinary commands
+
+May import only `flurm.core` and `flurm.util`.
 """

@@ -1,8 +1,8 @@
 """Keep the components of a heterogeneous job consistent.
 
 Each component is a job that lists the ids of all components. The first is the leader and has the script. They start in
-one plan (`flurm.sched.hetjob_placement`). If one is requeued, all are. All end with the leader, or with a component that fails
-to start, is preempted or loses a node.
+one plan (`flurm.sched.hetjob_placement`). If one is requeued, all are. All end with the leader, or with a component
+that fails to start, is preempted or loses a node.
 """
 
 from flurm.core.effects import Effect, JobEnded

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from flurm.core import commands as c
 from flurm.core import failover_grace
-from flurm.core.burst_buffer import script_results as buffer_answers
+from flurm.core.burst_buffer import script_results as buffer_results
 from flurm.core.jobs import interactive, warning_signal
 from flurm.core.jobs.lifecycle import needs_wake
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
@@ -81,8 +81,8 @@ def find_due_work(
     """Return all time-driven work that is due at `now_s`.
 
     `last_purge_scan_s` comes from the previous result. `leader_since_s` starts the failover grace period
-    (`flurm.core.failover_grace`). If this controller's clock is `clock_ahead_s` ahead of the majority's, time limits use the
-    majority's time.
+    (`flurm.core.failover_grace`). If this controller's clock is `clock_ahead_s` ahead of the majority's, time limits
+    use the majority's time.
     """
     if clock_ahead_s:
         by_majority = find_due_work(cluster, now_s - clock_ahead_s, last_purge_scan_s, leader_since_s - clock_ahead_s)
@@ -111,7 +111,7 @@ def find_due_work(
         tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
         triggers.is_tick_due(cluster, now_s), reboots.is_tick_due(cluster, now_s, leader_since_s),
         time_limits.overdue_steps(cluster, now_s, leader_since_s), last_purge_scan_s,
-        power.is_tick_due(cluster, now_s), buffer_answers.is_tick_due(cluster, now_s),
+        power.is_tick_due(cluster, now_s), buffer_results.is_tick_due(cluster, now_s),
         tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),
         tuple(completions.values()),
     )  # fmt: skip

@@ -2,6 +2,8 @@
 
 Start with `cluster` (the whole state), then `jobs` and `nodes`. `tables` updates the state and keeps its indexes
 consistent.
+
+May import only `flurm.core` and `flurm.util`.
 """
 
 from flurm.aliases import install_aliases

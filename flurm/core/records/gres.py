@@ -76,11 +76,11 @@ def parse_node_gres(text: str | None) -> Devices:
     """Parse a node's Gres setting, `name[:type][:no_consume][:count],...`, into count-only devices."""
     counts = Counter[tuple[str, str, bool]]()
     for part in _SOCKETS.sub("", text or "").split(","):
-        tokens = part.strip().split(":")
-        name, *rest = [token for token in tokens if token and token != "no_consume"] or [""]
+        fields = part.strip().split(":")
+        name, *rest = [field for field in fields if field and field != "no_consume"] or [""]
         count = parse_gres_count(rest[-1], name) if rest else None
         gres_type = "".join(rest[:1] if count is None else rest[:-1][:1])
-        counts[name, gres_type, "no_consume" not in tokens] += 1 if count is None else count
+        counts[name, gres_type, "no_consume" not in fields] += 1 if count is None else count
     return tuple(
         Device(n, NO_INDEX, gres_type, count, is_consumed=c) for (n, gres_type, c), count in counts.items() if n
     )

@@ -1,8 +1,8 @@
 """Interning of values that jobs have in common, to save memory.
 
 Users often submit thousands of jobs that differ only in a name or an argument. A new or updated job reuses an equal
-`JobSpec`, equal `Script` strings, and the previous job's script record and times. `flurm.core.records.snapshot_jobs` does
-the same for snapshots. Records are compared by value, so interning has no visible effect.
+`JobSpec`, equal `Script` strings, and the previous job's script record and times. `flurm.core.records.snapshot_jobs`
+does the same for snapshots. Records are compared by value, so interning has no visible effect.
 """
 
 from sys import intern

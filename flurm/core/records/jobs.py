@@ -198,7 +198,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     takes_max_time: bool = False
     """Whether the time limit defaults to the partition's MaxTime even if it has a DefaultTime.
 
-    If `time_limit_min` is also set, it is a lower value imposed by the job's limits (`flurm.core.jobs.implicit_time_limit`).
+    If `time_limit_min` is also set, it is a lower value imposed by the job's limits
+    (`flurm.core.jobs.implicit_time_limit`).
     """
     license_choice: str | None = None
     """The license alternatives from which this run's `licenses` were chosen (`flurm.core.select.licenses`)."""

@@ -8,4 +8,6 @@ Start with `cluster`, which builds the result on the nodes and partitions of slu
 - `job_import`, `builder`: adding a job, with its script and notes, to the cluster under construction.
 - `nodes_partitions`: node states and run-time changes to partitions.
 - `unsupported`: options that FLURM would have rejected.
+
+May import `flurm.migrate` and the layers below it, chiefly `flurm.bridge`, `flurm.core` and `protocol`.
 """
