@@ -92,7 +92,7 @@ def _to_nested_lists(value: object) -> object:
 
 
 def _release_id() -> str:
-    """Identify the release. Code that knows other fields counts as another release, whatever its version number."""
+    """Identify the release. Code that stores other fields counts as another release, whatever its version."""
     records = (Settings, Node, Partition, Config, NodeConfig, PartitionConfig)
-    names = " ".join(name for record in records for name in record.__struct_fields__)
+    names = " ".join(name for record in records for name in record.__struct_encode_fields__)
     return f"{__version__}+{zlib.crc32(names.encode()):x}"
