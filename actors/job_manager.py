@@ -58,7 +58,7 @@ class State(msgspec.Struct):
     submitted: int = 0
     collected_s: float = 0.0
     purged_s: int = 0
-    unreachable_backups: frozenset[str] | None = None
+    unreachable_backups: frozenset[str] | None = msgspec.field(default=None, name="away")
     """The backup controllers that are unreachable, tracked only while a trigger watches for that."""
     configured_version: int = 0
     """The machine version that was active when this controller last proposed or checked its configuration."""

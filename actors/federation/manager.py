@@ -84,8 +84,8 @@ def _call_job_manager(process: GenServer[ControllerEnvironment], request: m.Requ
 class State(msgspec.Struct):
     """The federation manager's timer state."""
 
-    is_tick_scheduled: bool = False
-    drained_notice_s: float | None = None
+    is_tick_scheduled: bool = msgspec.field(default=False, name="looks")
+    drained_notice_s: float | None = msgspec.field(default=None, name="drained_s")
     """When the accounting daemon was last notified that the cluster has drained."""
 
 

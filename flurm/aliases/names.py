@@ -244,6 +244,10 @@ RENAMED: dict[str, dict[str, str]] = {
         "TaskKind.TELL_PARENT": "FORWARD_STEP_COMPLETION",
         "TaskResult.has_machine": "is_host_up",
     },
+    "flurm.controller.environment": {
+        "ControllerEnvironment.join_door": "join_server",
+        "ControllerEnvironment.keeper": "script_runner_factory",
+    },
     "flurm.controller.job_submit": {
         "Chain": "SubmitPluginChain",
         "check": "check_submit_plugins",
@@ -268,6 +272,17 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "flurm.controller.peers.peers": {
         "Peers.distrust": "certificate_errors",
+    },
+    "flurm.controller.published": {
+        "Applied": "PublishedState",
+        "Clocks": "ClockSkew",
+        "Page": "WebUiStatus",
+        "ClockSkew.ahead_by_now_s": "current_ahead_s",
+        "Published.in_charge": "is_active_leader",
+        "Published.in_charge_s": "active_since_s",
+        "Published.kept": "response_cache",
+        "Published.waits_for": "not_ready_reason",
+        "Stoppable.is_ending": "is_stopping",
     },
     "flurm.core.commands": {
         "Outlook": "PendingUpdate",

@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Any, TypeAlias
 
 from flurm import __version__
+from flurm.aliases import install_aliases
 from flurm.controller.accounting.jobcomp import JobCompWriter
 from flurm.controller.agent.pool import AgentPool
 from flurm.controller.base_environment import BaseEnvironment
@@ -93,3 +94,5 @@ class ControllerEnvironment(BaseEnvironment):
 
 ControllerSystem: TypeAlias = SystemCore[ControllerEnvironment]
 """The actor system of a controller."""
+
+install_aliases(__name__)

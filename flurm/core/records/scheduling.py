@@ -91,7 +91,7 @@ class LimitKey(NamedTuple):
 class SubmittedCount(Record, frozen=True):
     """The number of pending and running jobs and array tasks with one limit key."""
 
-    limit_key: LimitKey
+    limit_key: LimitKey = msgspec.field(name="payer")
     count: int
 
 

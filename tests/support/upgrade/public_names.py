@@ -17,7 +17,7 @@ import flurm
 
 PACKAGES = ("flurm", "protocol", "actors", "supervisors")
 PUBLIC_MODULES = {
-    "actors": "acceptor job_manager net.agent tracer",
+    "actors": "acceptor environment job_manager net.agent published tracer",
     "flurm": "aio application nesting node.daemon os_errors raft.server testing.plugin threads",
     "flurm.api": "cluster connecting errors handle records",
     "flurm.calls": "pickling worker",
@@ -28,7 +28,7 @@ PUBLIC_MODULES = {
     "protocol": "codec constants errno persist versions wire",
     "supervisors": "core_sup",
 }
-"""The modules that documentation, launchers or pickles name. All packages and record modules are public too."""
+"""The modules that documentation, launchers, pickles or the console expose, besides all packages and record modules."""
 
 
 def public_modules():
