@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import groupby
+from typing import TypeVar
 
 import msgspec
 
@@ -17,6 +18,8 @@ from protocol.messages.credentials import CredentialBody
 from protocol.wire import Bits
 
 __all__ = ["NodeCores", "make_credential_body"]
+
+_T = TypeVar("_T")
 
 
 class NodeCores(msgspec.Struct, frozen=True):
@@ -103,7 +106,7 @@ def _copy_identity_fields(body: CredentialBody, identity: UserIdentity) -> None:
         setattr(body, name, getattr(identity, name))
 
 
-def _run_length_encode(values: Iterable) -> list[tuple]:
+def _run_length_encode(values: Iterable[_T]) -> list[tuple[_T, int]]:
     """Return (value, count) for each run of equal values."""
     return [(value, len(list(group))) for value, group in groupby(values)]
 

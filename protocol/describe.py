@@ -176,7 +176,7 @@ def _describe_value(
 
 
 def _describe_list(
-    name: str, value: list, wire_type: WireType, field: Field, values: Mapping[str, Any], version: int
+    name: str, value: list[object], wire_type: WireType, field: Field, values: Mapping[str, Any], version: int
 ) -> DisplayNode:
     element = getattr(wire_type, "of", None) or Simple("string")
     if isinstance(wire_type, Vector) or isinstance(element, Scalar | Simple):

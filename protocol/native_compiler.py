@@ -82,9 +82,10 @@ def _compile_program(record: type[Record], version: int) -> Program | None:
         for name, default in zip(record.__struct_fields__, record.__struct_defaults__, strict=True)
     )
     try:
-        return core.Program(
+        program: Program = core.Program(
             record, fields, tuple(_ProgramBuilder(record, version).compile_block(entries, set())), _yield_gil
         )
+        return program
     except (_UnsupportedLayoutError, ValueError):
         return None
 

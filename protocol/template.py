@@ -5,7 +5,7 @@ that change with every record. It produces the same bytes as `protocol.codec.pac
 cheaper than the previous one and needs repeating only when its inputs change:
 
 1. `encode_fixed` encodes the fixed fields of one record.
-2. `press` joins that result with the `encode_set` result for each set into a `PartialEncoding`.
+2. `combine` joins that result with the `encode_set` result for each set into a `PartialEncoding`.
 3. `fill` inserts the integers into a `PartialEncoding` and returns the final bytes.
 
 Values are not validated. One that cannot be encoded raises one of `PACK_ERRORS`; the regular codec can then report the
@@ -39,12 +39,12 @@ PartialEncoding = tuple[Any, ...]
 
 _MAX_CACHED_LAYOUTS = 1024
 _SOURCE = """\
-def press(cut, {sets}):
+def combine(fixed, {sets}):
 {joins}
     return packer({lengths}), {pieces}
 
-def fill(blank, {numbers}):
-    return blank[0]({packed})
+def fill(encoding, {numbers}):
+    return encoding[0]({packed})
 """
 
 
@@ -58,10 +58,10 @@ class RecordTemplate:
     Raises SchemaError if the layout has anything but plain fields and `If` conditions.
     """
 
-    press: Callable[..., PartialEncoding]
+    combine: Callable[..., PartialEncoding]
     """Combine the result of `encode_fixed` with the result of `encode_set` for each set."""
     fill: Callable[..., bytes]
-    """Insert the integer fields into a result of `press` and return the encoded record."""
+    """Insert the integer fields into a result of `combine` and return the encoded record."""
 
     def __init__(
         self,
@@ -84,7 +84,17 @@ class RecordTemplate:
         self._get_fixed_values = attrgetter(*(field.name for field in fixed))
         self._fixed_encoders = [_make_encoder(field.type, version, STRING_CACHE.__getitem__) for field in fixed]
         self._fixed_runs: list[slice] = []
+        self._compile(f"<template {record.__name__} {versions.name(version)}>", fields, sets, numbers, set_refs)
 
+    def _compile(
+        self,
+        filename: str,
+        fields: list[Field],
+        sets: Mapping[str, Sequence[str]],
+        numbers: Sequence[str],
+        set_refs: dict[str, str],
+    ) -> None:
+        """Generate `combine` and `fill`. `set_refs` maps each field of a set to the expression for its bytes."""
         layout, joined, packed = ">", list[str](), list[str]()
         for are_numbers, group in groupby(fields, lambda field: field.name in numbers):
             run = list(group)
@@ -94,7 +104,7 @@ class RecordTemplate:
             else:
                 layout += "%ds"
                 joined.append(f"join(({', '.join(self._chunk_expressions(run, set_refs))},))")
-                packed.append(f"blank[{len(joined)}]")
+                packed.append(f"encoding[{len(joined)}]")
         source = _SOURCE.format(
             sets=", ".join(sets),
             joins="\n".join(f"    p{index} = {expression}" for index, expression in enumerate(joined)),
@@ -104,10 +114,8 @@ class RecordTemplate:
             packed=", ".join(packed),
         )
         packer = lru_cache(_MAX_CACHED_LAYOUTS)(lambda *lengths: Struct(layout % lengths).pack)
-        namespace = _exec_source(
-            source, f"<stencil {record.__name__} {versions.name(version)}>", join=b"".join, packer=packer
-        )
-        self.press, self.fill = namespace["press"], namespace["fill"]
+        namespace = _exec_source(source, filename, join=b"".join, packer=packer)
+        self.combine, self.fill = namespace["combine"], namespace["fill"]
 
     def encode_fixed(self, record: Record) -> EncodedChunks:
         """Encode the fixed fields of `record`, returning one chunk per run of adjacent fixed fields."""
@@ -119,9 +127,9 @@ class RecordTemplate:
         return tuple(map(call, self._set_encoders[set_name], values))
 
     def _chunk_expressions(self, run: list[Field], set_refs: Mapping[str, str]) -> Iterator[str]:
-        """Yield the source expressions for these fields' bytes in `press`, and record the fixed runs."""
+        """Yield the source expressions for these fields' bytes in `combine`, and record the fixed runs."""
         for set_ref, group in groupby(run, lambda field: set_refs.get(field.name)):
-            yield set_ref or f"cut[{len(self._fixed_runs)}]"
+            yield set_ref or f"fixed[{len(self._fixed_runs)}]"
             if set_ref is None:
                 start = self._fixed_runs[-1].stop if self._fixed_runs else 0
                 self._fixed_runs.append(slice(start, start + len(list(group))))

@@ -165,7 +165,7 @@ def _load_as_at_startup(path: Path) -> Config:
         raise
 
 
-def _json_report(errors: list[ConfigError], warnings: list[str], differences: list) -> dict[str, object]:
+def _json_report(errors: list[ConfigError], warnings: list[str], differences: list[Finding]) -> dict[str, object]:
     return {
         "errors": [
             {"file": item.file, "line": item.line, "key": item.key, "value": item.value, "expected": item.expected,
@@ -178,7 +178,7 @@ def _json_report(errors: list[ConfigError], warnings: list[str], differences: li
     }  # fmt: skip
 
 
-def _print_report(errors: list[ConfigError], warnings: list[str], differences: list) -> None:
+def _print_report(errors: list[ConfigError], warnings: list[str], differences: list[Finding]) -> None:
     sections = (
         ("Errors", errors),
         ("Warnings", warnings),

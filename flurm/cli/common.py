@@ -110,7 +110,7 @@ def refuse_root_on_slurm_users_state(config: Config) -> None:
             )
 
 
-class _SecondsType(click.ParamType):
+class _SecondsType(click.ParamType):  # type: ignore[type-arg]  # Not generic in click 8.1.
     """A click type for a positive number of seconds, up to one day."""
 
     name = "seconds"

@@ -53,8 +53,9 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     )
     # These imports are slow. Take the startup lock first so that `flurm stop` can see the start in progress.
     from flurm.app import client_conf
-    from flurm.app.application import Application, StartupError
+    from flurm.app.application import Application
     from flurm.app.embedded_node import machine_with_previous_name
+    from flurm.app.startup import StartupError
     from flurm.otp import StartError
 
     log_file = logs.StdioLogFile.from_stderr(Path(config.log_dir) / CONTROLLER_LOG, config)

@@ -114,6 +114,23 @@ def command(
         )
     if shutdown and dry_run:
         raise click.UsageError("--dry-run cannot be combined with --shutdown")
+    _import_jobs(
+        source, slurm_conf, state_dir, spool_dir, shutdown=shutdown, force=force, dry_run=dry_run, as_json=as_json
+    )
+
+
+def _import_jobs(
+    source: str,
+    slurm_conf: str | None,
+    state_dir: Path | None,
+    spool_dir: Path | None,
+    *,
+    shutdown: bool,
+    force: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    """Copy the state of the slurmctld at `source` into a new state directory, and print a report."""
     with _as_click_errors():
         config = load_drop_in(slurm_conf_path(slurm_conf), "SlurmctldDebug")
         check_utf8(config)
@@ -121,10 +138,7 @@ def command(
         _check_user(config)
         directory = (state_dir or Path(config.state_dir)).absolute()
         if not dry_run:
-            tls_files(config)  # Do not shut down slurmctld if FLURM lacks the certificates to start.
-            if missing := list(find_script_problems(config)):
-                raise MigrationError("\n".join(["FLURM's controller would not start:", *missing]))
-            bootstrap.check_can_bootstrap(directory, force)
+            _check_can_start(config, directory, force=force)
         client = SlurmctldClient(_resolve_source(source, config), current_user_signer(config))
         slurm_state_dir = spool_dir or _find_slurm_state_dir(config)
         if (unreported := client.wait_for_dbd_queue()) and shutdown:
@@ -154,13 +168,26 @@ def command(
         print_report(client.endpoint, responses, imported, config_differences, None if dry_run else directory)
         if not as_json:
             click.echo(_format_next_steps(dry_run, shutdown, directory, len(config.controllers)))
-        if directory.resolve() != Path(config.state_dir).resolve():
-            click.echo(
-                f"Warning: FLURM's slurmctld reads its state from {config.state_dir} and kills running jobs that are "
-                f'not recorded there. Before starting it, set state_dir = "{directory}" in the [flurm] table of '
-                f"{config.source or SYSTEM_CONFIG_FILES[0]}.",
-                err=True,
-            )
+        _warn_if_not_configured(directory, config)
+
+
+def _check_can_start(config: Config, directory: Path, *, force: bool) -> None:
+    """Check that FLURM's controller could start from `directory`, while slurmctld is still running."""
+    tls_files(config)  # Raises if a certificate is missing.
+    if missing := list(find_script_problems(config)):
+        raise MigrationError("\n".join(["FLURM's controller would not start:", *missing]))
+    bootstrap.check_can_bootstrap(directory, force)
+
+
+def _warn_if_not_configured(directory: Path, config: Config) -> None:
+    """Warn if the controller would not read its state from `directory`."""
+    if directory.resolve() != Path(config.state_dir).resolve():
+        click.echo(
+            f"Warning: FLURM's slurmctld reads its state from {config.state_dir} and kills running jobs that are "
+            f'not recorded there. Before starting it, set state_dir = "{directory}" in the [flurm] table of '
+            f"{config.source or SYSTEM_CONFIG_FILES[0]}.",
+            err=True,
+        )
 
 
 @contextlib.contextmanager

@@ -15,7 +15,7 @@ _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _NO_TOKENS_MESSAGE = "There are no valid join tokens. Create one with `flurm nodes token create`."
 
 
-class DurationType(click.ParamType):
+class DurationType(click.ParamType):  # type: ignore[type-arg]  # Not generic in click 8.1.
     """A click type for a duration in seconds or with a unit, such as 30m, 12h or 7d."""
 
     name = "duration"

@@ -18,7 +18,7 @@ from flurm.aliases import install_aliases
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
 from flurm.bridge.name_service import uid_of
 from flurm.config import Config
-from flurm.config.slurmconf import CLUSTER_KEYS
+from flurm.config.slurmconf.cluster_keys import CLUSTER_KEYS
 from flurm.config.slurmconf.value_types import PROGRAM, PROGRAMS
 from flurm.console.sanitize import sanitize_text
 from flurm.node.prolog_epilog import ProgramNotFoundError, expand_program_patterns, program_settings

@@ -75,7 +75,7 @@ def _format_totals(results: RoundTripReport) -> str:
     return " ".join(parts)
 
 
-def _json_report(results: RoundTripReport) -> dict:
+def _json_report(results: RoundTripReport) -> dict[str, object]:
     rows = [
         {"version": version, "message": message, "frames": counts.total(), **{item: counts[item] for item in VERDICTS}}
         for (version, message), counts in sorted(results.counts.items())

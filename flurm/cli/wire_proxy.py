@@ -15,7 +15,7 @@ import click
 from flurm.client.wire.proxy import Proxy, Recorder
 
 
-class AddressType(click.ParamType):
+class AddressType(click.ParamType):  # type: ignore[type-arg]  # Not generic in click 8.1.
     """A click type for HOST:PORT, [IPv6]:PORT or a bare PORT on 127.0.0.1."""
 
     name = "host:port"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from enum import Enum
 from typing import Any
 
 import click
@@ -12,7 +13,7 @@ import protocol.messages  # noqa: F401  (registers every body)
 from flurm.client.wire.show import LayoutRow, SchemaInfo, UnknownSchemaError, codec_sources, find_schema, layout_rows
 from protocol import versions
 from protocol.describe_values import list_enum_members
-from protocol.schema import Field, Record
+from protocol.schema import Entry, Field, Record
 
 
 @click.command(name="show")
@@ -92,7 +93,7 @@ def _print_enum_values(record: type[Record], version: int | None) -> None:
             click.echo(f"\n  {enum.__name__}: {', '.join(list_enum_members(enum))}")
 
 
-def _collect_enums(entries: tuple) -> set:
+def _collect_enums(entries: tuple[Entry, ...]) -> set[type[Enum]]:
     """Return the enums used by a wire layout, including its conditional blocks."""
     enums = set()
     for entry in entries:

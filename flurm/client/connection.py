@@ -137,11 +137,7 @@ class ControllerClient:
             except EncodeError as error:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
             except (UnreachableError, ProtocolError) as error:
-                self.is_unreachable = True
-                self.failed_addresses.add(target)
-                self._on_controller_failure(target, error)
-                if isinstance(error.__cause__, ForeignListenerError) and len(self.addresses) == 1:
-                    raise NotConfiguredError(str(error)) from error
+                self._record_failure(target, error)
                 if not isinstance(error, NotConnectedError):
                     unanswered = request
                     timed_out |= isinstance(error.__cause__, TimeoutError)
@@ -151,20 +147,26 @@ class ControllerClient:
                 continue
             self.is_unreachable = False
             self.failed_addresses.discard(target)
-            if isinstance(response.body, ReturnCode | ReturnCodeText):
-                code = _to_int32(response.body.return_code) if response.msg_type in _RETURN_CODE_TYPES else 0
+            if code := _return_code(response.msg_type, response.body):
                 if code in STANDBY_ERRORS and (unanswered or target != targets[-1]):
                     continue
                 if code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                     self._print_auth_error(target)
-                if code:
-                    rpc_error = RpcError(code, getattr(response.body, "err_msg", None))
-                    raise _mark_in_doubt(rpc_error, msg_type) if unanswered and rpc_error.is_busy else rpc_error
+                rpc_error = RpcError(code, getattr(response.body, "err_msg", None))
+                raise _mark_in_doubt(rpc_error, msg_type) if unanswered and rpc_error.is_busy else rpc_error
             if response.body is not None:
                 return response.body
             raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         no_response = RpcError(_CONNECTION_ERRNO, display_code=_TIMEOUT_ERRNO if timed_out else _CONNECTION_ERRNO)
         raise _mark_in_doubt(no_response, msg_type) if unanswered else no_response
+
+    def _record_failure(self, target: tuple[str, int], error: UnreachableError | ProtocolError) -> None:
+        """Mark a controller as failed. Raises NotConfiguredError if another user holds the only controller's port."""
+        self.is_unreachable = True
+        self.failed_addresses.add(target)
+        self._on_controller_failure(target, error)
+        if isinstance(error.__cause__, ForeignListenerError) and len(self.addresses) == 1:
+            raise NotConfiguredError(str(error)) from error
 
     def _on_controller_failure(self, address: tuple[str, int], error: Exception) -> None:
         """Handle the failure of one controller before the next is tried. This is a hook for subclasses."""
@@ -256,6 +258,13 @@ def _mark_in_doubt(rpc_error: RpcError, msg_type: MessageType) -> RpcError:
 
 def _to_int32(number: int) -> int:
     return number - (1 << 32) if number >= 1 << 31 else number
+
+
+def _return_code(msg_type: int, body: Record | None) -> int:
+    """Return the error code of a response, or 0 if it reports success or carries data."""
+    if isinstance(body, ReturnCode | ReturnCodeText) and msg_type in _RETURN_CODE_TYPES:
+        return _to_int32(body.return_code)
+    return 0
 
 
 install_aliases(__name__)

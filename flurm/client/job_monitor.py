@@ -143,14 +143,19 @@ def show_output(
                 log(f"job {name} {status_text}" + f": {(last_reason := reason)}" * has_reason)
         if not follow and jobs.is_pending(job):
             _log_previous_output_path(job, log)
-        for stream in STREAMS:
-            sink: BinaryIO = getattr(sys, stream).buffer
-            for chunk in output.read_new(job, stream, must_exist=is_last and not is_preparing):
-                sink.write(chunk)
-                sink.flush()
+        _print_new_output(output, job, must_exist=is_last and not is_preparing)
         if is_last:
             break
     return job
+
+
+def _print_new_output(output: OutputReader, job: wire.JobInfo, *, must_exist: bool) -> None:
+    """Copy the job's unread stdout and stderr to the same streams of this process."""
+    for stream in STREAMS:
+        sink: BinaryIO = getattr(sys, stream).buffer
+        for chunk in output.read_new(job, stream, must_exist=must_exist):
+            sink.write(chunk)
+            sink.flush()
 
 
 def show_outputs(name: str, controller: ControllerClient, log: Callable[[str], None], *, follow: bool) -> None:

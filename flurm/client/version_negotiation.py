@@ -176,13 +176,8 @@ class NegotiatingClient(ControllerClient):
                 and (ownerless := _without_owner(record))
             ):
                 return self._request_with_negotiation(msg_type, ownerless, address, version)
-            if error.number in _VERSION_MISMATCH_ERRORS and self.version is None:
-                self.version = self._probe_version()
-            if error.number in _VERSION_MISMATCH_ERRORS and (self.version or VERSION) > wire_version:
+            if error.number in _VERSION_MISMATCH_ERRORS and self._needs_newer_version(record, wire_version, error):
                 return self._request_with_negotiation(msg_type, record, address, version)
-            if error.number in _VERSION_MISMATCH_ERRORS and (self.version or wire_version) < _min_version_for(record):
-                message = f"this request requires a controller of Slurm {release_name(wire_version)} or newer"
-                raise RpcError(Errno.ESLURM_NOT_SUPPORTED, message) from error
             if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                 error.message = f"the cluster {self._describe_auth_error()}"
                 if self._prints_auth_errors:
@@ -190,6 +185,20 @@ class NegotiatingClient(ControllerClient):
             raise
         self.version = self.version or (wire_version if wire_version in PROBE_VERSIONS else None)
         return _normalize_response(response)
+
+    def _needs_newer_version(self, record: Record | None, wire_version: int, error: RpcError) -> bool:
+        """Return whether the controller is newer than `wire_version`, probing its version if that is unknown.
+
+        Raises RpcError, caused by `error`, if the controller is too old for `record`.
+        """
+        if self.version is None:
+            self.version = self._probe_version()
+        if (self.version or VERSION) > wire_version:
+            return True
+        if (self.version or wire_version) < _min_version_for(record):
+            message = f"this request requires a controller of Slurm {release_name(wire_version)} or newer"
+            raise RpcError(Errno.ESLURM_NOT_SUPPORTED, message) from error
+        return False
 
     def _deduplicate_required_nodes(self, record: Record | None) -> Record | None:
         """Remove duplicates from a submission's node list if the controller is slurmctld 22.05.

@@ -65,16 +65,9 @@ def build_site_config(
     with errors:
         _check_job_id_range(values, effective)
     controllers = _parse_controllers(conf, values.get("slurmctld_port", 6817))
-    unreachable = [item.host for item in controllers if ":" in item.host and not values.get("enable_ipv6")]
-    warnings += [
-        (f"Slurm's programs need CommunicationParameters=EnableIPv6 to reach the controller address {item}")
-        for item in unreachable
-    ]
-    candidates = (
-        item for name in (machine.hostname, "localhost") for item in controllers if item.name.split(".")[0] == name
-    )
-    local = next(candidates, None)
-    if local is not None:
+    if not values.get("enable_ipv6"):
+        warnings += _ipv6_warnings(controllers)
+    if (local := _find_local_controller(controllers, machine)) is not None:
         values |= {"controller_name": local.name, "slurmctld_host": local.host}
     site_nodes = _build_nodes(conf, values.get("slurmd_port", 6818), warnings, errors)
     fallback = {"disable_root_jobs": values.get("disable_root_jobs", False)}
@@ -108,6 +101,23 @@ def build_site_config(
     values = {name: value for name, value in values.items() if name not in SiteSettings.__struct_fields__}
     values |= {"slurm_conf": conf.path, "slurm": texts}
     return SiteConfig(values, controllers, site_nodes, site_partitions)
+
+
+def _ipv6_warnings(controllers: Sequence[ControllerAddress]) -> list[str]:
+    """Return a warning for each controller that is unreachable while IPv6 is disabled."""
+    return [
+        f"Slurm's programs need CommunicationParameters=EnableIPv6 to reach the controller address {item.host}"
+        for item in controllers
+        if ":" in item.host
+    ]
+
+
+def _find_local_controller(controllers: Sequence[ControllerAddress], machine: Machine) -> ControllerAddress | None:
+    """Return the controller named after this machine, or else the one named localhost, or None."""
+    candidates = (
+        item for name in (machine.hostname, "localhost") for item in controllers if item.name.split(".")[0] == name
+    )
+    return next(candidates, None)
 
 
 def raw_settings(conf: ParsedFile) -> dict[str, str]:

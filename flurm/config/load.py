@@ -329,7 +329,7 @@ class _ConfigBuilder:
         """Build a partition from its table. If it is the `only` one, it is the default unless set otherwise."""
         values = self.file.parse_table(table, settings.PARTITION, key_path, ("name", "nodes"))
         try:
-            name = settings.v.name(table.get("name"))
+            name = parse_name(table.get("name"))
         except ValueError as error:
             raise self.file.error(str(error), (*key_path, "name"), table.get("name")) from None
         values = {

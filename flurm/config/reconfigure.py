@@ -12,7 +12,7 @@ import msgspec
 from flurm.aliases import install_aliases
 from flurm.config.burst_buffer import burst_buffer_conf_path
 from flurm.config.errors import ConfigError
-from flurm.config.records import Config
+from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import RESTART_SETTINGS
 from flurm.config.slurmconf import SLURM_CONF
@@ -114,7 +114,9 @@ def _copy_slurmd_heartbeat(new: Config, old: Config) -> Config:
     return msgspec.structs.replace(old, slurmd=slurmd)
 
 
-def _diff_records(key: str, before: tuple, after: tuple) -> list[ConfigChange]:
+def _diff_records(
+    key: str, before: tuple[NodeConfig | PartitionConfig, ...], after: tuple[NodeConfig | PartitionConfig, ...]
+) -> list[ConfigChange]:
     """Return a change for each node or partition that was added, removed or modified."""
     old, new = ({record.name: record for record in records} for records in (before, after))
     names = dict.fromkeys([*old, *new])

@@ -184,7 +184,8 @@ def _daemon_settings(values: dict[str, Any], shared: dict[str, Any]) -> dict[str
 
 def _database_url(values: dict[str, Any]) -> str:
     """Build the database URL. StorageLoc is either a complete URL or the name of a MariaDB database."""
-    name, host = values.get("StorageLoc", "slurm_acct_db"), values.get("StorageHost", "localhost")
+    name: str = values.get("StorageLoc", "slurm_acct_db")
+    host = values.get("StorageHost", "localhost")
     if "://" in name:
         return name
     pairs = (option.partition("=") for option in values.get("StorageParameters", "").split(","))

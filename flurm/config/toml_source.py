@@ -59,7 +59,7 @@ class TomlSource:
 
     def parse_table(
         self, table: Mapping[str, Any], keys: tuple[settings.Key, ...], key_path: KeyPath, skipped: tuple[str, ...]
-    ) -> dict:
+    ) -> dict[str, Any]:
         """Return a table's parsed values by attribute. Raises ConfigError for an unknown key or invalid value.
 
         `skipped` names the keys that the caller parses itself.
@@ -126,4 +126,5 @@ def _flurm_table(document: dict[str, Any], file: str, lines: dict[KeyPath, int])
             value=display_value(value),
             suggestion=hint,
         )
-    return document.get("flurm", {})
+    flurm_table: dict[str, Any] = document.get("flurm", {})
+    return flurm_table

@@ -61,7 +61,8 @@ def fetch_process_details(config: Config, pid: str) -> dict[str, Any]:
 
     Raises `NotRunningError`, or ValueError if the actor has exited.
     """
-    return _evaluate(config, f"(sys.log({pid!r}, {MAX_RECORDED_MESSAGES}), recon.info({pid!r}))[1]")
+    info: dict[str, Any] = _evaluate(config, f"(sys.log({pid!r}, {MAX_RECORDED_MESSAGES}), recon.info({pid!r}))[1]")
+    return info
 
 
 def stop_recording(config: Config, pid: str) -> None:

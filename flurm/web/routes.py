@@ -53,7 +53,10 @@ def web_ui_routes(system: ControllerSystem, *, fixed_uid: int | None = None) -> 
         """Return a route that lazily imports the named handler and calls it with `target`."""
 
         async def endpoint(request: Request) -> Response:
-            return await resolve_start(f"flurm.web.pages.handlers:{handler_name}")(get_site(), request, target)
+            response: Response = await resolve_start(f"flurm.web.pages.handlers:{handler_name}")(
+                get_site(), request, target
+            )
+            return response
 
         return Route(path, endpoint, methods=[method])
 

@@ -40,6 +40,7 @@ _large_body_cache: dict[int, tuple[bytes, bytes]] = {}
 
 def _compute_digest(msg_type: int, body: bytes) -> bytes:
     """Compute the K12 digest with the C extension, falling back to pycryptodome."""
+    digest: bytes | None
     if core is not None and (digest := core.k12(msg_type, body)) is not None:
         return digest
     from Crypto.Hash import KangarooTwelve

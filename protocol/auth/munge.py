@@ -177,7 +177,8 @@ def seal(
     metadata = (int(now_s), ttl_s, uid, gid, uid_restriction, gid_restriction)
     if core is not None and not realm and (cipher, mac, compression) == _DEFAULT_ALGORITHMS:
         preset_random = None if random is os.urandom else random(_IV_AND_SALT_BYTES)
-        if (text := core.munge_seal(key.cipher_key, key.mac_key, payload, addr, preset_random, *metadata)) is not None:
+        text: str | None = core.munge_seal(key.cipher_key, key.mac_key, payload, addr, preset_random, *metadata)
+        if text is not None:
             return text
     check_algorithms(cipher, mac, compression)
     block_size = CIPHERS[cipher].block_size if cipher else 0
@@ -274,6 +275,7 @@ def get_credential_serial(text: str | None) -> str:
 
     The credential is not verified. Raises MalformedCredential.
     """
+    serial: str | None
     if core is not None and (serial := core.munge_serial(text)) is not None:
         return serial
     _, mac, _ = _split_credential(_unarmor(text))

@@ -95,11 +95,13 @@ def _make_aes_cipher(key_size: int) -> BlockCipher:
 
     def encrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
         cipher, algorithm, mode = load_library()
-        return cipher(algorithm(key), mode(iv)).encryptor().update(data)
+        ciphertext: bytes = cipher(algorithm(key), mode(iv)).encryptor().update(data)
+        return ciphertext
 
     def decrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
         cipher, algorithm, mode = load_library()
-        return cipher(algorithm(key), mode(iv)).decryptor().update(data)
+        plaintext: bytes = cipher(algorithm(key), mode(iv)).decryptor().update(data)
+        return plaintext
 
     return BlockCipher(key_size, 16, encrypt, decrypt)
 

@@ -165,7 +165,7 @@ class JobEncoder:
         placement_key = self._placement_key(job) if job.allocation or job.node_names else job.planned_nodes
         placement = self._placements.get(placement_key) or self._encode_placement(cluster, job, placement_key)
         dependency = (STRING_CACHE[format_dependencies(job.dependencies)],) if job.dependencies else _NO_DEPENDENCY
-        prepared = self._layout.press(template.segments, texts, placement, dependency)
+        prepared = self._layout.combine(template.segments, texts, placement, dependency)
         template.last = job.script, placement_key, texts, prepared
         return prepared
 

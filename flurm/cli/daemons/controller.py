@@ -18,7 +18,8 @@ import structlog
 
 import flurm
 from flurm.app import startup
-from flurm.app.application import Application, StartupError
+from flurm.app.application import Application
+from flurm.app.startup import StartupError
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import (
     DaemonError,

@@ -73,7 +73,8 @@ class DoctorContext:
     def status(self) -> dict[str, Any] | None:
         """The local controller's status, or None if it is not running or this user may not query it."""
         with contextlib.suppress(click.ClickException):
-            return control_request(self.config, "/api/status", timeout_s=TIMEOUT_S)
+            status: dict[str, Any] = control_request(self.config, "/api/status", timeout_s=TIMEOUT_S)
+            return status
         return None
 
     @cached_property

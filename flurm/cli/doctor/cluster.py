@@ -28,26 +28,47 @@ _CERTIFICATES = "see docs/administration/tls.md"
 
 def check(context: DoctorContext) -> Iterator[Finding]:
     """Yield findings on whether the controllers respond and are healthy, and the nodes are in service."""
+    if finding := _diagnose_stopped_controller(context):
+        yield finding
+        return
+    yield from _check_reachability(context)
+    if context.status is not None and context.status["status"] != "healthy":
+        yield warning(f"the controller is {context.status['status']}", "run `flurm status` to see the reason")
+    for label, text in list_problems(context.status or {}):
+        yield warning(
+            f"{label}: {text}",
+            f"check the logs in {context.config.log_dir}; `flurm status` reports the problem until it is resolved",
+        )
+    if context.controller is not None and context.is_served:
+        yield _check_nodes(
+            context.controller, LOCAL_NODE_TIMEOUT_S if context.status and context.config.embedded_node else 0
+        )
+
+
+def _diagnose_stopped_controller(context: DoctorContext) -> Finding | None:
+    """Explain why the cluster's only controller is not running here, or return None if that does not apply."""
     all_unreachable = all(ping.error and ping.error.unreachable for ping in context.pings)
-    if all_unreachable and context.status is None and len(context.addresses) == 1 and not context.is_node_only:
-        start = f"`{controller_start_command(context.config)}`"
-        if host := remote_controller_host(context.config):
-            yield warning(
-                f"the controller was started on {host} and may still be running there",
-                f"run `flurm doctor` on that host, or start a controller here with {start}",
-            )
-            return
-        if is_started(context.config.state_dir):
-            yield warning(
-                "the controller exited without a clean shutdown",
-                f"check the logs in {context.config.log_dir}, then run {start}",
-            )
-            return
-        if context.client_config.slurm_conf is None or context.client_config.slurm_conf.startswith(
-            (context.config.state_dir, SYSTEM_STATE_DIR)
-        ):
-            yield note("no controller is running", "start one with `flurm start`")
-            return
+    if not all_unreachable or context.status is not None or len(context.addresses) != 1 or context.is_node_only:
+        return None
+    start = f"`{controller_start_command(context.config)}`"
+    if host := remote_controller_host(context.config):
+        return warning(
+            f"the controller was started on {host} and may still be running there",
+            f"run `flurm doctor` on that host, or start a controller here with {start}",
+        )
+    if is_started(context.config.state_dir):
+        return warning(
+            "the controller exited without a clean shutdown",
+            f"check the logs in {context.config.log_dir}, then run {start}",
+        )
+    slurm_conf = context.client_config.slurm_conf
+    if slurm_conf is None or slurm_conf.startswith((context.config.state_dir, SYSTEM_STATE_DIR)):
+        return note("no controller is running", "start one with `flurm start`")
+    return None
+
+
+def _check_reachability(context: DoctorContext) -> Iterator[Finding]:
+    """Yield findings on whether each controller serves clients."""
     if not context.pings:
         yield warning(
             "the controllers were not checked, because this user cannot create an authentication credential",
@@ -65,17 +86,6 @@ def check(context: DoctorContext) -> Iterator[Finding]:
             yield (warning if context.is_served else failure)(tls_failures[ping.address], _CERTIFICATES)
         elif not (awaited and ping.address == local_address):
             yield _check_ping(ping, context.is_served)
-    if context.status is not None and context.status["status"] != "healthy":
-        yield warning(f"the controller is {context.status['status']}", "run `flurm status` to see the reason")
-    for label, text in list_problems(context.status or {}):
-        yield warning(
-            f"{label}: {text}",
-            f"check the logs in {context.config.log_dir}; `flurm status` reports the problem until it is resolved",
-        )
-    if context.controller is not None and context.is_served:
-        yield _check_nodes(
-            context.controller, LOCAL_NODE_TIMEOUT_S if context.status and context.config.embedded_node else 0
-        )
 
 
 def _tls_failures(context: DoctorContext) -> dict[str, str]:

@@ -22,10 +22,8 @@ def check(context: DoctorContext) -> Iterator[Finding]:
     controllers = [host for host, _ in context.addresses if host not in _WILDCARD_ADDRESSES]
     hosts = list(dict.fromkeys([*controllers, *context.other_hosts]))
     resolved = _resolve_all(list(dict.fromkeys([hostname, *hosts])))
-    unknown, slow = (
-        [entry for entry in hosts if resolved.get(entry) == []],
-        [entry for entry in hosts if entry not in resolved],
-    )
+    unknown = [host for host in hosts if resolved.get(host) == []]
+    slow = [host for host in hosts if host not in resolved]
     if unknown:
         yield failure(
             f"cannot resolve the host name of {abbreviate_names(unknown)}",
@@ -46,6 +44,13 @@ def check(context: DoctorContext) -> Iterator[Finding]:
         yield note(
             f"cannot resolve this host's name, {hostname}; Slurm's own programs and MPI need it to resolve", advice
         )
+    yield from _check_loopback_addresses(context, controllers, resolved)
+
+
+def _check_loopback_addresses(
+    context: DoctorContext, controllers: list[str], resolved: dict[str, list[str]]
+) -> Iterator[Finding]:
+    """Yield findings on controllers and nodes that have a loopback address although other hosts must reach them."""
     remote_hosts = [entry for entry in context.other_hosts if not all(map(is_loopback, resolved.get(entry) or []))]
     for host in (
         controllers if remote_hosts and not context.is_node_only and context.client_config is context.config else ()
@@ -53,8 +58,7 @@ def check(context: DoctorContext) -> Iterator[Finding]:
         if (addresses := resolved.get(host)) and all(map(is_loopback, addresses)):
             yield failure(
                 f"the controller's name, {host}, resolves to the loopback address {addresses[0]}, which "
-                f"{abbreviate_names(remote_hosts)} "
-                "cannot reach",
+                f"{abbreviate_names(remote_hosts)} cannot reach",
                 "set slurmctld_host to an address on the cluster's network, or fix /etc/hosts",
             )
     loopback_nodes = [
@@ -65,8 +69,7 @@ def check(context: DoctorContext) -> Iterator[Finding]:
     if loopback_nodes and len({*controllers} & {*remote_hosts}) > 1:
         yield failure(
             f"node {abbreviate_names(loopback_nodes)} has a loopback address, so each controller would "
-            "connect to its own host "
-            "instead",
+            "connect to its own host instead",
             "set the node's network address in the configuration of every controller",
         )
 

@@ -77,7 +77,8 @@ class AccountingClient:
 
     def resolve_id(self, kind: str, name: str) -> int:
         """Return the id for a name or number. `kind` is "qos" or "tres". Raises ValueError if it is unknown."""
-        for item_id, item_name in getattr(self, kind).items():
+        names_by_id: dict[int, str] = getattr(self, kind)
+        for item_id, item_name in names_by_id.items():
             if ascii_lower(name) in (ascii_lower(item_name), str(item_id)):
                 return item_id
         raise ValueError(f"unknown {kind.upper()} '{name}'")

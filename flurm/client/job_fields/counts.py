@@ -33,12 +33,8 @@ def apply_counts(job: JobDescription, options: Options) -> None:
     min_nodes, max_nodes = _node_count_bounds(options)
     nodes = 1 if min_nodes is None or (max_nodes is not None and max_nodes > min_nodes) else min_nodes
     tasks = ntasks or _implied_task_count(options, min_nodes, max_nodes)
-    if tasks and min_nodes and max_nodes and tasks < min_nodes and not options.get("nodelist"):
-        warning = f"can't run {tasks} processes on {min_nodes} nodes, setting nnodes to {tasks}"
-        print(f"{options.get(COMMAND_KEY, 'sbatch')}: Warning: {warning}", file=sys.stderr)
-        min_nodes, max_nodes = tasks, min(max_nodes, tasks)
-    elif ntasks and min_nodes and max_nodes and min_nodes < max_nodes:
-        max_nodes = max(min_nodes, min(max_nodes, ntasks))
+    if tasks and min_nodes and max_nodes:
+        min_nodes, max_nodes = _limit_nodes_to_tasks(min_nodes, max_nodes, tasks, options, is_explicit=bool(ntasks))
     if "overcommit" in options:
         job.min_cpus = nodes
     else:
@@ -55,6 +51,24 @@ def apply_counts(job: JobDescription, options: Options) -> None:
         options, min_nodes or 1, is_fixed=min_nodes is not None and min_nodes == max_nodes
     ):
         job.num_tasks = by_gpu
+    _apply_cpu_minimums(job, cpus, options)
+
+
+def _limit_nodes_to_tasks(
+    min_nodes: int, max_nodes: int, tasks: int, options: Options, *, is_explicit: bool
+) -> tuple[int, int]:
+    """Lower the node count bounds so that each node gets a task. `is_explicit` means that --ntasks gave `tasks`."""
+    if tasks < min_nodes and not options.get("nodelist"):
+        warning = f"can't run {tasks} processes on {min_nodes} nodes, setting nnodes to {tasks}"
+        print(f"{options.get(COMMAND_KEY, 'sbatch')}: Warning: {warning}", file=sys.stderr)
+        return tasks, min(max_nodes, tasks)
+    if is_explicit and min_nodes < max_nodes:
+        return min_nodes, max(min_nodes, min(max_nodes, tasks))
+    return min_nodes, max_nodes
+
+
+def _apply_cpu_minimums(job: JobDescription, cpus: int | None, options: Options) -> None:
+    """Set the job's CPUs per task to `cpus`, and its minimum CPUs per node."""
     if cpus:
         job.cpus_per_task = job.pn_min_cpus = cpus
         job.bitflags |= int(JobFlag.CPUS_SET)
@@ -69,18 +83,21 @@ def _implied_task_count(options: Options, min_nodes: int | None, max_nodes: int 
     if min_nodes is not None and max_nodes is not None and min_nodes < max_nodes:
         return None
     per_node = _count_option(options, "ntasks_per_node")
-    if per_node is None and options.get(COMMAND_KEY) == "srun" and not parse_node_shape(options).threads:
-        return None
-    if per_node is None and "extra_node_info" in options:
-        shape = [factor for factor in parse_node_shape(options) if factor is not None]
-        per_node = prod(shape) if shape else None
-    if (
-        per_node is None
-        and max_nodes
-        and (shape := [factor for name in SHAPE_OPTIONS if (factor := _count_option(options, name))])
-    ):
-        per_node = prod(shape)
+    if per_node is None:
+        per_node = _tasks_per_node_from_shape(options, max_nodes)
     return None if per_node is None else (min_nodes or 1) * per_node
+
+
+def _tasks_per_node_from_shape(options: Options, max_nodes: int | None) -> int | None:
+    """Return the product of the requested sockets, cores and threads, or None if they imply no task count."""
+    if options.get(COMMAND_KEY) == "srun" and not parse_node_shape(options).threads:
+        return None
+    shape = []
+    if "extra_node_info" in options:
+        shape = [factor for factor in parse_node_shape(options) if factor is not None]
+    if not shape and max_nodes:
+        shape = [factor for name in SHAPE_OPTIONS if (factor := _count_option(options, name))]
+    return prod(shape) if shape else None
 
 
 def _count_option(options: Options, name: str, maximum: int = 0x7FFFFFFF) -> int | None:

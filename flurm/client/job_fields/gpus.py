@@ -77,7 +77,21 @@ def apply_gpu_options(job: JobDescription, options: Options) -> None:
             conflict = f"--{other} is mutually exclusive with --ntasks-per-gpu and SLURM_NTASKS_PER_GPU"
             raise CommandError(f"sbatch: fatal: {conflict}")
     wants_gpus = any(options.get(name) for name in _EXPORTED_OPTIONS[:4]) or "gpu" in (options.get("gres") or "")
-    has_task_count, is_step = job.num_tasks != NO_VAL, "jobid" in options
+    is_step = "jobid" in options
+    _check_gpu_counts(job, options, wants_gpus=wants_gpus, is_step=is_step)
+    if memory := options.get("mem_per_gpu"):
+        mib = parse_size_mib(memory, 0)
+        if mib and not (wants_gpus or is_step):
+            raise _invalid_gres_error(f"Requested mem_per_tres=gres:gpu:{mib} but did not request any GPU.")
+        add_job_env(job, SLURM_MEM_PER_GPU=str(mib))
+    if any(item.count(":") > 2 for item in (options.get("gres") or "").removeprefix("gres:").split(",")):
+        raise _invalid_gres_error()
+    add_job_env(job, **{f"SLURM_{name.upper()}": text for name in _EXPORTED_OPTIONS if (text := options.get(name))})
+
+
+def _check_gpu_counts(job: JobDescription, options: Options, *, wants_gpus: bool, is_step: bool) -> None:
+    """Raise CommandError if a count per task, socket or GPU lacks or contradicts the total that it refers to."""
+    has_task_count = job.num_tasks != NO_VAL
     per_task, total = count_gpus(options.get("gpus_per_task")), count_gpus(options.get("gpus"))
     if per_task and total and not is_step and total != per_task * job.num_tasks:
         raise _invalid_gres_error(
@@ -91,14 +105,6 @@ def apply_gpu_options(job: JobDescription, options: Options) -> None:
     if options.get("ntasks_per_gpu") and not (wants_gpus or has_task_count):
         requirement = "--ntasks-per-tres needs either a GRES GPU specification or a node/ntask specification"
         raise _invalid_gres_error(f"gres_job_state_validate: {requirement}")
-    if memory := options.get("mem_per_gpu"):
-        mib = parse_size_mib(memory, 0)
-        if mib and not (wants_gpus or is_step):
-            raise _invalid_gres_error(f"Requested mem_per_tres=gres:gpu:{mib} but did not request any GPU.")
-        add_job_env(job, SLURM_MEM_PER_GPU=str(mib))
-    if any(item.count(":") > 2 for item in (options.get("gres") or "").removeprefix("gres:").split(",")):
-        raise _invalid_gres_error()
-    add_job_env(job, **{f"SLURM_{name.upper()}": text for name in _EXPORTED_OPTIONS if (text := options.get(name))})
 
 
 def _invalid_gres_error(text: str = "") -> CommandError:

@@ -28,10 +28,10 @@ _MAIL_ALL = ("BEGIN", "END", "FAIL", "REQUEUE", "STAGE_OUT", "INVALID_DEPEND")
 
 def _parse_mail_type(value: str, now_s: float) -> int:
     flags = MailFlag(0)
-    for token in value.upper().split(","):
-        if token == "NONE":
+    for word in value.upper().split(","):
+        if word == "NONE":
             return 0
-        for name in _MAIL_ALL if token == "ALL" else (token,):
+        for name in _MAIL_ALL if word == "ALL" else (word,):
             if name not in _MAIL:
                 raise ValueError(value)
             flags |= _MAIL[name]

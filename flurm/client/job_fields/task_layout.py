@@ -95,10 +95,10 @@ def _apply_hint(job: JobDescription, options: Options) -> None:
     if (hint := options.get("hint")) is None:
         return
     implied: dict[str, int] = {}
-    for token in hint.split(","):
-        if token.lower() not in HINTS:
-            raise CommandError(f'sbatch: error: unrecognized --hint argument "{token}", see --hint=help')
-        implied = {name: value for name, value in implied.items() if name == "cores_per_socket"} | HINTS[token.lower()]
+    for word in hint.split(","):
+        if word.lower() not in HINTS:
+            raise CommandError(f'sbatch: error: unrecognized --hint argument "{word}", see --hint=help')
+        implied = {name: value for name, value in implied.items() if name == "cores_per_socket"} | HINTS[word.lower()]
     if any(name in options for name in _OPTIONS_OVERRIDING_HINT):
         return
     add_job_env(job, SLURM_HINT=hint)
@@ -118,10 +118,10 @@ def _apply_distribution(job: JobDescription, options: Options) -> None:
         return
     method, *rest = spec.lower().split(",")
     flags = 0
-    for token in rest:
-        if token not in _PACK_FLAGS:
+    for word in rest:
+        if word not in _PACK_FLAGS:
             raise ValueError(spec)
-        flags |= _PACK_FLAGS[token]
+        flags |= _PACK_FLAGS[word]
     if method.startswith("plane"):
         size = method.removeprefix("plane").removeprefix("=")
         if not size.isdecimal() or not int(size):
@@ -139,13 +139,13 @@ def _apply_distribution(job: JobDescription, options: Options) -> None:
         add_job_env(job, SLURM_ARBITRARY_NODELIST=fold(expand(nodes)))
     else:
         levels = [
-            token if token != "*" else default
-            for token, default in zip(method.split(":"), _DEFAULT_DISTRIBUTION, strict=False)
+            word if word != "*" else default
+            for word, default in zip(method.split(":"), _DEFAULT_DISTRIBUTION, strict=False)
         ]
         tables = (_NODES, _SOCKETS, _CORES)
-        if method.count(":") > 2 or any(token not in table for token, table in zip(levels, tables, strict=False)):
+        if method.count(":") > 2 or any(word not in table for word, table in zip(levels, tables, strict=False)):
             raise ValueError(spec)
-        job.task_dist = sum(table[token] for token, table in zip(levels, tables, strict=False)) | flags
+        job.task_dist = sum(table[word] for word, table in zip(levels, tables, strict=False)) | flags
         method = ":".join(levels)
     add_job_env(job, SLURM_DISTRIBUTION=",".join([method, *rest]))
 
@@ -164,13 +164,13 @@ def split_bind_spec(spec: str) -> tuple[list[str], list[str]]:
 
     For example, `verbose,map_cpu:0*2,1` gives (["verbose", "map_cpu"], ["0", "0", "1"]).
     """
-    tokens, items = list[str](), list[str]()
-    for token in filter(None, re.split("[,:=]", spec.lower())):
-        if any(item.startswith(("map_", "mask_")) for item in tokens) and (match := _BIND_LIST_ITEM.fullmatch(token)):
+    words, items = list[str](), list[str]()
+    for word in filter(None, re.split("[,:=]", spec.lower())):
+        if any(item.startswith(("map_", "mask_")) for item in words) and (match := _BIND_LIST_ITEM.fullmatch(word)):
             items += [match[1]] * int(match[2] or 1)
         else:
-            tokens.append(token)
-    return tokens, items
+            words.append(word)
+    return words, items
 
 
 def _apply_mem_bind(job: JobDescription, options: Options) -> None:
@@ -178,22 +178,22 @@ def _apply_mem_bind(job: JobDescription, options: Options) -> None:
     if not (spec := options.get("mem_bind")):
         return
     keywords, items = split_bind_spec(spec)
-    flags, tokens = MemBind(0), list[str]()
-    for token in (_MEM_BIND_ALIASES.get(item, item) for item in keywords):
-        if token == "quiet":
-            flags, tokens = flags & ~MemBind.VERBOSE, [item for item in tokens if item != "verbose"]
-        elif flag := MEM_BINDS.get(token):
-            flags, tokens = flags | flag, [*tokens, token]
+    flags, words = MemBind(0), list[str]()
+    for word in (_MEM_BIND_ALIASES.get(item, item) for item in keywords):
+        if word == "quiet":
+            flags, words = flags & ~MemBind.VERBOSE, [item for item in words if item != "verbose"]
+        elif flag := MEM_BINDS.get(word):
+            flags, words = flags | flag, [*words, word]
         else:
-            raise CommandError(f'sbatch: error: unrecognized --mem-bind argument "{token}"', 255)
-    if kind := next((token for token in tokens if token in _MEM_BIND_LISTS), None):
+            raise CommandError(f'sbatch: error: unrecognized --mem-bind argument "{word}"', 255)
+    if kind := next((word for word in words if word in _MEM_BIND_LISTS), None):
         if not items:
             raise CommandError(f'sbatch: error: missing list for "--mem-bind={kind}:<list>"', 255)
         job.mem_bind = ",".join(item.removeprefix("0x") for item in items)
-        tokens = [*(token for token in tokens if token not in _MEM_BIND_LISTS), f"{kind}:{job.mem_bind}"]
+        words = [*(word for word in words if word not in _MEM_BIND_LISTS), f"{kind}:{job.mem_bind}"]
     job.mem_bind_type = int(flags)
     add_job_env(
-        job, SLURM_MEM_BIND_VERBOSE="verbose" if flags & MemBind.VERBOSE else "quiet", SLURM_MEM_BIND=",".join(tokens)
+        job, SLURM_MEM_BIND_VERBOSE="verbose" if flags & MemBind.VERBOSE else "quiet", SLURM_MEM_BIND=",".join(words)
     )
     if flags & MemBind.SORT:
         add_job_env(job, SLURM_MEM_BIND_SORT="sort")
@@ -236,11 +236,11 @@ def _apply_cpu_freq(job: JobDescription, options: Options) -> None:
     add_job_env(job, SLURM_CPU_FREQ_REQ=env_value)
 
 
-def _parse_cpu_freq(token: str) -> int:
-    if token.isdecimal() and 0 < int(token) < 0x80000000:
-        return int(token)
-    if (match := lookup_keyword(token, _FREQ_BY_KEYWORD)) is None:
-        raise _cpu_freq_error(f'unrecognized --cpu-freq argument "{token}"')
+def _parse_cpu_freq(word: str) -> int:
+    if word.isdecimal() and 0 < int(word) < 0x80000000:
+        return int(word)
+    if (match := lookup_keyword(word, _FREQ_BY_KEYWORD)) is None:
+        raise _cpu_freq_error(f'unrecognized --cpu-freq argument "{word}"')
     return match[1]
 
 
@@ -274,14 +274,14 @@ _PROFILES = {"energy": 2, "lustre": 8, "network": 16, "task": 4}
 def _apply_profile(job: JobDescription, options: Options) -> None:
     if not (spec := options.get("profile")):
         return
-    tokens = spec.lower().split(",")
-    if tokens == ["none"]:
+    words = spec.lower().split(",")
+    if words == ["none"]:
         job.profile, names = 1, ["None"]
-    elif tokens == ["all"]:
-        job.profile, names = 0xFFFFFFFF, [token.capitalize() for token in _PROFILES]
-    elif set(tokens) <= set(_PROFILES):
-        job.profile = sum({_PROFILES[token] for token in tokens})
-        names = [token.capitalize() for token in _PROFILES if token in tokens]
+    elif words == ["all"]:
+        job.profile, names = 0xFFFFFFFF, [word.capitalize() for word in _PROFILES]
+    elif set(words) <= set(_PROFILES):
+        job.profile = sum({_PROFILES[word] for word in words})
+        names = [word.capitalize() for word in _PROFILES if word in words]
     else:
         raise CommandError(f"sbatch: error: invalid --profile={spec} option", 255)
     add_job_env(job, SLURM_PROFILE=",".join(names))
@@ -290,7 +290,7 @@ def _apply_profile(job: JobDescription, options: Options) -> None:
 def _format_profile(wire: int) -> str:
     if wire in (0, ProfileFlag.NONE):
         return "None" if wire else "NotSet"
-    return ",".join(token.capitalize() for token, flag in _PROFILES.items() if wire & flag)
+    return ",".join(word.capitalize() for word, flag in _PROFILES.items() if wire & flag)
 
 
 def _parse_acctg_freq(spec: str, now_s: float) -> str:

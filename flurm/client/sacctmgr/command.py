@@ -55,12 +55,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         kind = table.match_keyword("".join(args[1:2]), _ENTITIES, "entity") if verb == "list" else ""
     except ValueError as error:
         raise CommandError(f"sacctmgr: error: {error}") from error
-    if "readonly" in options and verb not in ("list", "ping", "dump"):
-        raise CommandError("Can't run this command in readonly mode.")
-    if options.keys() & {"json", "yaml"} and (verb != "list" or kind not in _JSON_ENTITIES):
-        raise CommandError(
-            f"sacctmgr: error: --json and --yaml are supported only for list {', '.join(_JSON_ENTITIES)}"
-        )
+    _check_options(options, verb, kind)
     if kind == "configuration":
         configuration.show(controller())
         return 0
@@ -91,6 +86,16 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
             case _:
                 return _run_change(verb, args[1:], options, client, controller())
     return 0
+
+
+def _check_options(options: dict[str, str | None], verb: str, kind: str) -> None:
+    """Raise CommandError if --readonly, --json or --yaml cannot be used with this verb and entity kind."""
+    if "readonly" in options and verb not in ("list", "ping", "dump"):
+        raise CommandError("Can't run this command in readonly mode.")
+    if options.keys() & {"json", "yaml"} and (verb != "list" or kind not in _JSON_ENTITIES):
+        raise CommandError(
+            f"sacctmgr: error: --json and --yaml are supported only for list {', '.join(_JSON_ENTITIES)}"
+        )
 
 
 def _parse_verb(arg: str) -> str:

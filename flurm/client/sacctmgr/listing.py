@@ -99,6 +99,15 @@ def show(command: ParsedCommand, options: dict[str, str | None], *, with_wckey: 
     if command.kind == "federation":
         federations.show(command, records, options)
         return
+    columns = _available_columns(command, records)
+    format_spec = ",".join(command.filters.get("format", ())) or _default_format(command, with_assocs, with_wckey)
+    table.print_table(
+        _select_columns(command, columns, format_spec), _build_rows(command, records, with_assocs), options
+    )
+
+
+def _available_columns(command: ParsedCommand, records: list[Any]) -> list[table.Column]:
+    """Return the columns of the listed entity and its associations. Raises ValueError."""
     entity_fields, assoc_fields = _listable_fields(command)
     columns = [
         _column(item, row_index, command)
@@ -112,13 +121,18 @@ def show(command: ParsedCommand, options: dict[str, str | None], *, with_wckey: 
         raise ValueError("to show the account hierarchy, use `list assoc tree`")
     if "tree" in command.switches:
         columns = [_account_tree_column(records) if item.title == "Account" else item for item in columns]
-    format_spec = ",".join(command.filters.get("format", ())) or _default_format(command, with_assocs, with_wckey)
+    return columns
+
+
+def _select_columns(command: ParsedCommand, columns: list[table.Column], format_spec: str) -> list[table.Column]:
+    """Return the columns that `format_spec` names by title or keyword. Raises ValueError."""
+    entity_fields, assoc_fields = _listable_fields(command)
     used = {item.title for item in columns}
     qos_fields = [
         item for item in QOS_FIELDS if (item.title or item.keyword) not in used and "all" not in format_spec.split(",")
     ]
-    # as in Slurm
-    columns += [table.Column(item.title or item.keyword, item.width, lambda _: None) for item in qos_fields]
+    # As in Slurm, any listing accepts the QOS fields and leaves them empty.
+    empty_columns = [table.Column(item.title or item.keyword, item.width, lambda _: None) for item in qos_fields]
     alias_fields = _PER_USER_FIELDS if command.kind == "qos" else ()
     specs = (*qos_fields, *entity_fields, *assoc_fields, *alias_fields)
     aliases = {
@@ -127,10 +141,9 @@ def show(command: ParsedCommand, options: dict[str, str | None], *, with_wckey: 
     extra_columns = [_column(item, 0, command) for item in alias_fields] + (
         _nested_set_columns(command) if assoc_fields else []
     )
-    selected = table.select_columns(
-        format_spec, columns, extra_columns, **aliases, coordinators="CoordAccounts", acct="Account"
+    return table.select_columns(
+        format_spec, columns + empty_columns, extra_columns, **aliases, coordinators="CoordAccounts", acct="Account"
     )
-    table.print_table(selected, _build_rows(command, records, with_assocs), options)
 
 
 def _listable_fields(command: ParsedCommand) -> tuple[list[FieldSpec], list[FieldSpec]]:

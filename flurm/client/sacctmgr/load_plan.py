@@ -45,6 +45,10 @@ class LoadPlan:
             if line.title not in ("Parent", "QOS"):
                 self._add_entry(parse_entry(line, client))
                 known_accounts |= {line.name} if line.title == "Account" else set()
+        self._resolve_user_accounts(current, known_accounts, is_clean=is_clean)
+
+    def _resolve_user_accounts(self, current: CurrentState, known_accounts: set[str], *, is_clean: bool) -> None:
+        """Check the default and coordinated accounts of each user, and fill in missing default accounts."""
         memberships = {item[:2] for item in (*self.assocs, *(() if is_clean else current.assocs))}
         for name, (line, user, first) in self.users.items():
             with errors_at_line(line.number):

@@ -126,18 +126,8 @@ class ParsedCommand:
 
     def _parse_pair(self, key: str, raw: str, *, allow_filters: bool, allow_values: bool) -> None:
         """Store one `key=value` argument as a filter or as a value to set."""
-        entity, keywords, text = self.entity, dict[str, Any](), strip_quotes(raw)
-        if allow_filters:
-            keywords = {"names": entity.name_filter} | {item: item for item in self._filter_names}
-        for item in (*entity.fields, *v.ASSOCIATION_FIELDS * entity.has_associations) if allow_values else ():
-            keywords = {
-                keyword: meaning
-                for keyword, meaning in keywords.items()
-                if keyword not in (item.keyword.lower(), f"{item.keyword.lower()}s")
-            }
-            keywords |= dict.fromkeys(item.keywords, item)
-        if allow_values and self._is_modify and self.kind == "user":
-            keywords[_NEW_NAME.keyword] = _NEW_NAME
+        entity, text = self.entity, strip_quotes(raw)
+        keywords = self._accepted_keywords(allow_filters=allow_filters, allow_values=allow_values)
         matched = match_keyword(key.rstrip("+-"), keywords, "option")
         if isinstance(matched, v.FieldSpec) and _is_ambiguous(key.rstrip("+-"), matched.keyword):
             raise ValueError(f"the abbreviation {key}= is ambiguous; use a longer name such as {matched.keyword}=")
@@ -154,6 +144,22 @@ class ParsedCommand:
             raise ValueError(f"{key}= requires a value")
         else:
             self.filters.setdefault(matched, []).extend(split_commas(ascii_lower(text)))
+
+    def _accepted_keywords(self, *, allow_filters: bool, allow_values: bool) -> dict[str, Any]:
+        """Map each accepted keyword to its filter name or `FieldSpec`. A field hides a filter of the same name."""
+        entity, keywords = self.entity, dict[str, Any]()
+        if allow_filters:
+            keywords = {"names": entity.name_filter} | {item: item for item in self._filter_names}
+        for item in (*entity.fields, *v.ASSOCIATION_FIELDS * entity.has_associations) if allow_values else ():
+            keywords = {
+                keyword: meaning
+                for keyword, meaning in keywords.items()
+                if keyword not in (item.keyword.lower(), f"{item.keyword.lower()}s")
+            }
+            keywords |= dict.fromkeys(item.keywords, item)
+        if allow_values and self._is_modify and self.kind == "user":
+            keywords[_NEW_NAME.keyword] = _NEW_NAME
+        return keywords
 
     def _requires_value(self, spec: v.FieldSpec) -> bool:
         """Return whether an empty value is an error for this field.

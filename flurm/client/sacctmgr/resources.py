@@ -157,21 +157,26 @@ def _parse_args(verb: str, args: list[str], client: AccountingClient) -> tuple[w
             if arg.lower() == "set" and verb in ("delete", "list"):
                 raise ValueError(f"`set` cannot be used with {verb}")
             keywords = _SETTABLE_FIELDS if (arg.lower(), verb) == ("set", "modify") else before_set
-        elif not split_commas(text) or (
-            keywords is _SETTABLE_FIELDS and any(item.startswith(key.lower()) for item in _FILTERS)
-        ):
-            raise ValueError(f"{key}= must come before `set`" if split_commas(text) else f"{key}= requires a value")
+        elif not split_commas(text):
+            raise ValueError(f"{key}= requires a value")
+        elif keywords is _SETTABLE_FIELDS and any(item.startswith(key.lower()) for item in _FILTERS):
+            raise ValueError(f"{key}= must come before `set`")
         elif keywords is _SETTABLE_FIELDS and key.lower() in _SIGNED_FLAGS:
             desired.flags = _parse_value("flags", text, client) | _SIGNED_FLAGS[key.lower()]
         elif (field := table.match_keyword(key, keywords, "option")).endswith("_list"):
             setattr(cond, field, [*(getattr(cond, field) or ()), *split_commas(text)])
         else:
             setattr(desired, field, _parse_value(field, text, client))
+    _check_resource_names(verb, cond)
+    return cond, desired
+
+
+def _check_resource_names(verb: str, cond: wire.DbResCond) -> None:
+    """Raise ValueError if a change names no resource, or if a name includes its server."""
     if verb != "list" and not cond.name_list:
         raise ValueError(f"specify the resources to {verb}")
     if any("@" in (name or "") for name in cond.name_list or ()):
         raise ValueError("specify the server separately, as in name=matlab server=flex")
-    return cond, desired
 
 
 def _parse_value(field: str, text: str, client: AccountingClient) -> Any:

@@ -67,7 +67,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         parsed, operands = parse("sbatch", OPTIONS + plugins.active_hooks().options, operands[1:], stop_at_operand=True)
         all_parsed += parsed
         components.append(collect_options(parsed))
-    cli_options = {name: value for component in components[::-1] for name, value in component.items()}
+    cli_options = _merge_components(components)
     if "version" in cli_options or "help" in cli_options or "usage" in cli_options:
         from flurm.client.main import run as run_command
 
@@ -81,7 +81,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
             for item in parse_directives(text, script.name, component_options[0])
         ]
         plugins.active_hooks().apply_options(directives + all_parsed)
-    options = {name: value for component in component_options[::-1] for name, value in component.items()}
+    options = _merge_components(component_options)
     CommandLog("sbatch", is_verbose="verbose" in options).dump_options(options)
     requested = cluster_selection.requested_clusters("sbatch", options, controller)
     for option in ("uid", "gid"):
@@ -96,6 +96,11 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     if "test_only" in options:
         return _run_hetjob_test_only(jobs, client) if jobs[1:] else run_test_only(jobs[0], client)
     return _submit(jobs, options, client, client.cluster if requested else None)
+
+
+def _merge_components(components: Sequence[Options]) -> dict[str, str | None]:
+    """Combine the options of a heterogeneous job's components. The first component that sets an option wins."""
+    return {name: value for component in reversed(components) for name, value in component.items()}
 
 
 def _resolve_component_options(script: Script, cli_options: list[dict[str, str | None]]) -> list[Options]:

@@ -67,6 +67,7 @@ OPTIONS = (
     with_arg("wckey", "", env_var="SCANCEL_WCKEY"),
 )
 _ID = re.compile(r"(\d+)(?:_(\*|\d+|\[[\d,:%-]+\])|\+(\d+))?(?:\.(\d+|batch|extern))?")
+_KILL_FLAGS = {"batch": KillFlag.JOB_BATCH, "full": KillFlag.FULL_JOB, "hurry": KillFlag.HURRY, "cron": KillFlag.CRON}
 _FILTERS = ("account", "name", "nodelist", "partition", "qos", "reservation", "state", "user", "wckey")
 _CANCELLABLE = (JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED)
 MAX_JOBS_PER_REQUEST = 1000
@@ -151,15 +152,13 @@ def parse_request(argv: list[str]) -> CancelRequest:
             raise CommandError(f"scancel: error: Invalid job id {text}")
     if not targets and not any(name in options for name in _FILTERS):
         raise CommandError("scancel: error: No job identification provided")
-    flags = KillFlag(0)
-    if "batch" in options:
-        flags |= KillFlag.JOB_BATCH
-    if "full" in options:
-        flags |= KillFlag.FULL_JOB
-    if "hurry" in options:
-        flags |= KillFlag.HURRY
-    if "cron" in options:
-        flags |= KillFlag.CRON
+    _resolve_filters(options)
+    flags = sum(bit for name, bit in _KILL_FLAGS.items() if name in options)
+    return CancelRequest(options, targets, _parse_signal(options.get("signal")), flags)
+
+
+def _resolve_filters(options: dict[str, str | None]) -> None:
+    """Validate the job filters, and replace a user name with its UID and a host file with its nodes."""
     if "state" in options:
         _check_state(options["state"] or "")
     if "user" in options:
@@ -170,7 +169,6 @@ def parse_request(argv: list[str]) -> CancelRequest:
         raise CommandError("scancel: error: --nodelist requires at least one node name")
     if options.get("sibling") == "":
         raise CommandError("scancel: error: --sibling requires a cluster name")
-    return CancelRequest(options, targets, _parse_signal(options.get("signal")), int(flags))
 
 
 def _options_from_env() -> dict[str, str | None]:

@@ -148,11 +148,7 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
 
         print_reservation_table(controller, header=not request.has("noheader"))
         return
-    flags = int(ShowFlag.ALL) if request.has("all") or request.has("partition") else 0
-    if request.has("future"):
-        flags |= ShowFlag.FUTURE
-    if any(map(request.has, ("Format", "json", "yaml"))):  # These may show GresUsed.
-        flags |= ShowFlag.DETAIL
+    flags = _show_flags(request)
     is_federated = cluster_selection.wants_federation("sinfo", request.options, controller)
     members = cluster_selection.federation_members(controller) if is_federated else []
     columns = _parse_columns(request, "", lambda _: None)
@@ -177,6 +173,16 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
     by_cluster = {item.cluster if members or is_named else None: result for item, result in results}
     for line in _render_clusters(request, by_cluster, is_federation=bool(members)):
         print(line)
+
+
+def _show_flags(request: SinfoRequest) -> int:
+    """Return the `ShowFlag` bits for the partition and node queries."""
+    flags = int(ShowFlag.ALL) if request.has("all") or request.has("partition") else 0
+    if request.has("future"):
+        flags |= ShowFlag.FUTURE
+    if any(map(request.has, ("Format", "json", "yaml"))):  # These may show GresUsed.
+        flags |= ShowFlag.DETAIL
+    return flags
 
 
 def _load_partitions_and_nodes(

@@ -15,7 +15,7 @@ from flurm.client.accounting.connection import split_commas
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.format_strings import FormatField, parse_short_format, render
-from flurm.client.options import UsageError, flag, optional_arg, parse, with_arg
+from flurm.client.options import ParsedOptions, UsageError, flag, optional_arg, parse, with_arg
 from flurm.client.raw_job_ids import resolve_raw_job_id
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.messages import LastUpdate, PriorityFactorsRequest, PriorityFactorsResponse
@@ -60,15 +60,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     parsed, operands = parse("sprio", OPTIONS, argv)
     if help_lists.print_if_requested(_HELP_LISTS, dict(parsed)):
         return 0
-    job_options = [("jobs", operands.pop(0)) for item in parsed if item == ("jobs", None) and operands]
-    parsed = [item for item in parsed if item != ("jobs", None)] + job_options
-    if operands:
-        raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; use -j to select jobs")
-    options = table.collect_options(parsed, "jobs", "partition", "user")
-    if unknown_user := next(
-        (item for item in split_commas(options.get("user")) if name_service.uid_of(item) is None), None
-    ):
-        raise CommandError(f"sprio: error: Invalid user: {unknown_user}")
+    options = _collect_options(parsed, operands)
     client = cluster_selection.single_cluster("sprio", options, controller)()
     if "jobs" in options:
         options["jobs"] = ",".join(_resolve_job_id(item, client) for item in split_commas(options["jobs"]))
@@ -98,6 +90,20 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     for line in render(columns, rows, None, header="noheader" not in options):
         print(line)
     return 0
+
+
+def _collect_options(parsed: ParsedOptions, operands: list[str]) -> dict[str, str | None]:
+    """Return the validated options by name. Each -j without a value takes the next operand as its job list."""
+    job_options = [("jobs", operands.pop(0)) for item in parsed if item == ("jobs", None) and operands]
+    parsed = [item for item in parsed if item != ("jobs", None)] + job_options
+    if operands:
+        raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; use -j to select jobs")
+    options = table.collect_options(parsed, "jobs", "partition", "user")
+    if unknown_user := next(
+        (item for item in split_commas(options.get("user")) if name_service.uid_of(item) is None), None
+    ):
+        raise CommandError(f"sprio: error: Invalid user: {unknown_user}")
+    return options
 
 
 def _resolve_job_id(name: str, controller: ControllerClient) -> str:

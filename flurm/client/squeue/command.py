@@ -265,21 +265,10 @@ def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: boo
         nodes = _resolve_node_names(request.filter.nodes, controller, must_exist=not is_named)
         request = replace(request, filter=replace(request.filter, nodes=nodes))
     if request.value("json") or request.value("yaml"):
-        from flurm.client.structured_output import StructuredPrinter
-
-        printer = StructuredPrinter("squeue", request.options, controller)
-        is_all = request.has("all") or request.filter.selectors is not None
-        if len(request.filter.selectors or ()) == 1:  # A single unknown job is an error, as in text output.
-            _load_jobs(request, members, is_named=is_named)
-        if status := printer.print_jobs({"flags": "ALL"} if is_all else {}, request.filter.select):
-            raise CommandError("", status)
+        _print_structured(request, controller, members, is_named=is_named)
         return
     if request.has("json") or request.has("yaml"):
-        from flurm.client.legacy_json import jobs_document, print_document
-
-        unfiltered = SqueueRequest({"all": None, "details": None}, JobFilter())
-        with_ended = replace(request.filter, states=request.filter.states or [ALL_STATES])
-        print_document(jobs_document(with_ended.select(_load_jobs(unfiltered, members))), as_yaml=request.has("yaml"))
+        _print_legacy_document(request, members)
         return
     fields_by_name = STEP_FIELDS_BY_NAME if request.has("steps") else JOB_FIELDS_BY_NAME
     for client in members:
@@ -296,6 +285,29 @@ def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: boo
         print(format_ctime(view.now_s))
     for line in lines:
         print(line)
+
+
+def _print_structured(
+    request: SqueueRequest, controller: ControllerClient, members: list[ControllerClient], *, is_named: bool
+) -> None:
+    """Print the jobs in the REST API version that the value of --json or --yaml names."""
+    from flurm.client.structured_output import StructuredPrinter
+
+    printer = StructuredPrinter("squeue", request.options, controller)
+    is_all = request.has("all") or request.filter.selectors is not None
+    if len(request.filter.selectors or ()) == 1:  # A single unknown job is an error, as in text output.
+        _load_jobs(request, members, is_named=is_named)
+    if status := printer.print_jobs({"flags": "ALL"} if is_all else {}, request.filter.select):
+        raise CommandError("", status)
+
+
+def _print_legacy_document(request: SqueueRequest, members: list[ControllerClient]) -> None:
+    """Print the jobs, including finished ones, for --json or --yaml without a value."""
+    from flurm.client.legacy_json import jobs_document, print_document
+
+    unfiltered = SqueueRequest({"all": None, "details": None}, JobFilter())
+    with_ended = replace(request.filter, states=request.filter.states or [ALL_STATES])
+    print_document(jobs_document(with_ended.select(_load_jobs(unfiltered, members))), as_yaml=request.has("yaml"))
 
 
 def build_job_table(

@@ -60,27 +60,19 @@ def fit_to_allocation(
     if "interactive" in options:
         return fitted | {"nodes": "1", "ntasks": "1"}
     tasks, per_node = int_option(options, "ntasks", log), int_option(options, "ntasks_per_node", log)
-    if "whole" in options and (other := next((name for name in ("exact", "exclusive") if name in options), None)):
-        raise log.make_error(f"--whole and --{other} are mutually exclusive")
+    _check_whole_option(options, log)
     allowed = len(difference(alloc.node_list, options.get("exclude"))) - (int_option(options, "relative", log) or 0)
     if "nodes" not in cli_options:
-        num_named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
-        num_inherited = min(int(inherited), allowed) if inherited.isdecimal() and not is_component else 0
-        nodes = max(num_named, num_inherited) or max(1, allowed)
-        is_packed = (
-            tasks and "nodelist" not in options and _is_packed(options, pack_nodes=pack_nodes and not is_component)
+        fitted["nodes"] = _default_node_count(
+            options, allowed, tasks, per_node, is_component=is_component, pack_nodes=pack_nodes
         )
-        fitted["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
-    elif not (tasks or is_component) and (bounds := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
-        low, high = map(int, bounds.groups())
-        fitted["nodes"] = str(max(low, min(high, allowed))) if low < high else options["nodes"]
+    elif not (tasks or is_component):
+        fitted["nodes"] = _resolve_node_range(options["nodes"], allowed)
     min_nodes = (fitted["nodes"] or "").partition("-")[0]
     if min_nodes.isdecimal() and int(min_nodes) > alloc.node_cnt:
         raise log.make_error(f"Only allocated {alloc.node_cnt} nodes asked for {min_nodes}")
     if tasks and per_node and min_nodes.isdecimal() and tasks > per_node * int(min_nodes):
-        per_task = 0 if "overcommit" in options else int_option(options, "cpus_per_task", log) or 0
-        cannot_fit = tasks * per_task > sum(sorted(cpus_per_node(alloc), reverse=True)[: int(min_nodes)])
-        if "ntasks" not in cli_options and "nodes" in cli_options and ("ntasks_per_node" in cli_options or cannot_fit):
+        if _overrides_task_count(alloc, options, cli_options, log, tasks=tasks, nodes=int(min_nodes)):
             return fitted | {"ntasks": str(per_node * int(min_nodes))}  # Override the job's task count, as in 26.05.
         log.info(
             f"Warning: can't honor --ntasks-per-node set to {per_node} which doesn't match the requested tasks {tasks} "
@@ -92,6 +84,40 @@ def fit_to_allocation(
         if "ntasks" not in cli_options:  # The node list overrides the job's task count.
             fitted.pop("ntasks", None)
     return fitted
+
+
+def _check_whole_option(options: Options, log: CommandLog) -> None:
+    """Raise CommandError if --whole is combined with an option that contradicts it."""
+    if "whole" in options and (other := next((name for name in ("exact", "exclusive") if name in options), None)):
+        raise log.make_error(f"--whole and --{other} are mutually exclusive")
+
+
+def _default_node_count(
+    options: Options, allowed: int, tasks: int | None, per_node: int | None, *, is_component: bool, pack_nodes: bool
+) -> str:
+    """Return the node count or range of a step without -N that may use `allowed` nodes."""
+    num_named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
+    num_inherited = min(int(inherited), allowed) if inherited.isdecimal() and not is_component else 0
+    nodes = max(num_named, num_inherited) or max(1, allowed)
+    is_packed = tasks and "nodelist" not in options and _is_packed(options, pack_nodes=pack_nodes and not is_component)
+    return f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
+
+
+def _resolve_node_range(nodes: str | None, allowed: int) -> str | None:
+    """Replace a `min-max` node range with its count closest to `allowed`. Return any other value unchanged."""
+    if not (bounds := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", nodes or "")):
+        return nodes
+    low, high = map(int, bounds.groups())
+    return str(max(low, min(high, allowed))) if low < high else nodes
+
+
+def _overrides_task_count(
+    alloc: wire.Allocation, options: Options, cli_options: Collection[str], log: CommandLog, *, tasks: int, nodes: int
+) -> bool:
+    """Return whether -N and --ntasks-per-node take precedence over the larger task count `tasks`."""
+    per_task = 0 if "overcommit" in options else int_option(options, "cpus_per_task", log) or 0
+    cannot_fit = tasks * per_task > sum(sorted(cpus_per_node(alloc), reverse=True)[:nodes])
+    return "ntasks" not in cli_options and "nodes" in cli_options and ("ntasks_per_node" in cli_options or cannot_fit)
 
 
 def _is_packed(options: Options, *, pack_nodes: bool) -> bool:
@@ -134,25 +160,43 @@ def build_request(
         # GPUs imply a job's task count, not a step's.
         tasks = min(tasks, _default_task_count(alloc, nodes, options, log))
     request = wire.StepCreateRequest(
-        step_id=make_step_id(alloc.job_id), array_task_id=NO_VAL, user_id=os.getuid(), min_nodes=nodes, max_nodes=nodes,
+        step_id=make_step_id(alloc.job_id),
+        array_task_id=NO_VAL,
+        user_id=os.getuid(),
+        min_nodes=nodes,
+        max_nodes=nodes,
         num_tasks=tasks,
         cpu_count=0 if "overcommit" in options else tasks * (int_option(options, "cpus_per_task", log) or 1),
-        pn_min_memory=0 if job.pn_min_memory == NO_VAL64 else job.pn_min_memory, task_dist=job.task_dist,
-        relative=NO_VAL16 if relative is None else relative, resv_port_cnt=NO_VAL16, flags=_step_flags(options),
-        host=socket.gethostname(), srun_pid=os.getpid(), tres_per_step=job.tres_per_job, node_list=job.req_nodes,
+        pn_min_memory=0 if job.pn_min_memory == NO_VAL64 else job.pn_min_memory,
+        task_dist=job.task_dist,
+        relative=NO_VAL16 if relative is None else relative,
+        resv_port_cnt=NO_VAL16,
+        flags=_step_flags(options),
+        host=socket.gethostname(),
+        srun_pid=os.getpid(),
+        tres_per_step=job.tres_per_job,
+        node_list=job.req_nodes,
         **{name: getattr(job, name) for name in _FIELDS_FROM_JOB},
-    )  # fmt: skip
+    )
     if not is_new_job:
-        request.max_nodes = nodes if job.max_nodes == NO_VAL else min(job.max_nodes, alloc.node_cnt)
-        request.time_limit = 0 if job.time_limit == NO_VAL else job.time_limit
-        request.exc_nodes, request.features = job.exc_nodes, job.features
-        if (options.get("gres") or "").lower() == "none":  # By default a step gets all of the job's GRES.
-            request.tres_per_node, request.tres_per_step, request.tres_per_task = "none", None, None
-        elif options.get("gres") == "":
-            request.tres_per_node = request.tres_per_node or "gres:"  # An empty GRES list.
+        _apply_step_limits(request, job, alloc, options)
     if request.task_dist == TaskDistribution.UNKNOWN:
         _set_default_distribution(request, per_node)
     return request
+
+
+def _apply_step_limits(
+    request: wire.StepCreateRequest, job: wire.JobDescription, alloc: wire.Allocation, options: Options
+) -> None:
+    """Set the node, time and GRES limits that restrict a step to part of an existing job."""
+    if job.max_nodes != NO_VAL:
+        request.max_nodes = min(job.max_nodes, alloc.node_cnt)
+    request.time_limit = 0 if job.time_limit == NO_VAL else job.time_limit
+    request.exc_nodes, request.features = job.exc_nodes, job.features
+    if (options.get("gres") or "").lower() == "none":  # By default a step gets all of the job's GRES.
+        request.tres_per_node, request.tres_per_step, request.tres_per_task = "none", None, None
+    elif options.get("gres") == "":
+        request.tres_per_node = request.tres_per_node or "gres:"  # An empty GRES list.
 
 
 def _set_default_distribution(request: wire.StepCreateRequest, per_node: int | None) -> None:

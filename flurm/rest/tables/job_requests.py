@@ -55,7 +55,8 @@ def _read_environment(data: Any, context: RequestContext) -> list[str]:
     """Read an environment from a list of `NAME=value`, or from an object as in versions before v0.0.39."""
     if isinstance(data, dict):
         data = [f"{name}={_read_env_value(value, context)}" for name, value in data.items()]
-    return TEXTS.read(data, context)
+    variables: list[str] = TEXTS.read(data, context)
+    return variables
 
 
 def _read_env_value(value: Any, context: RequestContext) -> str:

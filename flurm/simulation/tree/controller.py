@@ -291,7 +291,8 @@ class SimController:
         node = self.world.nodes[address[0]]
         exchange = SimExchange(self.network, self.name, node.name)
         if exchange.call(lambda connection: node.handle_request(msg_type, record, connection), timeout_s):
-            return exchange.response
+            response: rpc.RpcResponse = exchange.response
+            return response
         raise rpc.UnreachableError(f"{node.name}: no answer")
 
 

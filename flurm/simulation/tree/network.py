@@ -162,7 +162,8 @@ class SimPeers:
             timeout_s,
             longer,
         ):
-            return exchange.response
+            response: bytes = exchange.response
+            return response
         error_type = PeerUnreachableError if exchange.is_closed else PeerTimeoutError
         raise error_type(f"no answer from {to}", sent=exchange.maybe_delivered)
 

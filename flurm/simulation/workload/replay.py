@@ -39,6 +39,11 @@ def replay_workload(
         Arrival(START_TIME_S + e.submit_s - first_s, e.run_s, _build_job_spec(cluster, e, uids)) for e in trace
     ):
         pass
+    yield from _report_lines(replay, cluster)
+
+
+def _report_lines(replay: WhatIfSimulation, cluster: Cluster) -> Iterator[str]:
+    """Yield the job outcomes and metrics of a finished replay that started from `cluster`."""
     completed = [
         metrics.CompletedJob(
             job.spec.user_name or "", job.allocation.held.cpus, job.submit_s,

@@ -49,7 +49,8 @@ async def handle_form(site: Site, request: Request, target: str) -> Response:
         if not sessions.is_same_origin(request):
             raise PageError(403, "Form rejected because it was sent from another site", "Nothing was changed.")
         fields = await _read_form(request, MAX_FORM_BYTES if page.user else MAX_LOGIN_BYTES)
-        return await resolve_start(f"flurm.web.pages.{target}")(page, fields)
+        response: Response = await resolve_start(f"flurm.web.pages.{target}")(page, fields)
+        return response
 
     return await _respond(site, request, check_and_dispatch)
 

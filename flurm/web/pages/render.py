@@ -41,7 +41,8 @@ async def gather(page: PageRequest, name: str) -> None:
 
 def view_values(page: PageRequest, name: str) -> dict[str, Any]:
     """Return the template values from the page module's `view` function. Raises PageError."""
-    return _page_module(name).view(page)
+    values: dict[str, Any] = _page_module(name).view(page)
+    return values
 
 
 def should_always_refresh(name: str) -> bool:
