@@ -138,6 +138,8 @@ def _format_number(enum_type: type[Enum] | None, value: int) -> str:
 def list_enum_members(enum_type: type[Enum]) -> list[str]:
     """Return "NAME value" for each enum member, then for the flags of a composed enum. Flags are in hex."""
     is_flag = issubclass(enum_type, Flag)
-    names = [f"{name} {member.value:#x}" if is_flag else f"{name} {member.value}"
-             for name, member in enum_type.__members__.items()]  # fmt: skip
+    names = [
+        f"{name} {member.value:#x}" if is_flag else f"{name} {member.value}"
+        for name, member in enum_type.__members__.items()
+    ]
     return names + (list_enum_members(COMPOSED[enum_type][0]) if enum_type in COMPOSED else [])

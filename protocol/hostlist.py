@@ -29,7 +29,7 @@ __all__ = [
     "fold_sorted",
     "intersect",
     "sort_hostnames",
-]  # fmt: skip
+]
 
 MAX_HOSTS = 1 << 20
 """Larger lists are rejected as a mistake or an attack."""

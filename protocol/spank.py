@@ -18,7 +18,7 @@ __all__ = [
     "option_env_name",
     "sanitize_control_env",
     "strip_spank_options",
-]  # fmt: skip
+]
 
 OPTION_TYPE = 0x4400
 """Type code of a SPANK item in a launch request's `options`. The item is named OPTION:PLUGIN."""

@@ -168,14 +168,20 @@ def _load_as_at_startup(path: Path) -> Config:
 def _json_report(errors: list[ConfigError], warnings: list[str], differences: list[Finding]) -> dict[str, object]:
     return {
         "errors": [
-            {"file": item.file, "line": item.line, "key": item.key, "value": item.value, "expected": item.expected,
-             "suggestion": item.suggestion}
+            {
+                "file": item.file,
+                "line": item.line,
+                "key": item.key,
+                "value": item.value,
+                "expected": item.expected,
+                "suggestion": item.suggestion,
+            }
             for item in errors
         ],
         "warnings": warnings,
         "differs": [str(item) for item in differences if item.state is Support.DIFFERS],
         "accepted": [str(item) for item in differences if item.state is Support.NO_EFFECT],
-    }  # fmt: skip
+    }
 
 
 def _print_report(errors: list[ConfigError], warnings: list[str], differences: list[Finding]) -> None:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import click
 
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS, LazyGroup, group
-from flurm.client import help as slurms
+from flurm.client import help as client_help
 from flurm.client.options import Argument
 
 __all__ = ["CommandInfo", "OptionInfo", "describe_command", "describe_options"]
@@ -37,7 +37,7 @@ class OptionInfo(NamedTuple):
     choices: tuple[str, ...] = ()
 
 
-_CONFIG_OPTION = OptionInfo(("--config",), "--config=FILE", slurms.CONFIG_HELP, needs_value=True)
+_CONFIG_OPTION = OptionInfo(("--config",), "--config=FILE", client_help.CONFIG_HELP, needs_value=True)
 
 
 class CommandInfo(NamedTuple):
@@ -108,7 +108,7 @@ def _subcommand_summaries(command: click.Command) -> dict[str, str]:
 
 
 def _slurm_command_summaries() -> dict[str, str]:
-    return {name: slurms.COMMAND_INFO[name].summary for name in CLIENT_COMMANDS} | {
+    return {name: client_help.COMMAND_INFO[name].summary for name in CLIENT_COMMANDS} | {
         name: f"Run a drop-in replacement for Slurm's {name}, with the same options and signals."
         for name in DAEMON_COMMANDS
     }
@@ -129,14 +129,14 @@ def _describe_client(name: str) -> CommandInfo:
     options = [
         OptionInfo(
             (*(f"-{letter}" for letter in option.short), *(f"--{long}" for long in option.longs)),
-            slurms.format_option(option),
+            client_help.format_option(option),
             f"Can also be set with ${' or $'.join(option.env_var.split())}." if option.env_var else "",
             option.argument is Argument.REQUIRED,
         )
-        for option in slurms.command_options(name)
+        for option in client_help.command_options(name)
     ]
     options.append(_CONFIG_OPTION)
-    command_help = slurms.COMMAND_INFO[name]
+    command_help = client_help.COMMAND_INFO[name]
     text = f"{command_help.summary} The options and output match Slurm's {name}; see its man page for details."
     return CommandInfo((name,), command_help.summary, text, command_help.operands, tuple(options), {})
 

@@ -37,7 +37,8 @@ def describe_wait(status: dict[str, Any], config: Config) -> str:
             return (
                 f"for a majority of the controllers: start {others}, too, unless they have lost their state (see "
                 "docs/administration/high-availability.md). "
-                f"{_advice_if_peers_running(members, config)}\n{_format_add_command(config)}{_format_tls_failures(status)}"
+                f"{_advice_if_peers_running(members, config)}\n"
+                f"{_format_add_command(config)}{_format_tls_failures(status)}"
             )
     return ""
 

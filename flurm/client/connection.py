@@ -1,7 +1,7 @@
 """The RPC client for a cluster's controllers, with authentication and failover.
 
-The configuration is discovered by `flurm.config.discovery`. Any controller can serve any request, so the first response is
-used.
+The configuration is discovered by `flurm.config.discovery`. Any controller can serve any request, so the first
+response is used.
 
 A controller that received a request but did not respond may have executed it. The next controller therefore gets the
 identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.core.request_dedup`).

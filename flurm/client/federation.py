@@ -35,9 +35,14 @@ T = TypeVar("T")
 _DRAIN, _REMOVE = 16, 32
 _ACTIVE, _INACTIVE = FederationState.ACTIVE, FederationState.INACTIVE
 STATES = {
-    "NA": 0, "ACTIVE": _ACTIVE, "INACTIVE": _INACTIVE, "DRAIN": _ACTIVE | _DRAIN, "DRAINED": _INACTIVE | _DRAIN,
-    "DRAIN+REMOVE": _ACTIVE | _DRAIN | _REMOVE, "DRAINED+REMOVE": _INACTIVE | _DRAIN | _REMOVE,
-}  # fmt: skip
+    "NA": 0,
+    "ACTIVE": _ACTIVE,
+    "INACTIVE": _INACTIVE,
+    "DRAIN": _ACTIVE | _DRAIN,
+    "DRAINED": _INACTIVE | _DRAIN,
+    "DRAIN+REMOVE": _ACTIVE | _DRAIN | _REMOVE,
+    "DRAINED+REMOVE": _INACTIVE | _DRAIN | _REMOVE,
+}
 
 
 def is_federated(job_id: int) -> bool:
@@ -184,6 +189,7 @@ def _format_member(member: DbCluster) -> str:
 
 
 def _format_connection_state(member: DbCluster) -> str:
-    sends, receives, synced = ("Yes" if flag else "No" for flag in (member.fed_send_open, member.fed_recv_open,
-                                                                 member.fed_sync_recvd))  # fmt: skip
+    sends, receives, synced = (
+        "Yes" if flag else "No" for flag in (member.fed_send_open, member.fed_recv_open, member.fed_sync_recvd)
+    )
     return f"PersistConnSend/Recv:{sends}/{receives} Synced:{synced}"

@@ -13,8 +13,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 
-from flurm.client.abbreviations import Keyword
-from flurm.client.abbreviations import parse_keywords as shortened
+from flurm.client.abbreviations import Keyword, parse_keywords
 from flurm.client.errors import CommandError
 from flurm.client.help import detect_help_request, help_text, parse_command_line
 from flurm.client.options import Argument, Option, UsageError
@@ -92,7 +91,7 @@ def _expand_shorthand(program: str, line: str) -> str:
     name, *values = _QUOTED_OR_COMMENT.sub(r"\1", line).split() or [""]
     if not values and (
         keyword := next(
-            (candidate for candidate in shortened(_STANDALONE_KEYWORDS[program]) if candidate.matches(name)), None
+            (candidate for candidate in parse_keywords(_STANDALONE_KEYWORDS[program]) if candidate.matches(name)), None
         )
     ):
         return keyword.full

@@ -59,7 +59,8 @@ def _controller_fields(config: Config) -> dict[str, Any]:
     first, last = _parse_port_range(raw.get("SrunPortRange"))
     return {
         "control_machine": [
-            entry.name or (config.controller_name if entry.host == config.slurmctld_host else entry.host) for entry in controllers
+            entry.name or (config.controller_name if entry.host == config.slurmctld_host else entry.host)
+            for entry in controllers
         ],
         "control_addr": [entry.host for entry in controllers],
         "slurmctld_port_count": config.slurmctld_port_count,

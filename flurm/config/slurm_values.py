@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-import flurm.config.settings as own
+import flurm.config.settings as toml_settings
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import RELEASES, Key
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, parse_option_settings
@@ -24,10 +24,10 @@ __all__ = [
     "slurm_conf_defaults",
 ]
 
-CLUSTER_PARSERS = {each.target: each.parse for each in own.CLUSTER}
+CLUSTER_PARSERS = {each.target: each.parse for each in toml_settings.CLUSTER}
 """The flurm.toml parser for each setting."""
 
-RESTART_SETTINGS = own.RESTART_KEYS | {key.setting for key in SLURM_CONF.keys if key.restart}
+RESTART_SETTINGS = toml_settings.RESTART_KEYS | {key.setting for key in SLURM_CONF.keys if key.restart}
 """The settings that cannot change without a controller restart."""
 
 

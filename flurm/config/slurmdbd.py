@@ -72,15 +72,15 @@ SLURMDBD_CONF = Grammar(
         ),
         *key_group(
             Support.NO_EFFECT, "not needed: flurmdbd has built-in behavior for this setting",
-            *_text_keys("CommitDelay DebugFlags DebugLevelSyslog HashPlugin LogTimeFormat MaxPurgeLimit MessageTimeout"),
-            *_text_keys("PluginDir StorageType TCPTimeout TrackWCKey"),
+            *_text_keys("CommitDelay DebugFlags DebugLevelSyslog HashPlugin LogTimeFormat MaxPurgeLimit"),
+            *_text_keys("MessageTimeout PluginDir StorageType TCPTimeout TrackWCKey"),
         ),
         *key_group(
             Support.DIFFERS, UNSUPPORTED_NOTE,
             *_text_keys("AllowNoDefAcct AllResourcesAbsolute ArchiveJobEnv ArchiveJobScript ArchiveScript DefaultQOS"),
             *_text_keys("DisableArchiveCommands DisableCoordDBD DisableRollups MaxQueryTimeRange Parameters"),
-            *_text_keys("PurgeJobEnvAfter PurgeJobScriptAfter StorageBackupHost StoragePassScript TLSParameters TLSType"),
-            *_text_keys("TrackSlurmctldDown"),
+            *_text_keys("PurgeJobEnvAfter PurgeJobScriptAfter StorageBackupHost StoragePassScript TLSParameters"),
+            *_text_keys("TLSType TrackSlurmctldDown"),
         ),
     ),
 )  # fmt: skip
@@ -196,7 +196,8 @@ def _database_url(values: dict[str, Any]) -> str:
     userinfo = ":".join(
         quote(values.get(key, default), safe="") for key, default in (("StorageUser", "root"), ("StoragePass", ""))
     )
-    return f"mariadb://{userinfo}@{bracket_ipv6(host)}:{values.get('StoragePort', 3306)}/{quote(name)}?{urlencode(options)}"
+    port = values.get("StoragePort", 3306)
+    return f"mariadb://{userinfo}@{bracket_ipv6(host)}:{port}/{quote(name)}?{urlencode(options)}"
 
 
 install_aliases(__name__)

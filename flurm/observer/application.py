@@ -50,9 +50,11 @@ class ObserverApplication(App[None]):
         ("q", "quit", "Quit"),
         ("r", "refresh_now", "Refresh"),
         ("c", "cancel_job", "Cancel job"),
-        *(Binding(str(number), f"page('{page}')", "Pages", key_display="1-5", show=number == 1)
-          for number, page in enumerate(_PAGES, 1)),
-    ]  # fmt: skip
+        *(
+            Binding(str(number), f"page('{page}')", "Pages", key_display="1-5", show=number == 1)
+            for number, page in enumerate(_PAGES, 1)
+        ),
+    ]
     ENABLE_COMMAND_PALETTE = False
 
     def __init__(self, config: Config, interval_s: float = 1.0) -> None:

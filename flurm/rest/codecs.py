@@ -44,7 +44,7 @@ __all__ = [
     "ValueCodec",
     "read_csv",
     "read_int",
-]  # fmt: skip
+]
 
 Schemas = dict[str, Any]
 """The named schemas of an OpenAPI document. A codec adds each schema that it references."""

@@ -1,7 +1,7 @@
 """Filtering of the cluster state to what an HTTP user may see.
 
-A user sees the same data as through squeue, sinfo and scontrol, because `flurm.bridge.authorization` decides for both. An
-anonymous user has no privileges. The control socket shows everything.
+A user sees the same data as through squeue, sinfo and scontrol, because `flurm.bridge.authorization` decides for both.
+An anonymous user has no privileges. The control socket shows everything.
 """
 
 from __future__ import annotations

@@ -92,7 +92,9 @@ def _tls_failures(context: DoctorContext) -> dict[str, str]:
     """Return a message, by address, for each controller whose TLS verification with this one failed."""
     reasons = (context.status or {}).get("distrust", {})
     return {
-        f"{bracket_ipv6(controller.host)}:{controller.port}": f"TLS verification with controller {name} failed: {reasons[name]}"
+        f"{bracket_ipv6(controller.host)}:{controller.port}": (
+            f"TLS verification with controller {name} failed: {reasons[name]}"
+        )
         for name, controller in zip(context.config.members(), context.config.all_controllers, strict=False)
         if name in reasons
     }

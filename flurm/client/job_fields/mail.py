@@ -57,7 +57,7 @@ FIELDS = (
     JobField("mail_user", option=with_arg("mail_user"), update=Update("MailU[ser]"),
         show=new_line("MailUser", text=lambda job, view: job.mail_user if _sends_mail(job) else None)),
     JobField("mail_type", option=with_arg("mail_type"), parse=_parse_mail_type,
-             update=Update("MailT[ype]", _parse_mail_type_update),
-        show=same_line("MailType", text=lambda job,
-                       view: _format_mail_type(job.mail_type) if _sends_mail(job) else None)),
+        update=Update("MailT[ype]", _parse_mail_type_update),
+        show=same_line("MailType",
+            text=lambda job, view: _format_mail_type(job.mail_type) if _sends_mail(job) else None)),
 )  # fmt: skip

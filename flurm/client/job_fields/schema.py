@@ -11,8 +11,8 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-import flurm.client.job_fields.formatters as writing
-import flurm.client.job_fields.parsers as reading
+import flurm.client.job_fields.formatters as formatters
+import flurm.client.job_fields.parsers as parsers
 from flurm.client.format_strings import Truncation
 from flurm.client.job_fields.parsers import ValueParser
 from flurm.client.options import Option
@@ -59,7 +59,7 @@ class Column(NamedTuple):
 
     header: str
     letter: str = ""
-    fmt: Formatter = writing.str_or_null
+    fmt: Formatter = formatters.str_or_null
     names: str | None = None
     text: Callable[[JobInfo, FormatContext], str] | None = None
     sort_key: Callable[[JobInfo, FormatContext], Any] | bool = False
@@ -78,7 +78,7 @@ class ShowItem(NamedTuple):
     """
 
     title: str
-    fmt: Formatter = writing.str_or_null
+    fmt: Formatter = formatters.str_or_null
     text: Callable[[JobInfo, FormatContext], str | list[str] | None] | None = None
     begins_line: bool = True
 
@@ -88,7 +88,9 @@ new_line = ShowItem
 
 
 def same_line(
-    title: str, fmt: Formatter = writing.str_or_null, text: Callable[[JobInfo, FormatContext], str | None] | None = None
+    title: str,
+    fmt: Formatter = formatters.str_or_null,
+    text: Callable[[JobInfo, FormatContext], str | None] | None = None,
 ) -> ShowItem:
     """Define an item that continues the previous item's line."""
     return ShowItem(title, fmt, text, begins_line=False)
@@ -96,7 +98,7 @@ def same_line(
 
 def line_if_set(title: str) -> ShowItem:
     """Define a line that is printed only if the job has a value for it."""
-    return ShowItem(title, writing.or_none)
+    return ShowItem(title, formatters.or_none)
 
 
 class UpdateRequest:
@@ -118,7 +120,7 @@ class Update(NamedTuple):
     """
 
     keys: str
-    parse: ValueParser = reading.verbatim
+    parse: ValueParser = parsers.verbatim
     apply: Callable[[UpdateRequest, str], None] | None = None
     bare_value: str = ""
     sign_separator: str | None = None
@@ -135,7 +137,7 @@ class JobField(NamedTuple):
     info_field: str = ""
     desc_field: str = ""
     option: Option | None = None
-    parse: ValueParser = reading.verbatim
+    parse: ValueParser = parsers.verbatim
     apply: Callable[[JobDescription, Options], None] | None = None
     default_flag: JobFlag = JobFlag(0)
     update: Update | None = None

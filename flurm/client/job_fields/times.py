@@ -9,8 +9,7 @@ from collections.abc import Callable
 
 from flurm.bridge.times import format_full_duration
 from flurm.client import jobs
-from flurm.client.formatting import format_duration
-from flurm.client.formatting import format_time as moment_text
+from flurm.client.formatting import format_duration, format_time
 from flurm.client.job_fields.formatters import time_or_na
 from flurm.client.job_fields.parsers import always, parse_duration_min, parse_int, parse_time_value, parse_yes_no
 from flurm.client.job_fields.schema import (
@@ -116,7 +115,7 @@ def _end_time_formatter(unlimited_text: str, default: str) -> Callable[[JobInfo,
 
     def format_end_time(job: JobInfo, view: FormatContext) -> str:
         is_unlimited = job.time_limit == INFINITE and job.end_time > view.now_s
-        return unlimited_text if is_unlimited else moment_text(job.end_time, default)
+        return unlimited_text if is_unlimited else format_time(job.end_time, default)
 
     return format_end_time
 
@@ -124,7 +123,7 @@ def _end_time_formatter(unlimited_text: str, default: str) -> Callable[[JobInfo,
 def _format_preempt_times(job: JobInfo, view: FormatContext) -> str | None:
     if not (job.preempt_time or job.preemptable_time):
         return None
-    eligible, preempted = moment_text(job.preemptable_time, "None"), moment_text(job.preempt_time, "None")
+    eligible, preempted = format_time(job.preemptable_time, "None"), format_time(job.preempt_time, "None")
     return f"PreemptEligibleTime={eligible} PreemptTime={preempted}"
 
 
@@ -140,19 +139,16 @@ def _format_pending_time(job: JobInfo, view: FormatContext) -> str:
 
 FIELDS = (
     JobField("requeue", option=flag("requeue", env_var="SBATCH_REQUEUE"), parse=always(1),
-        update=Update("Requ[eue]", parse_int),
-        squeue=Column("REQUEUE"), show=new_line("Requeue")),
+        update=Update("Requ[eue]", parse_int), squeue=Column("REQUEUE"), show=new_line("Requeue")),
     JobField("requeue", option=flag("no_requeue", env_var="SBATCH_NO_REQUEUE"), parse=always(0)),
     JobField("restart_cnt", squeue=Column("RESTART_COUNT", names="restartcnt"), show=same_line("Restarts")),
     JobField("batch_flag", squeue=Column("BATCH_FLAG"), show=same_line("BatchFlag")),
     JobField("reboot", option=flag("reboot"), parse=always(1), update=Update("Reb[oot]", parse_yes_no),
         squeue=Column("REBOOT"), show=same_line("Reboot")),
-    JobField("exit_code", squeue=Column("EXIT_CODE", names="exit_code"),
-        show=same_line("ExitCode", _format_exit_code)),
-    JobField("derived_ec", squeue=Column("DERIVED_EC"),
-        show=new_line("", text=_format_derived_exit_code)),
-    JobField(squeue=Column("TIME", "M", names="timeused", text=lambda job,
-                           view: format_duration(_run_time_s(job, view)),
+    JobField("exit_code", squeue=Column("EXIT_CODE", names="exit_code"), show=same_line("ExitCode", _format_exit_code)),
+    JobField("derived_ec", squeue=Column("DERIVED_EC"), show=new_line("", text=_format_derived_exit_code)),
+    JobField(
+        squeue=Column("TIME", "M", names="timeused", text=lambda job, view: format_duration(_run_time_s(job, view)),
             sort_key=_run_time_s, truncation="heading"),
         show=new_line("RunTime", text=lambda job, view: format_full_duration(_run_time_s(job, view)))),
     JobField("time_limit", option=with_arg("time", "t", env_var="SBATCH_TIMELIMIT"),
@@ -160,38 +156,36 @@ FIELDS = (
         update=Update("TimeL[imit]", apply=_update_time_limit, sign_separator=""),
         squeue=Column("TIME_LIMIT", "l", _format_squeue_limit, sort_key=True, truncation="heading"),
         show=same_line("TimeLimit", _format_scontrol_limit)),
-    JobField(squeue=Column("TIME_LEFT", "L", text=_format_time_left, sort_key=_time_left_sort_key,
-                           truncation="heading")),
+    JobField(
+        squeue=Column("TIME_LEFT", "L", text=_format_time_left, sort_key=_time_left_sort_key, truncation="heading")),
     JobField("time_min", option=with_arg("time_min"), parse=parse_duration_min,
         update=Update("TimeM[in]", parse_duration_min),
-        squeue=Column("TIME_MIN", fmt=lambda least: format_duration(least * 60), names="mintime"),
-        show=same_line("TimeMin", lambda least: _format_minutes(least, "N/A"))),
+        squeue=Column("TIME_MIN", fmt=lambda minutes: format_duration(minutes * 60), names="mintime"),
+        show=same_line("TimeMin", lambda minutes: _format_minutes(minutes, "N/A"))),
     JobField("submit_time", squeue=Column("SUBMIT_TIME", "V", time_or_na, sort_key=True),
-        show=new_line("SubmitTime", moment_text)),
+        show=new_line("SubmitTime", format_time)),
     JobField(squeue=Column("PENDING_TIME", text=_format_pending_time)),
     JobField("eligible_time", "begin_time", option=with_arg("begin", "b"), parse=parse_time_value,
         update=Update("St[artTime] El[igibleTime]", parse_time_value),
-        squeue=Column("ELIGIBLE_TIME", fmt=time_or_na), show=same_line("EligibleTime", moment_text)),
+        squeue=Column("ELIGIBLE_TIME", fmt=time_or_na), show=same_line("EligibleTime", format_time)),
     JobField("accrue_time", update=Update("ResetA[ccrueTime]", apply=_reset_accrue_time),
-        squeue=Column("ACCRUE_TIME", fmt=time_or_na),
-        show=new_line("AccrueTime", moment_text)),
+        squeue=Column("ACCRUE_TIME", fmt=time_or_na), show=new_line("AccrueTime", format_time)),
     JobField("resize_time", squeue=Column("RESIZE_TIME", fmt=time_or_na),
-        show=new_line("ResizeTime", lambda time_s: moment_text(time_s) if time_s else None)),
-    JobField("start_time",
-        squeue=Column("START_TIME", "S", time_or_na, sort_key=_start_time_sort_key),
-        show=new_line("StartTime", moment_text)),
+        show=new_line("ResizeTime", lambda time_s: format_time(time_s) if time_s else None)),
+    JobField("start_time", squeue=Column("START_TIME", "S", time_or_na, sort_key=_start_time_sort_key),
+        show=new_line("StartTime", format_time)),
     JobField("end_time", update=Update("En[dTime]", parse_time_value),
         squeue=Column("END_TIME", "e", text=_end_time_formatter("NONE", "N/A"), sort_key=True),
         show=same_line("EndTime", text=_end_time_formatter("Unknown", "Unknown"))),
     JobField("deadline", option=with_arg("deadline"), parse=parse_time_value,
-             update=Update("Dea[dline]", parse_time_value),
-        squeue=Column("DEADLINE", fmt=time_or_na), show=same_line("Deadline", time_or_na)),
+        update=Update("Dea[dline]", parse_time_value), squeue=Column("DEADLINE", fmt=time_or_na),
+        show=same_line("Deadline", time_or_na)),
     JobField("preempt_time", squeue=Column("PREEMPT_TIME", fmt=time_or_na)),
     JobField("preemptable_time", show=new_line("", text=_format_preempt_times)),
-    JobField("suspend_time", show=new_line("SuspendTime", lambda time_s: moment_text(time_s, "None"))),
+    JobField("suspend_time", show=new_line("SuspendTime", lambda time_s: format_time(time_s, "None"))),
     JobField("pre_sus_time", show=same_line("SecsPreSuspend")),
     JobField("last_sched_eval", squeue=Column("LAST_SCHED_EVAL", fmt=time_or_na),
-        show=same_line("LastSchedEval", moment_text)),
+        show=same_line("LastSchedEval", format_time)),
     JobField("bitflags",
         show=same_line("Scheduler", lambda flags: "Backfill" if flags & JobFlag.BACKFILL_SCHED else "Main")),
     JobField(desc_field="warn_signal", option=with_arg("signal", env_var="SBATCH_SIGNAL"), apply=_apply_signal),

@@ -109,7 +109,8 @@ class SacctRow(NamedTuple):
         if not self.step:
             return str(job_id)
         step_id = self.step.step_id
-        return f"{job_id}.{SPECIAL_STEP_NAMES.get(step_id.step_id, step_id.step_id)}{format_het_suffix(step_id.step_het_comp)}"
+        step_name = SPECIAL_STEP_NAMES.get(step_id.step_id, step_id.step_id)
+        return f"{job_id}.{step_name}{format_het_suffix(step_id.step_het_comp)}"
 
 
 def format_job_id(job: DbJob) -> str:
@@ -280,7 +281,7 @@ _COLUMNS = (
     _job_column("SystemComment", 15, "system_comment"),
     _job_column("WCKeyID", 10, "wckeyid"),
 )
-COLUMNS = sorted(_COLUMNS, key=lambda each: each.title.lower())
+COLUMNS = sorted(_COLUMNS, key=lambda column: column.title.lower())
 """The columns in the order of `--format=ALL`, which also resolves abbreviated names."""
 NEWER_COLUMNS = (
     _wait_time_column("Planned", format_full_duration),

@@ -10,7 +10,7 @@ from flurm.accounting.periods import day_start
 from flurm.bridge import state_names
 from flurm.bridge.times import format_full_duration
 from flurm.client import formatting
-from flurm.client.abbreviations import parse_keywords as shortened
+from flurm.client.abbreviations import parse_keywords
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import AccountingClient, parse_past_time, parse_uid, split_commas, strip_quotes
 from flurm.client.accounting.table import Column
@@ -227,7 +227,7 @@ LIST_SPECS = {
     ),
 }
 _CLUSTER_EVENT_FORMAT = "cluster,tres,start,end,clusternodes"
-_SWITCHES = [*shortened("all_c[lusters] all_t[ime] witha[ssocinfo] withd[eleted]")]
+_SWITCHES = [*parse_keywords("all_c[lusters] all_t[ime] witha[ssocinfo] withd[eleted]")]
 _COLUMN_ALIASES = {"start": "TimeStart", "end": "TimeEnd", "timestamp": "Time", "associations": "Assocs"}
 
 

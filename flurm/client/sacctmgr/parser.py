@@ -6,7 +6,7 @@ import re
 from functools import partial
 from typing import Any, NamedTuple, cast
 
-from flurm.client.abbreviations import parse_keywords as shortened
+from flurm.client.abbreviations import parse_keywords
 from flurm.client.accounting.connection import AccountingClient, split_commas, strip_quotes
 from flurm.client.accounting.table import match_keyword
 from flurm.client.sacctmgr import fields as v
@@ -122,7 +122,7 @@ class ParsedCommand:
     def _match_switch(self, arg: str) -> str | None:
         """Return the full name of the list switch that `arg` abbreviates, or None."""
         switches = _LIST_SWITCHES + " tree" * (self.kind in ("account", "association", "federation"))
-        return next((switch.full for switch in shortened(switches) if switch.matches(arg)), None)
+        return next((switch.full for switch in parse_keywords(switches) if switch.matches(arg)), None)
 
     def _parse_pair(self, key: str, raw: str, *, allow_filters: bool, allow_values: bool) -> None:
         """Store one `key=value` argument as a filter or as a value to set."""

@@ -91,7 +91,10 @@ class _AssocMgrFormatter:
         assoc, used = record.assoc, record.usage
         user = f"{assoc.user}({assoc.uid})" if assoc.user else ""
         parent = f"{assoc.parent_acct}({assoc.parent_id})" if assoc.parent_acct else ""
-        usages = f"{_to_float(used.usage_raw):.2f}/{min(1, _to_float(used.usage_norm)):.2f}/{_to_float(used.usage_efctv):.2f}"
+        usages = (
+            f"{_to_float(used.usage_raw):.2f}/{min(1, _to_float(used.usage_norm)):.2f}/"
+            f"{_to_float(used.usage_efctv):.2f}"
+        )
         return self._join_lines(
             f"ClusterName={assoc.cluster} Account={assoc.acct} UserName={user} Partition={assoc.partition or ''} "
             f"Priority={assoc.priority} ID={assoc.id}",

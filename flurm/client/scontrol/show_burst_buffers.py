@@ -13,8 +13,11 @@ from protocol.constants import NO_VAL, BurstBufferFlag, BurstBufferState, Messag
 
 __all__ = ["show_bbstat", "show_buffer_info"]
 
-_UNITS = [(base**power, letter + ending) for power, letter in enumerate("KMGTP", 1)
-          for base, ending in ((1000, "B"), (1024, "iB"))]  # fmt: skip
+_UNITS = [
+    (base**power, letter + ending)
+    for power, letter in enumerate("KMGTP", 1)
+    for base, ending in ((1000, "B"), (1024, "iB"))
+]
 _FLAGS = ("DISABLE_PERSISTENT", "EMULATE_CRAY", "ENABLE_PERSISTENT", "PRIVATE_DATA", "TEARDOWN_FAILURE")
 
 

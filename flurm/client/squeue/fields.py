@@ -82,7 +82,8 @@ def _format_step_limit(step: StepInfo) -> str:
 
 
 def _format_step_cpu_freq(step: StepInfo) -> str:
-    return f"{format_cpu_freq(step.cpu_freq_min)}-{format_cpu_freq(step.cpu_freq_max)}:{format_cpu_freq(step.cpu_freq_gov)}"
+    low, high, governor = map(format_cpu_freq, (step.cpu_freq_min, step.cpu_freq_max, step.cpu_freq_gov))
+    return f"{low}-{high}:{governor}"
 
 
 STEP_FIELDS_BY_LETTER = {

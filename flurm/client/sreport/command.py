@@ -99,39 +99,61 @@ def _job_report_builder(
 
 REPORTS = {
     "cluster": {
-        "Utilization": ReportSpec("Cluster Utilization", "clusters", _usage_report_builder(
-            UsageReports.utilization, "cluster", "allocated,down,plnd,idle,planned,reported"), shows_duration=False),
-        "AccountUtilizationByUser": ReportSpec("Cluster/Account/User Utilization", "users accounts tree",
-                                               _usage_report_builder(
-            UsageReports.by_account, "cluster,account,login,proper", "used,energy")),
-        "UserUtilizationByAccount": ReportSpec("Cluster/User/Account Utilization", "users accounts tree group",
-                                               _usage_report_builder(
-            UsageReports.by_user, _USER_FORMAT, "used,energy")),
-        "UserUtilizationByWCKey": ReportSpec("Cluster/User/WCKey Utilization", "wckeys users withdeleted",
-                                             _usage_report_builder(
-            UsageReports.by_user_and_wckey, "cluster,login,proper,wckey")),
-        "WCKeyUtilizationByUser": ReportSpec("Cluster/WCKey/User Utilization", "wckeys users withdeleted",
-                                             _usage_report_builder(
-            UsageReports.by_wckey, "cluster,wckey,login,proper")),
+        "Utilization": ReportSpec(
+            "Cluster Utilization",
+            "clusters",
+            _usage_report_builder(UsageReports.utilization, "cluster", "allocated,down,plnd,idle,planned,reported"),
+            shows_duration=False,
+        ),
+        "AccountUtilizationByUser": ReportSpec(
+            "Cluster/Account/User Utilization",
+            "users accounts tree",
+            _usage_report_builder(UsageReports.by_account, "cluster,account,login,proper", "used,energy"),
+        ),
+        "UserUtilizationByAccount": ReportSpec(
+            "Cluster/User/Account Utilization",
+            "users accounts tree group",
+            _usage_report_builder(UsageReports.by_user, _USER_FORMAT, "used,energy"),
+        ),
+        "UserUtilizationByWCKey": ReportSpec(
+            "Cluster/User/WCKey Utilization",
+            "wckeys users withdeleted",
+            _usage_report_builder(UsageReports.by_user_and_wckey, "cluster,login,proper,wckey"),
+        ),
+        "WCKeyUtilizationByUser": ReportSpec(
+            "Cluster/WCKey/User Utilization",
+            "wckeys users withdeleted",
+            _usage_report_builder(UsageReports.by_wckey, "cluster,wckey,login,proper"),
+        ),
     },
     "job": {
-        "SizesByAccount": ReportSpec("Job Sizes", job_sizes.KEYWORDS,
-                                     _job_report_builder("Account", 9, by_account=True, by_wckey=False)),
-        "SizesByWCKey": ReportSpec("Job Sizes by Wckey", job_sizes.KEYWORDS,
-                                   _job_report_builder("Wckey", 9, by_account=False, by_wckey=True)),
-        "SizesByAccountAndWCKey": ReportSpec("Job Sizes", job_sizes.KEYWORDS, _job_report_builder(
-            "Account", -20, by_account=True, by_wckey=True)),
+        "SizesByAccount": ReportSpec(
+            "Job Sizes", job_sizes.KEYWORDS, _job_report_builder("Account", 9, by_account=True, by_wckey=False)
+        ),
+        "SizesByWCKey": ReportSpec(
+            "Job Sizes by Wckey", job_sizes.KEYWORDS, _job_report_builder("Wckey", 9, by_account=False, by_wckey=True)
+        ),
+        "SizesByAccountAndWCKey": ReportSpec(
+            "Job Sizes", job_sizes.KEYWORDS, _job_report_builder("Account", -20, by_account=True, by_wckey=True)
+        ),
     },
     "reservation": {
-        "Utilization": ReportSpec("Reservation Utilization", "names nodes", _usage_report_builder(
-            UsageReports.reservations, "cluster,name,start,end", "allocated,idle"), shows_duration=False),
+        "Utilization": ReportSpec(
+            "Reservation Utilization",
+            "names nodes",
+            _usage_report_builder(UsageReports.reservations, "cluster,name,start,end", "allocated,idle"),
+            shows_duration=False,
+        ),
     },
     "user": {
-        "TopUsage": ReportSpec("Top {} Users", "users accounts topcount group", _usage_report_builder(
-            UsageReports.top_users, _USER_FORMAT, "used,energy")),
+        "TopUsage": ReportSpec(
+            "Top {} Users",
+            "users accounts topcount group",
+            _usage_report_builder(UsageReports.top_users, _USER_FORMAT, "used,energy"),
+        ),
     },
-}  # fmt: skip
-VOCABULARY = {f"Reports for {area}": its for area, its in REPORTS.items()}
+}
+VOCABULARY = {f"Reports for {area}": reports for area, reports in REPORTS.items()}
 
 
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:

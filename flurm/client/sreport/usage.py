@@ -121,16 +121,21 @@ class UsageReports:
         length_s = reservation.time_end - reservation.time_start
         totals = {"": (total_s := length_s * tres.count)}
         return {
-            "Cluster": reservation.cluster, "Name": reservation.name,
+            "Cluster": reservation.cluster,
+            "Name": reservation.name,
             "Start": formatting.format_time(reservation.time_start),
-            "End": formatting.format_time(reservation.time_end), "TRES Name": self._client.tres.get(tres.id),
+            "End": formatting.format_time(reservation.time_end),
+            "TRES Name": self._client.tres.get(tres.id),
             "Allocated": UsageAmount(tres.alloc_secs, totals),
             "Idle": UsageAmount(max(0, total_s - tres.alloc_secs), totals),
-            "Nodes": reservation.nodes, "Associations": (reservation.assocs or "").strip(","), "Id": reservation.id,
-            "Flags": format_reservation_flags(reservation.flags), "TotalTime": format_full_duration(length_s),
+            "Nodes": reservation.nodes,
+            "Associations": (reservation.assocs or "").strip(","),
+            "Id": reservation.id,
+            "Flags": format_reservation_flags(reservation.flags),
+            "TotalTime": format_full_duration(length_s),
             "TRES Time": format_full_duration(total_s),
             "TRES Count": UsageAmount(tres.count, {}, is_count=True),
-        }  # fmt: skip
+        }
 
     def _wckey_rows(self) -> list[Row]:
         query = self._query

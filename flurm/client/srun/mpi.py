@@ -1,7 +1,7 @@
 """srun's role in MPI process wire-up.
 
-With PMI-2, srun collects each node's key-value pairs at a fence and broadcasts them to all nodes (`flurm.node.stepd.pmi`).
-With PMIx, the nodes exchange them directly.
+With PMI-2, srun collects each node's key-value pairs at a fence and broadcasts them to all nodes
+(`flurm.node.stepd.pmi`). With PMIx, the nodes exchange them directly.
 """
 
 from __future__ import annotations

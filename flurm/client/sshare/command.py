@@ -112,7 +112,8 @@ def _show(options: dict[str, str | None], controller: ControllerClient) -> int:
 
         query = {"users": users, "accounts": options.get("accounts")}
         return StructuredPrinter("sshare", options, controller).print_resource("shares", query)
-    default_format = f"account,user,{'partition,' * ('partition' in options)}{_LONG_FORMAT if 'long' in options else _DEFAULT_FORMAT}"
+    share_fields = _LONG_FORMAT if "long" in options else _DEFAULT_FORMAT
+    default_format = f"account,user,{'partition,' * ('partition' in options)}{share_fields}"
     try:
         request = SharesRequest(split_commas(options.get("accounts")) or None, users)
         response = controller.fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request)

@@ -59,14 +59,14 @@ class _StatRow(NamedTuple):
 
 
 COLUMNS = (
-    Column("JobID", -12, lambda line: format_step_id(line.step.step_id)),
-    Column("Nodelist", 20, lambda line: hostlist.fold(line.node_stats)),
-    Column("NTasks", 8, lambda line: line.step.ntasks),
+    Column("JobID", -12, lambda row: format_step_id(row.step.step_id)),
+    Column("Nodelist", 20, lambda row: hostlist.fold(row.node_stats)),
+    Column("NTasks", 8, lambda row: row.step.ntasks),
     Column(
-        "Pids", 20, lambda line: ",".join(str(pid) for its in line.node_stats.values() for pid in its.step_pids.pid)
+        "Pids", 20, lambda row: ",".join(str(pid) for stats in row.node_stats.values() for pid in stats.step_pids.pid)
     ),
-    Column("ConsumedEnergy", 14, lambda line: format_size(line.step.stats.consumed_energy, "", line.unit)),
-    Column("ConsumedEnergyRaw", 17, lambda line: line.step.stats.consumed_energy),
+    Column("ConsumedEnergy", 14, lambda row: format_size(row.step.stats.consumed_energy, "", row.unit)),
+    Column("ConsumedEnergyRaw", 17, lambda row: row.step.stats.consumed_energy),
     *USAGE_COLUMNS,
     *CPU_FREQ_COLUMNS,
     *(item._replace(width=12) if item.title.startswith("Ave") else item for item in disk_columns(None)),

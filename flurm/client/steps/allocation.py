@@ -174,13 +174,21 @@ def allocation_env(alloc: wire.Allocation, controller: ControllerClient) -> dict
     """Return the environment variables that describe an allocation."""
     memory = "MEM_PER_CPU" if alloc.pn_min_memory & MEM_PER_CPU else "MEM_PER_NODE"
     values = {
-        "JOB_ID": alloc.job_id, "JOBID": alloc.job_id, "JOB_NODELIST": alloc.node_list, "NODELIST": alloc.node_list,
-        "JOB_NUM_NODES": alloc.node_cnt, "NNODES": alloc.node_cnt,
+        "JOB_ID": alloc.job_id,
+        "JOBID": alloc.job_id,
+        "JOB_NODELIST": alloc.node_list,
+        "NODELIST": alloc.node_list,
+        "JOB_NUM_NODES": alloc.node_cnt,
+        "NNODES": alloc.node_cnt,
         "JOB_CPUS_PER_NODE": compress_counts(cpus_per_node(alloc)),
-        "JOB_PARTITION": alloc.partition, "JOB_ACCOUNT": alloc.account, "JOB_QOS": alloc.qos,
-        "JOB_RESERVATION": alloc.resv_name, "CLUSTER_NAME": controller.cluster, "CONF": controller.config.slurm_conf,
+        "JOB_PARTITION": alloc.partition,
+        "JOB_ACCOUNT": alloc.account,
+        "JOB_QOS": alloc.qos,
+        "JOB_RESERVATION": alloc.resv_name,
+        "CLUSTER_NAME": controller.cluster,
+        "CONF": controller.config.slurm_conf,
         memory: alloc.pn_min_memory & ~MEM_PER_CPU,
-    }  # fmt: skip
+    }
     if controller.is_remote:
         values["WORKING_CLUSTER"] = cluster_selection.format_working_cluster(controller)
     controller_env = dict(entry.split("=", 1) for entry in alloc.environment if entry and "=" in entry)

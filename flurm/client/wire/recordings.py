@@ -2,8 +2,8 @@
 
 `meta.json` has `columns` and `frames`, with one row per message, or `steps`, a list of such objects over one
 `frames.bin`. The columns are off, len, t (seconds since the step began), conn, dir (c2s, s2c), client, server, port,
-service, kind (see `protocol.recorded_messages`), name, type and version. Only off and len are required; other values are inferred
-from the bytes. A file without `meta.json` is read as length-prefixed messages.
+service, kind (see `protocol.recorded_messages`), name, type and version. Only off and len are required; other values
+are inferred from the bytes. A file without `meta.json` is read as length-prefixed messages.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ docs/reference/slurm-conf.md is generated from these tables.
 """
 
 from flurm.config.slurmconf.keys import ExportPolicy, Key, Support, key_group, old_default
-from flurm.config.slurmconf.other_keys import DIFFERING_KEYS, NO_EFFECT_KEYS
+from flurm.config.slurmconf.other_keys import OTHER_KEYS
 from flurm.config.slurmconf.value_types import (
     AUTH_PLUGIN,
     AUTH_PLUGINS,
@@ -153,8 +153,7 @@ SUPPORTED_KEYS = (
         Key("SlurmctldLogFile", OPTIONAL, "slurmctld_logfile", setting="slurmctld_log_file", export=NEVER,
             restart=True),
         Key("SlurmctldPidFile", TEXT, "slurmctld_pidfile", "/run/slurmctld.pid", setting="slurmctld_pid_file",
-            export=NEVER,
-            restart=True),
+            export=NEVER, restart=True),
         Key("SlurmdDebug", LEVEL, "slurmd_debug", "info", setting="slurmd_debug", export=NEVER),
         Key("SlurmdLogFile", OPTIONAL, "slurmd_logfile", setting="slurmd_log_file", export=NEVER),
         Key("SlurmdPidFile", TEXT, "slurmd_pidfile", "/run/slurmd.pid", setting="slurmd_pid_file", export=NEVER),
@@ -232,4 +231,4 @@ SUPPORTED_KEYS = (
     ),
 )  # fmt: skip
 
-CLUSTER_KEYS = (*SUPPORTED_KEYS, *DIFFERING_KEYS, *NO_EFFECT_KEYS)
+CLUSTER_KEYS = (*SUPPORTED_KEYS, *OTHER_KEYS)

@@ -23,7 +23,7 @@ from flurm.config.slurmconf.value_types import (
 
 ALWAYS, NEVER = ExportPolicy.ALWAYS, ExportPolicy.NEVER
 
-DIFFERING_KEYS = (
+OTHER_KEYS = (
     *key_group(
         Support.DIFFERS, "FLURM does not implement this feature",
         Key("BurstBufferParameters", TEXT),
@@ -55,8 +55,7 @@ DIFFERING_KEYS = (
         Key("DefCpuPerGPU", U32, setting="def_cpu_per_gpu"),
         Key("DefMemPerGPU", U32, setting="def_mem_per_gpu"),
         Key("JobContainerType", TEXT, "namespace_plugin", old_default("job_container/none"),
-            setting="job_container_type",
-            prefix="job_container/"),
+            setting="job_container_type", prefix="job_container/"),
         Key("GresTypes", TEXT, "gres_plugins", setting="gres_types", export=ALWAYS),
     ),
     *key_group(
@@ -123,14 +122,14 @@ DIFFERING_KEYS = (
             compatible=("topology/none", "topology/default", "topology/flat", "topology/tree", "topology/block")),
     ),
     *key_group(
-        Support.DIFFERS, "FLURM ignores topology options; with topology/tree, placement is topology-aware for every job",
+        Support.DIFFERS,
+        "FLURM ignores topology options; with topology/tree, placement is topology-aware for every job",
         Key("TopologyParam", TEXT, "topology_param"),
     ),
     *key_group(
         Support.DIFFERS, "flurmd supports only namespace/tmpfs; with other plugins, jobs get no private namespaces",
         Key("NamespaceType", TEXT, setting="namespace_type", since="25.05",
-            compatible=("namespace/none", "namespace/tmpfs"),
-            prefix="namespace/"),
+            compatible=("namespace/none", "namespace/tmpfs"), prefix="namespace/"),
     ),
     *key_group(
         Support.DIFFERS, "flurmd measures only CPU time, memory, I/O and RAPL energy, and does not write job profiles",
@@ -166,8 +165,7 @@ DIFFERING_KEYS = (
     ),
     *key_group(
         Support.DIFFERS,
-        "flurmd always kills all processes of a step when it ends, including detached ones, as proctrack/cgroup "
-        "does",
+        "flurmd always kills all processes of a step when it ends, including detached ones, as proctrack/cgroup does",
         Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc", compatible=("proctrack/cgroup", "cgroup")),
     ),
     *key_group(
@@ -191,9 +189,6 @@ DIFFERING_KEYS = (
         Support.DIFFERS, "flurmd always creates a separate Xauthority file for each task, outside the home directory",
         Key("X11Parameters", TEXT, "x11_params"),
     ),
-)  # fmt: skip
-
-NO_EFFECT_KEYS = (
     *key_group(
         Support.NO_EFFECT, "only Slurm's slurmd uses this setting; flurmd does not need it",
         Key("CoreSpecPlugin", TEXT, "core_spec_plugin", old_default("core_spec/none")),

@@ -90,8 +90,7 @@ PARAMETERS = (
         "token lifetime is not limited"),
     Parameter("AuthAltParameters", "userclaimfield", TEXT, "jwt_user_claim"),
     Parameter("AuthInfo", "cred_expire", SECONDS, "cred_expire", "the default of 120 seconds is used", Support.DIFFERS,
-              "sets only the delay before a requeued job can restart; step credentials always expire after five "
-              "minutes"),
+        "sets only the delay before a requeued job can restart; step credentials always expire after five minutes"),
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
     Parameter("AuthInfo", "ttl", TTL, "munge_ttl"),
     Parameter("AuthInfo", "use_client_ids", FLAG, "use_client_ids"),
@@ -99,8 +98,8 @@ PARAMETERS = (
     Parameter("CommunicationParameters", "NoCtldInAddrAny", FLAG, "no_ctld_in_addr_any", note=_RESTART_NOTE),
     Parameter("CommunicationParameters", "NoInAddrAny", FLAG, "no_in_addr_any", note=_RESTART_NOTE),
     *_flags("CommunicationParameters", "NoAddrCache block_null_hash CheckGhalQuiesce DisableIPv4 "
-          "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", Support.NO_EFFECT,
-          _NETWORK_NOTE),
+        "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", Support.NO_EFFECT,
+        _NETWORK_NOTE),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
     Parameter("DependencyParameters", "disable_remote_singleton", FLAG, "disable_remote_singleton"),
     *_flags("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
@@ -113,7 +112,7 @@ PARAMETERS = (
     Parameter("LaunchParameters", "disable_send_gids", FLAG, "disable_send_gids"),
     Parameter("LaunchParameters", "test_exec", FLAG, "test_exec"),
     Parameter("LaunchParameters", "enable_nss_slurm", FLAG, "enable_nss_slurm", state=Support.DIFFERS,
-              note="nss_slurm lookups work with Slurm's slurmd, but not with flurmd"),
+        note="nss_slurm lookups work with Slurm's slurmd, but not with flurmd"),
     Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "the default of 1 is used"),
     *(Parameter("PreemptParameters", name, FLAG, f"preempt_{name}")
       for name in ("send_user_signal", "youngest_first")),
@@ -136,11 +135,11 @@ PARAMETERS = (
         "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
         "bf_min_prio_reserve", "bf_window", "preempt_reorder_count", "sched_max_job_start")),
     *_flags("SchedulerParameters", "batch_sched_delay bf_continue bf_interval bf_max_time bf_resolution "
-          "bf_yield_interval bf_yield_sleep default_queue_depth defer defer_batch max_rpc_cnt max_sched_time "
-          "partition_job_depth sched_interval sched_min_interval", Support.NO_EFFECT,
-          "not needed: the scheduler evaluates the whole queue after every change, without blocking requests"),
+        "bf_yield_interval bf_yield_sleep default_queue_depth defer defer_batch max_rpc_cnt max_sched_time "
+        "partition_job_depth sched_interval sched_min_interval", Support.NO_EFFECT,
+        "not needed: the scheduler evaluates the whole queue after every change, without blocking requests"),
     *_flags("SchedulerParameters", "salloc_wait_nodes", Support.NO_EFFECT,
-          "applies only to Slurm's salloc; FLURM's salloc always waits until the nodes are ready"),
+        "applies only to Slurm's salloc; FLURM's salloc always waits until the nodes are ready"),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),
     *_flags("SchedulerParameters", "kill_invalid_depend", Support.DIFFERS,
         "this option is ignored here; move it to DependencyParameters"),
@@ -166,7 +165,7 @@ PARAMETERS = (
         "the number of powered-up nodes is not limited"),
     Parameter("SlurmctldParameters", "node_reg_mem_percent", _PERCENT, "node_reg_mem_percent", "the default is used"),
     *_flags("SlurmctldParameters", "power_save_interval power_save_min_interval", Support.NO_EFFECT,
-          "not needed: FLURM checks the power state of nodes every second"),
+        "not needed: FLURM checks the power state of nodes every second"),
     Parameter("SlurmctldParameters", "enable_configless", FLAG, "enable_configless"),
     Parameter("SlurmctldParameters", "enable_stepmgr", FLAG, "enable_stepmgr"),
     Parameter("SlurmctldParameters", "preempt_send_user_signal", FLAG, "preempt_send_user_signal"),
@@ -178,11 +177,11 @@ PARAMETERS = (
     Parameter("SlurmdParameters", "config_overrides", FLAG, "config_overrides"),
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),
     Parameter("TaskPluginParam", "OOMKillStep", FLAG, "oom_kill_step"),
-    *(Parameter("TaskPluginParam", way, _constant_type(way), "task_binding")
-      for way in ("Cores", "None", "Sockets", "Threads")),
+    *(Parameter("TaskPluginParam", binding, _constant_type(binding), "task_binding")
+      for binding in ("Cores", "None", "Sockets", "Threads")),
     Parameter("TaskPluginParam", "Verbose", FLAG, "tells_task_binding"),
     *_flags("TaskPluginParam", "Autobind SlurmdOffSpec SlurmdSpecOverride", Support.DIFFERS,
-          "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"),
+        "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"),
 )  # fmt: skip
 OPTION_LIST_KEYS = frozenset(each.key for each in PARAMETERS)
 """The keys whose values are parsed as option lists."""

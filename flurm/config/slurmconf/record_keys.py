@@ -54,7 +54,7 @@ NODE_NAME = RecordKind("NodeName", (
     _supported("CpuBind", TEXT, setting="cpu_bind"),
     _passed_on("TRESWeights", TEXT, setting="tres_weights"),
     _differs("RestrictedCoresPerGPU", U16, setting="restricted_cores_per_gpu", since="23.11",
-             note="FLURM does not reserve cores for GPU jobs, so jobs without GPUs can use every core"),
+        note="FLURM does not reserve cores for GPU jobs, so jobs without GPUs can use every core"),
 ), has_defaults=True)  # fmt: skip
 
 PARTITION_NAME = RecordKind("PartitionName", (

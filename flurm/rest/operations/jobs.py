@@ -331,7 +331,7 @@ OPERATIONS = (
     Operation("POST job/allocate", "post_job_allocate", "Allocate resources without a script", _allocate,
         _ALLOCATED, body=_ALLOCATION, since=41),
     Operation("GET job/{job_id}", "get_job", "Get a job with its array tasks or components", _get_job, JOBS,
-              INFO_QUERY),
+        INFO_QUERY),
     Operation("GET resources/{job_id}", "get_resources", "Get a job's resources per node", _get_resources,
         (Row("nodes", ListOf(NODE_LAYOUT)),), since=44),
     Operation("POST job/{job_id}", "post_job", "Update, hold or release a job", _update, _UPDATED, body=JOB_UPDATE),

@@ -78,9 +78,8 @@ _PREEMPTION = FlagSet(
 _PRIORITY = FlagSet(*enum_flags(f.PriorityFlag, """ACCRUE_ALWAYS SMALL_RELATIVE_TO_TIME:SIZE_RELATIVE CALCULATE_RUNNING
     DEPTH_OBLIVIOUS FAIR_TREE INCR_ONLY MAX_TRES MAX_TRES_GRES NO_NORMAL_ASSOC NO_NORMAL_PART NO_NORMAL_QOS
     NO_NORMAL_TRES"""))  # fmt: skip
-_PRIVATE = FlagSet(*enum_flags(c.PrivateData,
-                               """accounts:ACCOUNTS events:EVENTS jobs:JOBS nodes:NODES partitions:PARTITIONS
-    reservations:RESERVATIONS usage:USAGE users:USERS"""))  # fmt: skip
+_PRIVATE = FlagSet(*enum_flags(c.PrivateData, """accounts:ACCOUNTS events:EVENTS jobs:JOBS nodes:NODES
+    partitions:PARTITIONS reservations:RESERVATIONS usage:USAGE users:USERS"""))  # fmt: skip
 _PROLOG = FlagSet(*enum_flags(c.PrologFlag, """Alloc:ALLOC NoHold:NOHOLD Contain:CONTAIN Serial:SERIAL X11
     DeferBatch:DEFER_BATCH ForceRequeueOnFail:FORCE_REQUEUE_ON_FAIL RunInJob:RUN_IN_JOB"""))  # fmt: skip
 _RECONFIG = FlagSet(*enum_flags(f.ReconfigFlag, """KeepPartInfo:KEEP_PART_INFO KeepPartState:KEEP_PART_STAT
@@ -151,7 +150,7 @@ SLURM_CONF = RecordCodec(
     _conf_flags_row("ConfFlags", "DisableRootJobs:DRJ AllowSpecResourcesUsage:ASRU UsePam:PAM TrackWCKey:WCKEY"),
     _conf_flags_row("CommunicationParametersFlags", "IPv4:IPV4_ENABLED IPv6:IPV6_ENABLED disable_http:DISABLE_HTTP"),
     _conf_flags_row("AccountingStoreFlags",
-                    "job_comment:SJC job_extra:SJX job_script:SJS job_env:SJE no_stdio:NO_STDIO"),
+        "job_comment:SJC job_extra:SJX job_script:SJS job_env:SJE no_stdio:NO_STDIO"),
     _conf_flags_row("SlurmdParametersFlags", """config_overrides:OR l3cache_as_socket:L3CSOCK numa_node_as_socket:NNSOCK
         allow_ecores:ECORE shutdown_on_reboot:SHR contain_spank:CONTAIN_SPANK"""),
     Row("AccountingStorageEnforce", _ENFORCE, "accounting_storage_enforce"),

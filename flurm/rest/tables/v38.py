@@ -34,7 +34,8 @@ __all__ = ["JOB", "NODE", "VERSION"]
 VERSION = 38
 _SENTINELS = {NO_VAL, NO_VAL16, INFINITE, INFINITE16, NO_VAL64}
 _SHARED = {0: "none", 1: "shared", 2: "user", 3: "mcs", NO_VAL16: None}
-_FLAGS = (*enum_flags(JobFlag, """KILL_INV_DEP NO_KILL_INV_DEP HAS_STATE_DIR BACKFILL_TEST GRES_ENFORCE_BIND TEST_NOW_ONLY
+_FLAGS = (*enum_flags(JobFlag,
+    """KILL_INV_DEP NO_KILL_INV_DEP HAS_STATE_DIR BACKFILL_TEST GRES_ENFORCE_BIND TEST_NOW_ONLY
     SPREAD_JOB USE_MIN_NODES JOB_KILL_HURRY:KILL_HURRY TRES_STR_CALC SIB_JOB_FLUSH HET_JOB_FLAG JOB_CPUS_SET:CPUS_SET
     TOP_PRIO_TMP JOB_ACCRUE_OVER:ACCRUE_OVER GRES_DISABLE_BIND JOB_WAS_RUNNING:WAS_RUNNING JOB_MEM_SET:MEM_SET CRON_JOB
     JOB_RESIZED:RESIZED"""),)  # fmt: skip
@@ -98,8 +99,12 @@ JOB = RecordCodec("job_info", *_derive_rows(
     job_state=lambda job: state_names.format_job_state(job.job_state),
     nice=lambda job: job.nice - NICE_OFFSET or None,
     cpus=lambda job: None if job.num_tasks in (NO_VAL, INFINITE) else job.num_cpus,
-    memory_per_node=lambda job: None if job.pn_min_memory & MEM_PER_CPU else _none_if_sentinel(job.pn_min_memory) or None,
-    memory_per_cpu=lambda job: _none_if_sentinel(job.pn_min_memory ^ MEM_PER_CPU) if job.pn_min_memory & MEM_PER_CPU else None,
+    memory_per_node=lambda job: (
+        None if job.pn_min_memory & MEM_PER_CPU else _none_if_sentinel(job.pn_min_memory) or None
+    ),
+    memory_per_cpu=lambda job: (
+        _none_if_sentinel(job.pn_min_memory ^ MEM_PER_CPU) if job.pn_min_memory & MEM_PER_CPU else None
+    ),
     shared=lambda job: _SHARED.get(job.shared, job.shared),
     show_flags=lambda job: ["SHOW_ALL", "SHOW_DETAIL", "SHOW_LOCAL"],
     standard_error=lambda job: job.std_err or "",

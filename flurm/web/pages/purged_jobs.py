@@ -117,24 +117,42 @@ def _to_job(db_job: DbJob, cluster: Cluster) -> Job:
     tres = parse_amounts(db_job.tres_alloc_str or db_job.tres_req_str)
     nodes, gpu = max(1, tres.get(NODE, 1)), cluster.registry.tres.get("gres/gpu")
     spec = JobSpec(
-        user_id=db_job.uid, group_id=db_job.gid, user_name=db_job.user, account=db_job.account,
+        user_id=db_job.uid,
+        group_id=db_job.gid,
+        user_name=db_job.user,
+        account=db_job.account,
         features=db_job.constraints,
-        reservation=db_job.resv_name, min_cpus=tres.get(CPU, 1), min_nodes=nodes, requeue=False,
+        reservation=db_job.resv_name,
+        min_cpus=tres.get(CPU, 1),
+        min_nodes=nodes,
+        requeue=False,
         memory_per_node_mib=tres[MEMORY] // nodes if tres.get(MEMORY) else None,
         tres_per_job=f"gres:gpu:{tres[gpu.id]}" if gpu and tres.get(gpu.id) else None,
-    )  # fmt: skip
+    )
     script = Script(
-        db_job.jobname or "", submit_line=db_job.submit_line, work_dir=db_job.work_dir, std_out=db_job.std_out,
+        db_job.jobname or "",
+        submit_line=db_job.submit_line,
+        work_dir=db_job.work_dir,
+        std_out=db_job.std_out,
         std_err=db_job.std_err,
-    )  # fmt: skip
+    )
     names = _node_names(db_job)
     return Job(
-        db_job.jobid, spec, script, JobState(db_job.state & JOB_STATE_BASE), priority=db_job.priority,
+        db_job.jobid,
+        spec,
+        script,
+        JobState(db_job.state & JOB_STATE_BASE),
+        priority=db_job.priority,
         array=_array_task(db_job),
-        partition=db_job.partition or "", time_limit_min=None if db_job.timelimit == NO_VAL else db_job.timelimit,
-        submit_s=db_job.submit, start_s=db_job.start if names else 0, end_s=db_job.end, node_names=names,
-        exit_status=db_job.exitcode, restarts=db_job.restart_cnt,
-    )  # fmt: skip
+        partition=db_job.partition or "",
+        time_limit_min=None if db_job.timelimit == NO_VAL else db_job.timelimit,
+        submit_s=db_job.submit,
+        start_s=db_job.start if names else 0,
+        end_s=db_job.end,
+        node_names=names,
+        exit_status=db_job.exitcode,
+        restarts=db_job.restart_cnt,
+    )
 
 
 def _array_task(db_job: DbJob) -> ArrayTask | None:
