@@ -289,7 +289,7 @@ NEWER_COLUMNS = (
     _wait_time_column("PlannedCPURAW", str, times_cpus=True)._replace(width=13),
     Column("StdErr", 20, lambda row: row.record.std_err),
     Column("StdIn", 20, lambda row: row.record.std_in),
-    Column("StdOut", 20, lambda row: row.it.std_out),
+    Column("StdOut", 20, lambda row: row.record.std_out),
     _job_column("Extra", 14, "extra"),
     _job_column("Licenses", 10, "licenses"),
     _job_column("ReqReservation", 20, "resv_req"),
