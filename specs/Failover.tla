@@ -22,9 +22,9 @@ EXTENDS Naturals, Sequences, FiniteSets, TLC
 CONSTANTS
     Controllers,
     Requests,       \* request IDs of submissions
-    MaxAsks,        \* maximum attempts to forward a request
-    MaxDeaths, MaxRestarts,
-    MaxLine,        \* maximum uncommitted commands in the leader's log
+    MaxAttempts,    \* maximum attempts to forward a request
+    MaxFailovers, MaxRestarts,
+    MaxUncommitted, \* maximum uncommitted commands in the leader's log
     LateReports,    \* TRUE: a retrying controller may redeliver an old node report at any time
     Bug
 
@@ -46,7 +46,7 @@ VARIABLES
 node == <<runs, executed, accepted, revoked, exited>>
 vars == <<jobs, leader, uncommitted, outbox, sent, node, attempts, replies, failovers, mismatched>>
 
-JobIds == 1..Cardinality(Requests) * (IF Bug = "no request deduplication" THEN MaxAsks ELSE 1)
+JobIds == 1..Cardinality(Requests) * (IF Bug = "no request deduplication" THEN MaxAttempts ELSE 1)
 Runs == JobIds \X (0..MaxRestarts)
 None == "none"
 Clean == 99
@@ -106,7 +106,7 @@ Outstanding ==
 (* Leaders                                                                 *)
 
 Propose(c) ==
-    /\ leader # None /\ Len(uncommitted) < MaxLine
+    /\ leader # None /\ Len(uncommitted) < MaxUncommitted
     /\ \A i \in 1..Len(uncommitted) : uncommitted[i] # c
     /\ uncommitted' = Append(uncommitted, c)
 
@@ -143,7 +143,7 @@ Execute(c, effect) ==
     /\ UNCHANGED <<jobs, leader, uncommitted, node, attempts, replies, failovers, mismatched>>
 
 LoseLeader ==
-           /\ leader # None /\ failovers < MaxDeaths
+           /\ leader # None /\ failovers < MaxFailovers
            /\ failovers' = failovers + 1
            /\ leader' = None
            /\ \E n \in 0..Len(uncommitted) : uncommitted' = SubSeq(uncommitted, 1, n)
@@ -160,7 +160,7 @@ Elect(c) ==
 (* Clients                                                                 *)
 
 Submit(q) ==
-       /\ attempts[q] < MaxAsks /\ replies[q] = {}
+       /\ attempts[q] < MaxAttempts /\ replies[q] = {}
        /\ attempts' = [attempts EXCEPT ![q] = @ + 1]
        /\ Propose([kind |-> "submit", request |-> q, attempt |-> attempts[q]])
        /\ replies' = IF Bug = "answer before commit" THEN [replies EXCEPT ![q] = {Len(jobs) + 1}] ELSE replies
@@ -231,7 +231,7 @@ LiveSpec ==
 -----------------------------------------------------------------------------
 TypeOK ==
     /\ leader \in Controllers \cup {None}
-    /\ Len(uncommitted) <= MaxLine
+    /\ Len(uncommitted) <= MaxUncommitted
     /\ \A j \in 1..Len(jobs) : jobs[j].state \in {"pending", "running", "ended"} /\ jobs[j].restarts <= MaxRestarts
 
 NoAcknowledgedJobIsLost ==
@@ -240,15 +240,15 @@ NoDoubleSubmission ==
     \A a, b \in 1..Len(jobs) : jobs[a].request = jobs[b].request => a = b
 LaunchedOnce == \A r \in Runs : executed[r] <= 1
 (* Every run on the node is its job's current run or is being killed. *)
-NothingRunsUnwanted ==
+NoOrphanedRuns ==
     \A r \in runs : \/ jobs[r[1]].state = "running" /\ jobs[r[1]].restarts = r[2]
                     \/ jobs[r[1]].dirty = r[2]
 OneRunAtATime == \A a, b \in runs : a[1] = b[1] => a = b
-ReportsCountForTheirOwnRun == ~mismatched
+ReportsMatchTheirRun == ~mismatched
 
-LaunchWanted(j, r) == Exists(j) /\ jobs[j].state = "running" /\ jobs[j].restarts = r /\ jobs[j].launch = "wanted"
-EveryLaunchHappens == \A r \in Runs : LaunchWanted(r[1], r[2]) ~> (executed[r] = 1 \/ ~LaunchWanted(r[1], r[2]))
+LaunchPending(j, r) == Exists(j) /\ jobs[j].state = "running" /\ jobs[j].restarts = r /\ jobs[j].launch = "wanted"
+EveryLaunchHappens == \A r \in Runs : LaunchPending(r[1], r[2]) ~> (executed[r] = 1 \/ ~LaunchPending(r[1], r[2]))
 IsCompleting(j) == Exists(j) /\ jobs[j].dirty # Clean
-EveryEndIsCarriedOut == \A j \in JobIds : IsCompleting(j) ~> ~IsCompleting(j)
-EverySubmissionIsAnswered == \A q \in Requests : attempts[q] > 0 ~> (replies[q] # {} \/ attempts[q] = MaxAsks)
+EveryCleanupCompletes == \A j \in JobIds : IsCompleting(j) ~> ~IsCompleting(j)
+EverySubmissionIsAnswered == \A q \in Requests : attempts[q] > 0 ~> (replies[q] # {} \/ attempts[q] = MaxAttempts)
 =============================================================================

@@ -68,7 +68,7 @@ Transitions == {
     <<"SUSPENDED", "requeue", "PENDING">>
 } \cup {<<state, "requeue", "PENDING">> : state \in Finished}
 
-Knows(state, event) == \E t \in Transitions : t[1] = state /\ t[2] = event
+HasTransition(state, event) == \E t \in Transitions : t[1] = state /\ t[2] = event
 NextState(state, event) == (CHOOSE t \in Transitions : t[1] = state /\ t[2] = event)[3]
 
 IsPending(j) == job[j].state = "PENDING" /\ job[j].completing = {}
@@ -110,7 +110,7 @@ Start(j, S) ==
 
 (* KillJob, ExpireJobs and administrative actions on a job. *)
 ApplyEvent(j, event) ==
-    /\ Knows(job[j].state, event)
+    /\ HasTransition(job[j].state, event)
     /\ IF job[j].state \in Holding /\ event \notin {"suspend", "resume"}
        THEN SetJob(j, Ended(job[j], event))
        ELSE SetJob(j, [job[j] EXCEPT !.state = NextState(@, event)])
@@ -177,7 +177,7 @@ BatchEnded(e) ==
     /\ ends' = ends \ {e}
     /\ IF r.state \in Holding /\ r.completing = {} /\ r.host = e[3]
        THEN /\ staleExit' = (staleExit \/ e[2] # r.restarts)
-            /\ IF Knows(r.state, ExitEvent(e[4]))
+            /\ IF HasTransition(r.state, ExitEvent(e[4]))
                THEN SetJob(j, [Ended(r, ExitEvent(e[4])) EXCEPT !.exit = e[4]])
                ELSE UNCHANGED job
        ELSE /\ UNCHANGED staleExit
@@ -280,22 +280,22 @@ TypeOK ==
     /\ \A p \in procs : p[1] \in Jobs /\ p[3] \in Nodes
 
 (* A job holds a node exactly while it is running or completing there. *)
-HeldExactly ==
+AllocationsAreConsistent ==
     \A j \in Jobs : \A n \in Nodes :
         j \in used[n] <=> \/ job[j].state \in Holding /\ n \in job[j].alloc /\ up[n]
                           \/ n \in job[j].completing
 OneJobPerNode == \A n \in Nodes : Cardinality(used[n]) <= 1
 
 (* No job runs twice at the same time on nodes that are in service. *)
-RunsOnce == \A p, q \in procs : p[1] = q[1] /\ up[p[3]] /\ up[q[3]] => p = q
+NoConcurrentRuns == \A p, q \in procs : p[1] = q[1] /\ up[p[3]] /\ up[q[3]] => p = q
 (* A process on a node in service belongs to a job allocated to it. *)
-NothingRunsUnknown == \A p \in procs : up[p[3]] => p[1] \in used[p[3]]
+NoOrphanedProcesses == \A p \in procs : up[p[3]] => p[1] \in used[p[3]]
 
-ExitFits ==
+ExitMatchesState ==
     \A j \in Jobs : /\ job[j].state = "COMPLETED" => job[j].exit = "zero"
                     /\ job[j].state = "FAILED" => job[j].exit \in {"one", "signal"}
                     /\ job[j].state = "OUT_OF_MEMORY" => job[j].exit = "oom"
-JudgedByItsOwnEnd == ~staleExit
+NoStaleExitStatus == ~staleExit
 
 (* Every state change is in Transitions. A finished job changes state only *)
 (* through a requeue, which increments its restart count.                  *)
@@ -308,5 +308,5 @@ TerminalStaysTerminal ==
           \/ job'[j].state = "PENDING" /\ job'[j].restarts = job[j].restarts + 1]_vars
 
 StartedJobsEnd == \A j \in Jobs : job[j].state = "RUNNING" ~> (job[j].state \in Finished \/ job[j].held)
-NodesComeFree == \A j \in Jobs : job[j].completing # {} ~> job[j].completing = {}
+NodesEventuallyReleased == \A j \in Jobs : job[j].completing # {} ~> job[j].completing = {}
 =============================================================================

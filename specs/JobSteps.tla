@@ -94,7 +94,7 @@ StepsWithinTheirJob == \A s \in shares : job[s[1]].state \in L!Holding /\ s[4] \
 NothingOverAllocated == \A s, t \in tasks : s[4] = t[4] /\ up[s[4]] => s = t
 StartedOnce == ~relaunched
 (* Running tasks belong to a recorded step or to a completing job. *)
-TasksAreKnown == \A s \in tasks : up[s[4]] => s \in shares \/ s[4] \in job[s[1]].completing
+NoOrphanedTasks == \A s \in tasks : up[s[4]] => s \in shares \/ s[4] \in job[s[1]].completing
 
 (* Holds even if no task exits by itself or srun never launches the step. *)
 EveryStepEnds == shares # {} ~> (shares = {} /\ tasks = {})

@@ -33,8 +33,8 @@ CONSTANTS
     Appliers,     \* followers whose commit index is modelled; it affects no decision, so one is enough
     PreVote,      \* TRUE: model pre-votes and transfers; FALSE: any member may campaign at any time (more general)
     OldTerms,     \* TRUE: start after two former leaders, each with an unreplicated entry
-    Cut,          \* members that are partitioned from all others
-    Calm,         \* TRUE: elections do not collide and crashes stop, as liveness assumes
+    Isolated,     \* members that are partitioned from all others
+    StableElections, \* TRUE: elections do not collide and crashes stop, as liveness assumes
     Bug
 
 VARIABLES
@@ -52,8 +52,8 @@ sent == <<requests, grants, led, acks, transfers>>
 vars == <<memory, disk, pre, sent, crashes, joining>>
 
 Terms == 1..MaxTerm
-Nobody == "nobody"
-Special == {Voters, Lossy, Wipeable, Appliers, Cut} \cup Targets
+Nil == "nobody"
+Special == {Voters, Lossy, Wipeable, Appliers, Isolated} \cup Targets
 Symmetry == {p \in Permutations(Members) : \A S \in Special : {p[m] : m \in S} = S}
 
 Noop(t) == [term |-> t, value |-> <<>>]
@@ -67,7 +67,7 @@ Prefix(l, n) == SubSeq(l, 1, n)
 MatchLen(a, b) ==   \* length of the common prefix of two logs
     LET limit == Min(Len(a), Len(b)) IN
     CHOOSE n \in 0..limit : (\A i \in 1..n : a[i] = b[i]) /\ (n = limit \/ a[n + 1] # b[n + 1])
-Reachable(m) == m \notin Cut
+Reachable(m) == m \notin Isolated
 
 (* The latest configuration in the log applies, committed or not. *)
 Changes(l) == {i \in 1..Len(l) : Len(l[i].value) = 2}
@@ -85,14 +85,14 @@ UpToDate(lastTerm, lastIndex, l) ==
     \/ lastTerm = LastTerm(l) /\ lastIndex >= Len(l)
     \/ Bug = "shorter log wins"
 
-NotLed == [by |-> Nobody, elections |-> 0, log |-> <<>>, commit |-> 0]
+NotLed == [by |-> Nil, elections |-> 0, log |-> <<>>, commit |-> 0]
 NotJoining == [active |-> FALSE, replied |-> {}, term |-> 0, index |-> 0]
 StartsJoining == [NotJoining EXCEPT !.active = TRUE]
 
 Empty ==
     /\ log = [m \in Members |-> <<>>]
     /\ term = [m \in Members |-> 0]
-    /\ vote = [m \in Members |-> Nobody]
+    /\ vote = [m \in Members |-> Nil]
     /\ requests = {} /\ grants = {}
     /\ led = [t \in Terms |-> NotLed]
     /\ acks = [t \in Terms |-> [m \in Members |-> 0]]
@@ -128,7 +128,7 @@ Init ==
 SentRequest(m) ==
     IF role'[m] = "candidate" /\ (m \notin Lossy \/ dterm'[m] = term'[m] \/ Bug = "request votes before the term is durable")
     THEN {[term |-> term'[m], from |-> m, lastTerm |-> LastTerm(log'[m]), lastIndex |-> Len(log'[m])]} ELSE {}
-SentGrant(m) == IF vote'[m] # Nobody THEN {[term |-> term'[m], from |-> m, to |-> vote'[m]]} ELSE {}
+SentGrant(m) == IF vote'[m] # Nil THEN {[term |-> term'[m], from |-> m, to |-> vote'[m]]} ELSE {}
 MatchIndex(m) ==   \* how many entries match the log of the current term's leader
     IF term'[m] # 0 /\ role'[m] \in {"follower", "leader"} THEN MatchLen(log'[m], led'[term'[m]].log) ELSE 0
 SentAck(m) == IF MatchIndex(m) = 0 THEN acks ELSE [acks EXCEPT ![term'[m]][m] = IF MatchIndex(m) > @ THEN MatchIndex(m) ELSE @]
@@ -162,7 +162,7 @@ Sync(m) ==
 IsVoter(m) == m \in AllVoters(Config(log[m]))
 
 (* After the election timeout, start a pre-vote. The term is unchanged. *)
-AskBefore(m) ==
+RequestPreVote(m) ==
     /\ PreVote
     /\ role[m] \in {"follower", "candidate"}
     /\ term[m] < MaxTerm
@@ -172,7 +172,7 @@ AskBefore(m) ==
     /\ UNCHANGED <<term, vote, log, commit, disk, sent, crashes>>
 
 (* Granting a pre-vote does not change the granting member's state. *)
-GrantBefore(m, other) ==
+GrantPreVote(m, other) ==
     /\ role[m] = "precandidate"
     /\ other \notin pre[m] /\ ~joining[other].active
     /\ Reachable(m) /\ Reachable(other)
@@ -181,8 +181,8 @@ GrantBefore(m, other) ==
     /\ pre' = [pre EXCEPT ![m] = @ \cup {other}]
     /\ UNCHANGED <<memory, disk, sent, crashes>>
 
-(* With Calm, no member campaigns while another leads or can still win. *)
-CanWin(m) == IsQuorum({v \in Members : term[v] < term[m] \/ (term[v] = term[m] /\ vote[v] \in {m, Nobody})}, Config(log[m]))
+(* With StableElections, no member campaigns while another leads or can still win. *)
+CanWin(m) == IsQuorum({v \in Members : term[v] < term[m] \/ (term[v] = term[m] /\ vote[v] \in {m, Nil})}, Config(log[m]))
 Busy(m) ==
     \/ role[m] = "leader" /\ \A v \in Members : term[v] <= term[m]
     \/ role[m] = "candidate" /\ CanWin(m)
@@ -191,10 +191,10 @@ Supporters(m) == {v \in Members : Reachable(v) /\ term[v] <= term[m] + 1
                                   /\ UpToDate(LastTerm(log[m]), Len(log[m]), log[v])}
 
 MayCampaign(m) ==
-    \/ Calm /\ Quiet /\ IsQuorum(Supporters(m), Config(log[m]))
-    \/ ~Calm /\ ~PreVote /\ role[m] # "leader"
-    \/ ~Calm /\ PreVote /\ role[m] = "precandidate" /\ IsQuorum(pre[m], Config(log[m]))
-    \/ ~Calm /\ PreVote /\ role[m] = "follower" /\ <<term[m], m>> \in transfers
+    \/ StableElections /\ Quiet /\ IsQuorum(Supporters(m), Config(log[m]))
+    \/ ~StableElections /\ ~PreVote /\ role[m] # "leader"
+    \/ ~StableElections /\ PreVote /\ role[m] = "precandidate" /\ IsQuorum(pre[m], Config(log[m]))
+    \/ ~StableElections /\ PreVote /\ role[m] = "follower" /\ <<term[m], m>> \in transfers
     \/ Bug = "no pre-vote" /\ role[m] # "leader"
 
 (* Start an election: increment the term and vote for self. The vote       *)
@@ -216,7 +216,7 @@ HandleRequestVote(m, request) ==
     /\ Reachable(m) /\ Reachable(request.from)
     /\ request.term >= term[m]
     /\ \/ request.term > term[m]
-       \/ vote[m] = Nobody /\ role[m] \in {"follower", "precandidate"}
+       \/ vote[m] = Nil /\ role[m] \in {"follower", "precandidate"}
        \/ Bug = "vote twice"
     /\ UpToDate(request.lastTerm, request.lastIndex, log[m])
     /\ role' = [role EXCEPT ![m] = "follower"]
@@ -232,7 +232,7 @@ LearnTerm(m, other) ==
     /\ term[other] > term[m]
     /\ role' = [role EXCEPT ![m] = "follower"]
     /\ term' = [term EXCEPT ![m] = term[other]]
-    /\ vote' = [vote EXCEPT ![m] = Nobody]
+    /\ vote' = [vote EXCEPT ![m] = Nil]
     /\ pre' = [pre EXCEPT ![m] = {}]
     /\ UNCHANGED <<log, commit, led, transfers, crashes>>
     /\ FinishStep(m)
@@ -296,7 +296,7 @@ LeaveJoint(m) ==
 (* Accept the leader's next entry and discard conflicting entries. *)
 Follow(m, t, l, c) ==
     /\ role' = [role EXCEPT ![m] = "follower"]
-    /\ vote' = [vote EXCEPT ![m] = IF t > term[m] THEN Nobody ELSE @]
+    /\ vote' = [vote EXCEPT ![m] = IF t > term[m] THEN Nil ELSE @]
     /\ term' = [term EXCEPT ![m] = t]
     /\ pre' = [pre EXCEPT ![m] = {}]
     /\ log' = [log EXCEPT ![m] = l]
@@ -373,7 +373,7 @@ Wipe(m) ==
     /\ crashes' = crashes + 1
     /\ role' = [role EXCEPT ![m] = "follower"]
     /\ term' = [term EXCEPT ![m] = 0] /\ dterm' = [dterm EXCEPT ![m] = 0]
-    /\ vote' = [vote EXCEPT ![m] = Nobody] /\ dvote' = [dvote EXCEPT ![m] = Nobody]
+    /\ vote' = [vote EXCEPT ![m] = Nil] /\ dvote' = [dvote EXCEPT ![m] = Nil]
     /\ log' = [log EXCEPT ![m] = <<>>] /\ dlog' = [dlog EXCEPT ![m] = <<>>]
     /\ commit' = [commit EXCEPT ![m] = 0]
     /\ pre' = [pre EXCEPT ![m] = {}]
@@ -412,8 +412,8 @@ JoiningStep(m) ==
 
 -----------------------------------------------------------------------------
 VotingStep(m) ==
-    \/ AskBefore(m) \/ Campaign(m) \/ BecomeLeader(m) \/ Sync(m)
-    \/ \E other \in Members : GrantBefore(m, other) \/ LearnTerm(m, other) \/ Transfer(m, other)
+    \/ RequestPreVote(m) \/ Campaign(m) \/ BecomeLeader(m) \/ Sync(m)
+    \/ \E other \in Members : GrantPreVote(m, other) \/ LearnTerm(m, other) \/ Transfer(m, other)
     \/ \E request \in requests : HandleRequestVote(m, request)
     \/ LeaveJoint(m) \/ StepDown(m)
     \/ \E t \in Terms : HandleAppendEntries(m, t) \/ LearnCommit(m, t)
@@ -431,7 +431,7 @@ LiveSpec == Init /\ [][\E m \in Members : Step(m) \/ Crash(m)]_vars /\ \A m \in 
 TypeOK ==
     /\ role \in [Members -> {"follower", "precandidate", "candidate", "leader"}]
     /\ term \in [Members -> 0..MaxTerm] /\ dterm \in [Members -> 0..MaxTerm]
-    /\ vote \in [Members -> Members \cup {Nobody}] /\ dvote \in [Members -> Members \cup {Nobody}]
+    /\ vote \in [Members -> Members \cup {Nil}] /\ dvote \in [Members -> Members \cup {Nil}]
     /\ \A m \in Members : Len(log[m]) <= MaxLog /\ Len(dlog[m]) <= MaxLog /\ commit[m] <= MaxLog
     /\ crashes \in 0..MaxCrashes
 
@@ -467,11 +467,11 @@ CommittedIsDurable ==
                  Config(Prefix(log[m], commit[m])).voters)
 
 (* With pre-vote, a partitioned member never increases its term. *)
-CutOffIsHarmless == PreVote => \A m \in Cut : term[m] = 0
+IsolatedMemberKeepsTerm == PreVote => \A m \in Isolated : term[m] = 0
 
 -----------------------------------------------------------------------------
 (* Once crashes stop, there is eventually a stable leader and every member *)
 (* learns the commit index.                                                *)
-SomebodyLeads == <>[](\E m \in Members : role[m] = "leader" /\ commit[m] >= 1)
-EverybodyCatchesUp == <>[](\A a, b \in Members : commit[a] = commit[b] /\ commit[a] >= 1)
+LeaderEventuallyElected == <>[](\E m \in Members : role[m] = "leader" /\ commit[m] >= 1)
+AllMembersCatchUp == <>[](\A a, b \in Members : commit[a] = commit[b] /\ commit[a] >= 1)
 =============================================================================

@@ -29,9 +29,9 @@ CONSTANTS
     Jobs,            \* names of Shapes
     MaxPlans,        \* maximum plans in flight
     MaxDrains,       \* maximum number of node drains
-    Again,           \* TRUE: finished jobs are resubmitted at the end of the queue
+    Resubmit,        \* TRUE: finished jobs are resubmitted at the end of the queue
     Urgent,          \* jobs that preempt all others
-    MaxBookings,     \* maximum number of advance reservations
+    MaxReservations, \* maximum number of advance reservations
     Bug
 
 NodeCount == Cardinality(Nodes)
@@ -196,7 +196,7 @@ Cancel(j) ==
 
 Planned(j) == \E i \in 1..Len(plans) : \E k \in 1..Len(plans[i].starts) : plans[i].starts[k].job = j
 Submit(j) ==   \* resubmit a finished job as a new one of the same shape
-    /\ Again
+    /\ Resubmit
     /\ j \notin Pending \cup Running /\ ~Planned(j)
     /\ queue' = Append(queue, j)
     /\ starts' = [starts EXCEPT ![j] = 0]
@@ -211,7 +211,7 @@ Tick ==
 
 IsClear(r) == \A j \in Running : alloc[j][r.node] > 0 => timeLeft[j] <= r.at
 Reserve(r) ==   \* a reservation must not overlap a running job
-    /\ resvCount < MaxBookings /\ IsClear(r)
+    /\ resvCount < MaxReservations /\ IsClear(r)
     /\ reserved' = reserved \cup {r} /\ resvCount' = resvCount + 1
     /\ plans' = Invalidated(plans)
     /\ UNCHANGED <<queue, alloc, timeLeft, used, drained, starts, drains>>
@@ -245,15 +245,15 @@ TypeOK ==
 NeverOverAllocated ==
     /\ Fits(used, [n \in Nodes |-> Cpus])
     /\ Fits(Total(alloc, Running), [n \in Nodes |-> Cpus])
-UsedIsWhatRuns == used = Total(alloc, Running)
+UsageMatchesAllocations == used = Total(alloc, Running)
 NeverStartedTwice == \A j \in Jobs : starts[j] <= 1
 (* Nothing starts on a node that was drained.                              *)
-NothingNewOnDrained ==
+NoStartOnDrainedNode ==
     [][\A j \in DOMAIN alloc' \ Running : \A n \in Nodes : alloc'[j][n] > 0 => n \notin drained]_vars
-ReservationsHold == \A r \in reserved : IsClear(r)
+NoJobOverlapsReservation == \A r \in reserved : IsClear(r)
 (* Only non-urgent jobs are preempted, and only for a pending urgent job. *)
-NobodyGivesWayInVain == [][\A j \in Running \cap Pending' : j \notin Urgent /\ Urgent \cap Pending' # {}]_vars
+NoUnnecessaryPreemption == [][\A j \in Running \cap Pending' : j \notin Urgent /\ Urgent \cap Pending' # {}]_vars
 
 (* No job stays pending forever, however many others are submitted. *)
-NobodyStarves == \A j \in Jobs : j \in Pending ~> j \notin Pending
+NoStarvation == \A j \in Jobs : j \in Pending ~> j \notin Pending
 =============================================================================

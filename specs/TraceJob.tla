@@ -10,7 +10,7 @@
 (* JobLifeCycle.tla (L!Ended, L!Requeued, ...), and checks that module's   *)
 (* invariants in every state.                                              *)
 (*                                                                         *)
-(* specs/job_traces.py generates JobData, which defines MostJobs,          *)
+(* specs/job_traces.py generates JobData, which defines MaxJobs,           *)
 (* NodeNames and Traces. Each trace is a sequence of steps:                *)
 (*   step: <<command, changed jobs, changed nodes, processes>>             *)
 (*   job:  <<number, state, completing, alloc, host, launch, restarts,     *)
@@ -29,7 +29,7 @@ VARIABLES
     relaunched    \* TRUE once a run was started twice
 vars == <<trace, step, before, now, used, up, procs, launched, relaunched>>
 
-AllJobs == 1..MostJobs
+AllJobs == 1..MaxJobs
 L == INSTANCE JobLifeCycle WITH
     Jobs <- AllJobs, Nodes <- NodeNames, Wide <- {}, Requeueable <- {}, MaxRestarts <- 1000, MaxFaults <- 0,
     Bug <- "", job <- now, inFlight <- {}, ends <- {}, seen <- launched, staleExit <- FALSE, faults <- 0
@@ -83,7 +83,7 @@ Started(r, s) ==   \* L!Start
     /\ s = [r EXCEPT !.state = L!NextState(@, "start"), !.alloc = s.alloc, !.host = s.host, !.launch = "wanted",
                      !.exit = "none"]
 EventApplied(r, s, event) ==   \* L!ApplyEvent
-    /\ L!Knows(r.state, event)
+    /\ L!HasTransition(r.state, event)
     /\ Matches(s, IF r.state \in L!Holding THEN L!Ended(r, event) ELSE [r EXCEPT !.state = L!NextState(@, event)])
 WasRequeued(r, s) ==   \* L!Requeue
     /\ r.completing = {} /\ r.state # "PENDING"
@@ -94,7 +94,7 @@ Launched(r, s) ==   \* L!LaunchDone, L!LaunchRefused
 ExitApplied(r, s) ==   \* L!BatchEnded; a job that the node could not run is requeued and held
     \/ /\ r.state \in L!Holding /\ r.completing = {}
        /\ \E exit \in {"zero", "one", "signal", "oom"} :
-            L!Knows(r.state, L!ExitEvent(exit)) /\ Matches(s, [L!Ended(r, L!ExitEvent(exit)) EXCEPT !.exit = exit])
+            L!HasTransition(r.state, L!ExitEvent(exit)) /\ Matches(s, [L!Ended(r, L!ExitEvent(exit)) EXCEPT !.exit = exit])
     \/ r.completing # {} /\ r.state \in L!Killed /\ r.exit = "none" /\ s = [r EXCEPT !.exit = s.exit]
     \/ r.state \in L!Holding /\ Matches(s, L!Requeued(r, TRUE))
 Cleaned(j, r, s) ==   \* L!EpilogDone
@@ -115,7 +115,7 @@ IsAllowed(j, r, s) ==
             [] Command = "EpilogDone" -> Cleaned(j, r, s)
             [] Command \in {"NodesMissing", "RegisterNode", "UpdateNode"} -> Lost(r, s)
             [] OTHER -> FALSE
-CommandsDoTheirOwn == \A j \in ChangedJobs : now[j] = before[j] \/ IsAllowed(j, before[j], now[j])
+OnlyAllowedChanges == \A j \in ChangedJobs : now[j] = before[j] \/ IsAllowed(j, before[j], now[j])
 
 (* The action properties of JobLifeCycle. *)
 OnlyKnownTransitions ==
@@ -128,11 +128,11 @@ TerminalStaysTerminal ==
 
 (* The invariants of JobLifeCycle. *)
 TypeOK == L!TypeOK
-HeldExactly == L!HeldExactly
-RunsOnce == L!RunsOnce
-NothingRunsUnknown == L!NothingRunsUnknown
-ExitFits == L!ExitFits
+AllocationsAreConsistent == L!AllocationsAreConsistent
+NoConcurrentRuns == L!NoConcurrentRuns
+NoOrphanedProcesses == L!NoOrphanedProcesses
+ExitMatchesState == L!ExitMatchesState
 (* L!Launch: a node starts each run once, and only the job's latest run. *)
 LaunchedOnce == ~relaunched
-LaunchedAsWanted == \A p \in procs : up[p[3]] => now[p[1]].restarts \in {p[2], p[2] + 1}
+OnlyLatestRunLaunched == \A p \in procs : up[p[3]] => now[p[1]].restarts \in {p[2], p[2] + 1}
 =============================================================================

@@ -28,7 +28,7 @@ VARIABLES
     committed     \* the longest log prefix that any leader has committed
 vars == <<trace, step, before, now, leaders, ballots, committed>>
 
-Nobody == 0
+Nil == 0
 Roles == <<"follower", "candidate", "leader">>
 Term(entry) == entry \div 1000
 Kind(entry) == entry % 1000
@@ -64,7 +64,7 @@ ReplicasOf(l, n) == {v \in Members : Len(now[v].log) >= n /\ Prefix(now[v].log, 
 Witnesses(n, t) == {v \in Members : Len(now[v].log) >= n /\ Term(now[v].log[n]) = t}
 
 SeenLeaders(state) == {<<state[m].term, m>> : m \in {m \in DOMAIN state : IsLeader(state, m)}}
-SeenBallots(state) == {<<state[m].dterm, m, state[m].dvote>> : m \in {m \in DOMAIN state : state[m].dvote # Nobody}}
+SeenBallots(state) == {<<state[m].dterm, m, state[m].dvote>> : m \in {m \in DOMAIN state : state[m].dvote # Nil}}
 
 Start(i, state) ==
     /\ trace = i /\ step = 1
@@ -103,12 +103,12 @@ Spec == Init /\ [][Next]_vars
 -----------------------------------------------------------------------------
 (* Campaign, HandleRequestVote, LearnTerm, Crash: terms never decrease.    *)
 (* The durable term does not decrease even in a crash.                     *)
-TermsOnlyGrow ==
+TermsAreMonotonic ==
     \A m \in Members : /\ now[m].dterm >= before[m].dterm
                        /\ ~Crashed(m) => now[m].term >= before[m].term
 (* HandleRequestVote: a vote never changes within a term. *)
 OneVotePerTerm ==
-    /\ \A m \in Members : ~Crashed(m) /\ now[m].term = before[m].term /\ before[m].vote # Nobody
+    /\ \A m \in Members : ~Crashed(m) /\ now[m].term = before[m].term /\ before[m].vote # Nil
                               => now[m].vote = before[m].vote
     /\ \A a, b \in ballots : a[1] = b[1] /\ a[2] = b[2] => a[3] = b[3]
 (* Crash: a member restarts with its durable state. *)
@@ -141,10 +141,10 @@ CommitsAreDurable ==
         \E v \in Witnesses(now[m].commit, now[m].term) : \E c \in ActiveConfigs :
             IsQuorum(ReplicasOf(now[v].log, now[m].commit), c)
 (* LearnCommit: no commit index exceeds what a leader has committed. *)
-FollowersFollow == \A m \in Members : now[m].alive => now[m].commit <= Len(committed)
-CommitsOnlyGrow == \A m \in Members : ~Crashed(m) => now[m].commit >= before[m].commit
+CommitIndexIsBounded == \A m \in Members : now[m].alive => now[m].commit <= Len(committed)
+CommitIndexIsMonotonic == \A m \in Members : ~Crashed(m) => now[m].commit >= before[m].commit
 (* StateMachineSafety and LeaderCompleteness for durable logs. *)
-AgreedStays ==
+CommittedEntriesPersist ==
     /\ \A m \in Members : LET n == Min(now[m].commit, Len(now[m].log)) IN
                           now[m].alive => Prefix(now[m].log, n) = Prefix(committed, n)
     /\ \A m \in Members : IsLeader(now, m) /\ ~IsLeader(before, m) =>

@@ -27,8 +27,8 @@ from specs import tlc
 from specs.traces import InvalidRecordingError, TraceViolation, check_against_spec, run_cli
 
 INVARIANTS = (
-    "TypeOK", "CommandsDoTheirOwn", "OnlyKnownTransitions", "TerminalStaysTerminal", "HeldExactly", "RunsOnce",
-    "NothingRunsUnknown", "ExitFits", "LaunchedOnce", "LaunchedAsWanted",
+    "TypeOK", "OnlyAllowedChanges", "OnlyKnownTransitions", "TerminalStaysTerminal", "AllocationsAreConsistent", "NoConcurrentRuns",
+    "NoOrphanedProcesses", "ExitMatchesState", "LaunchedOnce", "OnlyLatestRunLaunched",
 )  # fmt: skip
 
 

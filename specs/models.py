@@ -57,13 +57,28 @@ def _model_values(constants: Mapping[str, str]) -> list[str]:
 
 
 _RAFT = {
-    "Members": "{m1, m2, m3}", "Voters": "{m1, m2, m3}", "Targets": "{}", "MaxTerm": "2", "MaxLog": "2",
-    "MaxCrashes": "0", "Lossy": "{}", "Appliers": "{}", "PreVote": "FALSE", "Cut": "{}", "Calm": "FALSE",
-    "OldTerms": "FALSE", "Wipeable": "{}",
-}  # fmt: skip
+    "Members": "{m1, m2, m3}",
+    "Voters": "{m1, m2, m3}",
+    "Targets": "{}",
+    "MaxTerm": "2",
+    "MaxLog": "2",
+    "MaxCrashes": "0",
+    "Lossy": "{}",
+    "Appliers": "{}",
+    "PreVote": "FALSE",
+    "Isolated": "{}",
+    "StableElections": "FALSE",
+    "OldTerms": "FALSE",
+    "Wipeable": "{}",
+}
 _RAFT_SAFETY = (
-    "TypeOK", "ElectionSafety", "LogMatching", "LeaderCompleteness", "StateMachineSafety", "CommittedIsDurable",
-)  # fmt: skip
+    "TypeOK",
+    "ElectionSafety",
+    "LogMatching",
+    "LeaderCompleteness",
+    "StateMachineSafety",
+    "CommittedIsDurable",
+)
 
 
 def _raft_model(name: str, **overrides: str) -> Model:
@@ -72,41 +87,85 @@ def _raft_model(name: str, **overrides: str) -> Model:
 
 
 _JOBS = {
-    "Jobs": "{j1}", "Nodes": "{n1, n2}", "Wide": "{j1}", "Requeueable": "{j1}", "MaxRestarts": "2", "MaxFaults": "2",
-}  # fmt: skip
+    "Jobs": "{j1}",
+    "Nodes": "{n1, n2}",
+    "Wide": "{j1}",
+    "Requeueable": "{j1}",
+    "MaxRestarts": "2",
+    "MaxFaults": "2",
+}
 _TWO_JOBS = {
-    "Jobs": "{j1, j2}", "Nodes": "{n1}", "Wide": "{}", "Requeueable": "{j1}", "MaxRestarts": "1", "MaxFaults": "1",
-}  # fmt: skip
+    "Jobs": "{j1, j2}",
+    "Nodes": "{n1}",
+    "Wide": "{}",
+    "Requeueable": "{j1}",
+    "MaxRestarts": "1",
+    "MaxFaults": "1",
+}
 _JOB_SAFETY = (
-    "TypeOK", "HeldExactly", "OneJobPerNode", "RunsOnce", "NothingRunsUnknown", "ExitFits", "JudgedByItsOwnEnd",
-)  # fmt: skip
+    "TypeOK",
+    "AllocationsAreConsistent",
+    "OneJobPerNode",
+    "NoConcurrentRuns",
+    "NoOrphanedProcesses",
+    "ExitMatchesState",
+    "NoStaleExitStatus",
+)
 _JOB_ACTIONS = ("OnlyKnownTransitions", "TerminalStaysTerminal")
 _STEPS = {**_JOBS, "Nodes": "{n1}", "Wide": "{}", "MaxRestarts": "1", "MaxFaults": "1", "MaxSteps": "2"}
-_STEP_SAFETY = ("StepsWithinTheirJob", "NothingOverAllocated", "StartedOnce", "TasksAreKnown")
+_STEP_SAFETY = ("StepsWithinTheirJob", "NothingOverAllocated", "StartedOnce", "NoOrphanedTasks")
 
 _SCHEDULING = {
-    "Nodes": "{n1, n2}", "Cpus": "2", "Jobs": '{"wide", "half", "short"}', "MaxPlans": "2", "MaxDrains": "1",
-    "Again": "FALSE", "Urgent": "{}", "MaxBookings": "0",
-}  # fmt: skip
+    "Nodes": "{n1, n2}",
+    "Cpus": "2",
+    "Jobs": '{"wide", "half", "short"}',
+    "MaxPlans": "2",
+    "MaxDrains": "1",
+    "Resubmit": "FALSE",
+    "Urgent": "{}",
+    "MaxReservations": "0",
+}
 _RESUBMITTING = {
-    "Nodes": "{n1, n2}", "Cpus": "1", "Jobs": '{"wide", "long", "other"}', "MaxPlans": "1", "MaxDrains": "0",
-    "Again": "TRUE", "Urgent": "{}", "MaxBookings": "0",
-}  # fmt: skip
-_SCHEDULING_SAFETY = ("TypeOK", "NeverOverAllocated", "NeverStartedTwice", "UsedIsWhatRuns", "ReservationsHold")
-_PREEMPTION = {**_RESUBMITTING, "Again": "FALSE", "MaxPlans": "2", "Urgent": '{"wide"}', "MaxBookings": "1"}
+    "Nodes": "{n1, n2}",
+    "Cpus": "1",
+    "Jobs": '{"wide", "long", "other"}',
+    "MaxPlans": "1",
+    "MaxDrains": "0",
+    "Resubmit": "TRUE",
+    "Urgent": "{}",
+    "MaxReservations": "0",
+}
+_SCHEDULING_SAFETY = (
+    "TypeOK",
+    "NeverOverAllocated",
+    "NeverStartedTwice",
+    "UsageMatchesAllocations",
+    "NoJobOverlapsReservation",
+)
+_PREEMPTION = {**_RESUBMITTING, "Resubmit": "FALSE", "MaxPlans": "2", "Urgent": '{"wide"}', "MaxReservations": "1"}
 _PREEMPTION_MODEL = Model(
-    "Scheduling", "preemption and reservations", _PREEMPTION, _SCHEDULING_SAFETY, ("NobodyGivesWayInVain",)
+    "Scheduling", "preemption and reservations", _PREEMPTION, _SCHEDULING_SAFETY, ("NoUnnecessaryPreemption",)
 )
 
 _FAILOVER = {
-    "Controllers": "{c1, c2}", "Requests": "{1}", "MaxAsks": "2", "MaxDeaths": "1", "MaxRestarts": "1",
-    "MaxLine": "2", "LateReports": "TRUE",
-}  # fmt: skip
+    "Controllers": "{c1, c2}",
+    "Requests": "{1}",
+    "MaxAttempts": "2",
+    "MaxFailovers": "1",
+    "MaxRestarts": "1",
+    "MaxUncommitted": "2",
+    "LateReports": "TRUE",
+}
 _FAILOVER_SAFETY = (
-    "TypeOK", "NoAcknowledgedJobIsLost", "NoDoubleSubmission", "LaunchedOnce", "NothingRunsUnwanted", "OneRunAtATime",
-    "ReportsCountForTheirOwnRun",
-)  # fmt: skip
-_FAILOVER_LIVENESS = ("EveryLaunchHappens", "EveryEndIsCarriedOut", "EverySubmissionIsAnswered")
+    "TypeOK",
+    "NoAcknowledgedJobIsLost",
+    "NoDoubleSubmission",
+    "LaunchedOnce",
+    "NoOrphanedRuns",
+    "OneRunAtATime",
+    "ReportsMatchTheirRun",
+)
+_FAILOVER_LIVENESS = ("EveryLaunchHappens", "EveryCleanupCompletes", "EverySubmissionIsAnswered")
 
 _DEFAULT_MODELS = (
     _raft_model("three terms", MaxTerm="3"),
@@ -115,15 +174,15 @@ _DEFAULT_MODELS = (
     _raft_model("followers apply committed entries", Appliers="{m1}"),
     _raft_model("pre-vote and leadership transfer", PreVote="TRUE"),
     msgspec.structs.replace(
-        _raft_model("pre-vote, one member isolated", PreVote="TRUE", Cut="{m1}"),
-        invariants=(*_RAFT_SAFETY, "CutOffIsHarmless"),
+        _raft_model("pre-vote, one member isolated", PreVote="TRUE", Isolated="{m1}"),
+        invariants=(*_RAFT_SAFETY, "IsolatedMemberKeepsTerm"),
     ),
     _raft_model("joint membership, 1 -> 2", Voters="{m1}", Targets="{{m2, m3}}", MaxLog="4"),
     Model(
         "Raft",
         "a leader is eventually elected",
-        {**_RAFT, "Calm": "TRUE", "MaxTerm": "3", "MaxLog": "2"},
-        liveness=("SomebodyLeads",),
+        {**_RAFT, "StableElections": "TRUE", "MaxTerm": "3", "MaxLog": "2"},
+        liveness=("LeaderEventuallyElected",),
     ),
     Model("JobLifeCycle", "one job, two nodes, faults", _JOBS, _JOB_SAFETY, _JOB_ACTIONS),
     Model("JobLifeCycle", "two jobs, one node", {**_TWO_JOBS, "MaxFaults": "0"}, _JOB_SAFETY, _JOB_ACTIONS),
@@ -131,18 +190,18 @@ _DEFAULT_MODELS = (
         "JobLifeCycle",
         "every job ends",
         {**_JOBS, "MaxRestarts": "1", "MaxFaults": "1"},
-        liveness=("StartedJobsEnd", "NodesComeFree"),
+        liveness=("StartedJobsEnd", "NodesEventuallyReleased"),
     ),
     Model("JobSteps", "two steps on two nodes", {**_STEPS, "Nodes": "{n1, n2}", "Wide": "{j1}"}, _STEP_SAFETY),
     Model("JobSteps", "every step ends", _STEPS, liveness=("EveryStepEnds",)),
-    Model("Scheduling", "two concurrent plans", _SCHEDULING, _SCHEDULING_SAFETY, ("NothingNewOnDrained",)),
-    Model("Scheduling", "no job starves", _RESUBMITTING, _SCHEDULING_SAFETY, liveness=("NobodyStarves",)),
+    Model("Scheduling", "two concurrent plans", _SCHEDULING, _SCHEDULING_SAFETY, ("NoStartOnDrainedNode",)),
+    Model("Scheduling", "no job starves", _RESUBMITTING, _SCHEDULING_SAFETY, liveness=("NoStarvation",)),
     _PREEMPTION_MODEL,
     Model("Failover", "a leader dies", _FAILOVER, _FAILOVER_SAFETY),
     Model(
         "Failover",
         "every request eventually completes",
-        {**_FAILOVER, "MaxLine": "1", "LateReports": "FALSE"},
+        {**_FAILOVER, "MaxUncommitted": "1", "LateReports": "FALSE"},
         liveness=_FAILOVER_LIVENESS,
     ),
 )
@@ -168,7 +227,7 @@ _LARGE_MODELS = (
     Model(
         "Scheduling",
         "four resubmitted jobs",
-        {**_SCHEDULING, "Jobs": '{"wide", "half", "long", "short"}', "Again": "TRUE"},
+        {**_SCHEDULING, "Jobs": '{"wide", "half", "long", "short"}', "Resubmit": "TRUE"},
         _SCHEDULING_SAFETY,
     ),
     Model(
@@ -176,12 +235,12 @@ _LARGE_MODELS = (
         "no job starves, two CPUs",
         {**_RESUBMITTING, "Cpus": "2", "Jobs": '{"wide", "half", "long", "other"}'},
         _SCHEDULING_SAFETY,
-        liveness=("NobodyStarves",),
+        liveness=("NoStarvation",),
     ),
     Model(
-        "Scheduling", "no job starves under preemption", {**_PREEMPTION, "MaxPlans": "1"}, liveness=("NobodyStarves",)
+        "Scheduling", "no job starves under preemption", {**_PREEMPTION, "MaxPlans": "1"}, liveness=("NoStarvation",)
     ),
-    Model("Failover", "leaders die twice", {**_FAILOVER, "MaxDeaths": "2"}, _FAILOVER_SAFETY),
+    Model("Failover", "leaders die twice", {**_FAILOVER, "MaxFailovers": "2"}, _FAILOVER_SAFETY),
     Model("Failover", "two submissions", {**_FAILOVER, "Requests": "{1, 2}", "MaxRestarts": "0"}, _FAILOVER_SAFETY),
     Model("Failover", "requests complete despite late reports", _FAILOVER, liveness=_FAILOVER_LIVENESS),
 )
@@ -210,18 +269,20 @@ _WIPE_MODEL = msgspec.structs.replace(
     _raft_model("", Wipeable="{m1}", MaxCrashes="1"), invariants=("LeaderCompleteness",)
 )
 _ISOLATION_MODEL = msgspec.structs.replace(
-    _raft_model("", PreVote="TRUE", Cut="{m1}"), invariants=(*_RAFT_SAFETY, "CutOffIsHarmless")
+    _raft_model("", PreVote="TRUE", Isolated="{m1}"), invariants=(*_RAFT_SAFETY, "IsolatedMemberKeepsTerm")
 )
 _JOINT_MODEL = _raft_model("", Voters="{m1}", Targets="{{m2, m3}}", MaxLog="3", Lossy="{m1}", MaxCrashes="1")
 _JOB_MODEL = Model("JobLifeCycle", "", {**_JOBS, "MaxRestarts": "1", "MaxFaults": "1"}, _JOB_SAFETY, _JOB_ACTIONS)
 _STEP_MODEL = Model("JobSteps", "", _STEPS, _STEP_SAFETY)
 _SCHEDULING_MODEL = Model("Scheduling", "", _SCHEDULING, _SCHEDULING_SAFETY)
-_STARVATION_MODEL = Model("Scheduling", "", _RESUBMITTING, liveness=("NobodyStarves",))
+_STARVATION_MODEL = Model("Scheduling", "", _RESUBMITTING, liveness=("NoStarvation",))
 _FAILOVER_MODEL = Model("Failover", "", _FAILOVER, _FAILOVER_SAFETY)
 _FAILOVER_LIVENESS_MODEL = Model(
-    "Failover", "", {**_FAILOVER, "MaxLine": "1", "MaxRestarts": "0", "LateReports": "FALSE"},
+    "Failover",
+    "",
+    {**_FAILOVER, "MaxUncommitted": "1", "MaxRestarts": "0", "LateReports": "FALSE"},
     liveness=_FAILOVER_LIVENESS,
-)  # fmt: skip
+)
 
 MUTANTS = (
     _mutant(_RAFT_MODEL, "vote twice", "ElectionSafety"),
@@ -237,27 +298,27 @@ MUTANTS = (
     _mutant(_CRASH_MODEL, "acknowledge before durable", "CommittedIsDurable"),
     _mutant(_JOINT_MODEL, "joint consensus ignores the old voters", "CommittedIsDurable"),
     _mutant(_JOINT_MODEL, "no joint configuration", "CommittedIsDurable"),
-    _mutant(_ISOLATION_MODEL, "no pre-vote", "CutOffIsHarmless"),
-    _mutant(_JOB_MODEL, "requeue skips COMPLETING", "HeldExactly"),
-    _mutant(_JOB_MODEL, "start while completing", "HeldExactly", Wide="{}"),
-    _mutant(_JOB_MODEL, "node freed while the job runs", "NothingRunsUnknown"),
-    _mutant(_JOB_MODEL, "epilog reported before the job's end", "JudgedByItsOwnEnd"),
-    _mutant(_JOB_MODEL, "node returns with stale processes", "NothingRunsUnknown"),
-    _mutant(_JOB_MODEL, "returned node accepts a stale launch", "NothingRunsUnknown"),
+    _mutant(_ISOLATION_MODEL, "no pre-vote", "IsolatedMemberKeepsTerm"),
+    _mutant(_JOB_MODEL, "requeue skips COMPLETING", "AllocationsAreConsistent"),
+    _mutant(_JOB_MODEL, "start while completing", "AllocationsAreConsistent", Wide="{}"),
+    _mutant(_JOB_MODEL, "node freed while the job runs", "NoOrphanedProcesses"),
+    _mutant(_JOB_MODEL, "epilog reported before the job's end", "NoStaleExitStatus"),
+    _mutant(_JOB_MODEL, "node returns with stale processes", "NoOrphanedProcesses"),
+    _mutant(_JOB_MODEL, "returned node accepts a stale launch", "NoOrphanedProcesses"),
     _mutant(_STEP_MODEL, "two steps get the same resources", "NothingOverAllocated"),
     _mutant(_STEP_MODEL, "a credential can be reused", "StartedOnce"),
-    _mutant(_STEP_MODEL, "epilog reported before a step's end", "TasksAreKnown"),
-    _mutant(_STEP_MODEL, "a credential outlives its job", "TasksAreKnown"),
+    _mutant(_STEP_MODEL, "epilog reported before a step's end", "NoOrphanedTasks"),
+    _mutant(_STEP_MODEL, "a credential outlives its job", "NoOrphanedTasks"),
     _mutant(_STEP_MODEL, "steps outlive their job", "StepsWithinTheirJob"),
     _mutant(_SCHEDULING_MODEL, "plan applied without revalidation", "NeverOverAllocated"),
     _mutant(_SCHEDULING_MODEL, "a running job is started again", "NeverStartedTwice"),
-    _mutant(_PREEMPTION_MODEL, "stale plan ignores a new reservation", "ReservationsHold"),
-    _mutant(_PREEMPTION_MODEL, "preempt for a job no longer pending", "NobodyGivesWayInVain"),
-    _mutant(_STARVATION_MODEL, "no backfill reservation", "NobodyStarves"),
+    _mutant(_PREEMPTION_MODEL, "stale plan ignores a new reservation", "NoJobOverlapsReservation"),
+    _mutant(_PREEMPTION_MODEL, "preempt for a job no longer pending", "NoUnnecessaryPreemption"),
+    _mutant(_STARVATION_MODEL, "no backfill reservation", "NoStarvation"),
     _mutant(_FAILOVER_MODEL, "answer before commit", "NoAcknowledgedJobIsLost"),
     _mutant(_FAILOVER_MODEL, "no request deduplication", "NoDoubleSubmission"),
     _mutant(_FAILOVER_MODEL, "node accepts a duplicate launch", "LaunchedOnce"),
-    _mutant(_FAILOVER_MODEL, "node launches a job already killed", "NothingRunsUnwanted"),
-    _mutant(_FAILOVER_MODEL, "reports omit the restart count", "ReportsCountForTheirOwnRun"),
+    _mutant(_FAILOVER_MODEL, "node launches a job already killed", "NoOrphanedRuns"),
+    _mutant(_FAILOVER_MODEL, "reports omit the restart count", "ReportsMatchTheirRun"),
     _mutant(_FAILOVER_LIVENESS_MODEL, "new leader drops outstanding work", "EveryLaunchHappens"),
 )

@@ -36,8 +36,8 @@ import msgspec
 from specs import tlc
 
 INVARIANTS = (
-    "TermsOnlyGrow", "OneVotePerTerm", "RestartsFromDisk", "OneLeaderPerTerm", "LeadersAreElected",
-    "EntriesComeFromLeaders", "LogsMatch", "CommitsAreDurable", "FollowersFollow", "CommitsOnlyGrow", "AgreedStays",
+    "TermsAreMonotonic", "OneVotePerTerm", "RestartsFromDisk", "OneLeaderPerTerm", "LeadersAreElected",
+    "EntriesComeFromLeaders", "LogsMatch", "CommitsAreDurable", "CommitIndexIsBounded", "CommitIndexIsMonotonic", "CommittedEntriesPersist",
 )  # fmt: skip
 _ENTRY_KIND_CODES = {"noop": 0, "command": 1, "machine_version": 2}
 _FIRST_CONFIGURATION_CODE = 3

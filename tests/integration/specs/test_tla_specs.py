@@ -29,7 +29,7 @@ def test_mutant_violates_expected_invariant(mutant: Model):
 
 def test_spec_job_transitions_match_code():
     text = (tlc.SPECS_DIR / "JobLifeCycle.tla").read_text()
-    table = text[text.index("Transitions == {") : text.index("Knows(state, event)")]
+    table = text[text.index("Transitions == {") : text.index("HasTransition(state, event)")]
     spec = set(re.findall(r'<<"(\w+)", "([\w ]+)", "(\w+)">>', table))
     assert '<<state, "requeue", "PENDING">> : state \\in Finished' in table
     finished = {state for state in JobState if state.is_finished}
@@ -85,8 +85,8 @@ def test_model_titles_are_unique():
 
 def test_violated_liveness_property_is_named_if_only_one_is_checked():
     output = "Error: Temporal properties were violated.\n12 states generated, 7 distinct states found, 0 states left"
-    assert tlc.parse_output(output, ("NobodyStarves",)).violated == "NobodyStarves"
-    assert not tlc.parse_output(output, ("NobodyStarves",)).passed
+    assert tlc.parse_output(output, ("NoStarvation",)).violated == "NoStarvation"
+    assert not tlc.parse_output(output, ("NoStarvation",)).passed
 
 
 def test_violated_action_property_is_named_from_its_line_number():

@@ -81,7 +81,7 @@ def test_simulated_run_is_accepted_and_completion_before_start_is_rejected(run: 
     early = with_job(run, step_index, job, state="COMPLETED", exit="zero")
     violation, _ = job_traces.check([run, msgspec.structs.replace(early, name="tampered")])
     assert violation == job_traces.TraceViolation(
-        "tampered", "CommandsDoTheirOwn", run.steps[step_index].step, "SubmitJob"
+        "tampered", "OnlyAllowedChanges", run.steps[step_index].step, "SubmitJob"
     )
 
 
@@ -101,7 +101,7 @@ def test_job_running_on_unallocated_node_is_rejected(run: Recording):
     other = next(name for name in run.nodes if name != node)
     moved = (*(p for p in step.running if p[0] != job), (job, restarts, other))
     assert (
-        violated_rule(with_step(run, step_index, msgspec.structs.replace(step, running=moved))) == "NothingRunsUnknown"
+        violated_rule(with_step(run, step_index, msgspec.structs.replace(step, running=moved))) == "NoOrphanedProcesses"
     )
 
 
@@ -120,7 +120,7 @@ def test_job_running_on_unallocated_node_is_rejected(run: Recording):
 )
 def test_job_state_impossible_for_command_is_rejected(run: Recording, action: str, state: str, changes: dict):
     step_index, job = find_step(run, action, lambda job: job.state == state)
-    assert violated_rule(with_job(run, step_index, job, **changes)) == "CommandsDoTheirOwn"
+    assert violated_rule(with_job(run, step_index, job, **changes)) == "OnlyAllowedChanges"
 
 
 @tla_only
@@ -129,7 +129,7 @@ def test_node_released_before_job_cleanup_is_rejected(run: Recording):
     step = run.steps[step_index]
     node = step.jobs[job].alloc[0]
     free = msgspec.structs.replace(step, nodes={node: job_traces.NodeState(up=True, used=())})
-    assert violated_rule(with_step(run, step_index, free)) == "HeldExactly"
+    assert violated_rule(with_step(run, step_index, free)) == "AllocationsAreConsistent"
 
 
 @thorough_only  # `make tla` also does this, outside pytest.

@@ -88,13 +88,13 @@ def test_valid_run_is_accepted_and_commit_beyond_log_is_rejected():
     [
         (10, "c", {"voted_for": "c", "saved_vote": "c"}, "LeadersAreElected"),
         (12, "b", {"voted_for": "c"}, "OneVotePerTerm"),
-        (6, "b", {"term": 0, "saved_term": 0}, "TermsOnlyGrow"),
+        (6, "b", {"term": 0, "saved_term": 0}, "TermsAreMonotonic"),
         (4, "a", {"term": 1, "voted_for": None, "role": "leader"}, "OneVotePerTerm"),
         (7, "a", {"commit": 3}, "CommitsAreDurable"),
-        (8, "c", {"commit": 3}, "FollowersFollow"),
+        (8, "c", {"commit": 3}, "CommitIndexIsBounded"),
         (8, "c", {"log": ((1, "noop"), (1, "noop"))}, "LogsMatch"),
         (13, "a", {"log": (*FIRST_TERM_LOG, (3, "noop"))}, "EntriesComeFromLeaders"),
-        (13, "a", {"commit": 1}, "CommitsOnlyGrow"),
+        (13, "a", {"commit": 1}, "CommitIndexIsMonotonic"),
         (9, "b", {"role": "leader"}, "LeadersAreElected"),
         (13, "a", {"role": "leader"}, "OneLeaderPerTerm"),
     ],
@@ -150,7 +150,7 @@ def test_simulated_run_is_rejected_if_commit_index_decreases(tmp_path: Path):
     tampered_run = with_member(run, step_index, name, commit=2)
     assert traces.check([run])[0] is None
     assert traces.check([tampered_run])[0] == traces.TraceViolation(
-        run.name, "CommitsOnlyGrow", run.steps[step_index].step, run.steps[step_index].action
+        run.name, "CommitIndexIsMonotonic", run.steps[step_index].step, run.steps[step_index].action
     )
 
 
@@ -170,7 +170,7 @@ def test_simulated_run_is_rejected_with_second_vote_or_replaced_entry(tmp_path: 
     step_index, name = find_step(run, lambda state: state.commit > 5 and (state.term, "command") in state.log)
     entries = tuple((term, "noop") for term, *_ in run.steps[step_index].members[name].log)
     violation = traces.check([with_member(run, step_index, name, log=entries)])[0]
-    assert violation is not None and violation.rule in ("LogsMatch", "AgreedStays")
+    assert violation is not None and violation.rule in ("LogsMatch", "CommittedEntriesPersist")
 
 
 @tla_only
@@ -180,8 +180,8 @@ def test_simulated_run_is_rejected_with_second_vote_or_replaced_entry(tmp_path: 
         ("forget_the_vote_in_a_restart", "OneVotePerTerm"),
         ("commit_an_entry_of_an_old_term_by_count", "CommitsAreDurable"),
         ("acknowledge_before_the_sync", "CommitsAreDurable"),
-        ("apply_more_than_is_committed", "FollowersFollow"),
-        ("keep_entries_that_the_leader_contradicts", "AgreedStays or CommitsAreDurable"),
+        ("apply_more_than_is_committed", "CommitIndexIsBounded"),
+        ("keep_entries_that_the_leader_contradicts", "CommittedEntriesPersist or CommitsAreDurable"),
     ],
 )
 def test_run_of_mutant_is_rejected(mutant: str, rules: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
