@@ -70,7 +70,7 @@ async def _respond(site: Site, request: Request, handler: Callable[[PageRequest]
         page_error = PageError(503, "The controller is temporarily unavailable", str(refusal))
     except PageError as error:
         page_error = error
-    return await page.compute(lambda: render.render_page(page, "trouble", {"trouble": page_error}, page_error.status))
+    return await page.compute(lambda: render.render_page(page, "error", {"error": page_error}, page_error.status))
 
 
 def _build_page_request(site: Site, request: Request) -> PageRequest:

@@ -31,12 +31,12 @@ def view(page: PageRequest) -> dict[str, Any]:
     offset = page.list_offset(len(jobs), PAGE_SIZE)
     return {
         "rows": [JobRow(job, page.context) for job in jobs[offset : offset + PAGE_SIZE]],
-        "before": offset,
+        "offset": offset,
         "per_page": PAGE_SIZE,
         "total": len(jobs),
         "days": _selected_days(page),
-        "spans": DAYS,
-        "has_accounts": accounting_backend(page.context.config) != "nobody",
+        "day_options": DAYS,
+        "has_accounting": accounting_backend(page.context.config) != "nobody",
     }
 
 

@@ -76,25 +76,25 @@ async def gather(page: PageRequest) -> None:
 
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the job page. Raises PageError."""
-    context, job, access = page.context, page.gathered["job"], page.gathered["private"]
+    context, job, access = page.context, page.gathered["job"], page.gathered["access"]
     row, steps = rows.JobRow(job, context), context.cluster.steps.get(job.id)
     samples = page.site.usage_sampler.samples(job) if access.may_read else []
     return {
         "job": job,
         "row": row,
         "task": _pending_task_name(page, job),
-        "why": explain_for_caller(job, context) if _is_waiting(job) else "",
+        "explanation": explain_for_caller(job, context) if _is_waiting(job) else "",
         "cause": _describe_end_cause(job),
-        "ending": _describe_exit_status(job),
+        "exit_text": _describe_exit_status(job),
         "gres": gres_totals(job.allocation.gres) if job.allocation else {},
         "dependencies": dependencies.format_dependencies(job.dependencies),
-        "planned": compress(context.cluster.names_in(job.planned_nodes & ~nodes_hidden_from_caller(context))),
+        "planned_nodes": compress(context.cluster.names_in(job.planned_nodes & ~nodes_hidden_from_caller(context))),
         "steps": [
             (step, format_step_id(to_wire(job.id, step.id)), compress([share.node for share in step.shares]))
             for step in (steps.running if steps else ())
         ],
-        "past": page.gathered.get("past"),
-        "private": access,
+        "finished": page.gathered.get("finished"),
+        "access": access,
         "script": (access.script or "")[:MAX_SCRIPT_LENGTH],
         "tail": page.gathered["tail"],
         "stream": _selected_stream(page),
@@ -143,9 +143,9 @@ async def _find_job(page: PageRequest) -> Job:
             )
         # Skip accounting for a page that is already open, so that it keeps the details only the controller had.
         if not records and user and "job" not in gathered:
-            gathered["past"] = await user.run_in_thread(lambda: purged_jobs.fetch_finished_job(user, target))
-        if not records and gathered.get("past"):
-            records = [gathered["past"].job]
+            gathered["finished"] = await user.run_in_thread(lambda: purged_jobs.fetch_finished_job(user, target))
+        if not records and gathered.get("finished"):
+            records = [gathered["finished"].job]
         if not records and _was_cancelled_while_pending(context, target):
             raise PageError(404, "This array task was cancelled while pending", "No job record exists for it.")
     if (job := next(filter_visible_jobs(context, records), None)) is None:
@@ -186,14 +186,14 @@ def _matching_records(context: Context, target: Target) -> list[Job]:
 
 async def _check_access(page: PageRequest, job: Job) -> JobAccess:
     """Return whether the user may read the job's private data, with its script. The result is cached."""
-    access, user, now_s = page.gathered.get("private"), page.user, time.monotonic()
-    if page.gathered.get("past"):
+    access, user, now_s = page.gathered.get("access"), page.user, time.monotonic()
+    if page.gathered.get("finished"):
         context = page.context
         may_read = job.spec.user_id == context.uid or is_operator(context.cluster, context.uid)
-        access = page.gathered["private"] = JobAccess(job.id, may_read, None, now_s)
+        access = page.gathered["access"] = JobAccess(job.id, may_read, None, now_s)
     elif access is None or access.job_id != job.id or now_s > access.checked_s + ACCESS_RECHECK_S:
         may_read, script = await user.run_in_thread(lambda: _fetch_script(user, job)) if user else (False, None)
-        access = page.gathered["private"] = JobAccess(job.id, may_read, script, now_s)
+        access = page.gathered["access"] = JobAccess(job.id, may_read, script, now_s)
     return access
 
 

@@ -18,7 +18,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     selection = queue.select_jobs(page.site.job_groups.visible_groups(context), page)
     return {
         "load": Utilization(page.viewer.nodes(context)),
-        "chosen": selection,
+        "selection": selection,
         "rows": [JobRow(job, context) for job in selection.jobs],
         "per_page": queue.PAGE_SIZE,
         "partitions": [partition.name for partition in page.viewer.partitions(context)],

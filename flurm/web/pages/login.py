@@ -30,7 +30,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     return {
         "local": page.gathered["local"],
         "has_tokens": page.site.system.env.authority.jwt_key is not None,
-        "needed": JWT_REQUIRED_MESSAGE,
+        "jwt_required_message": JWT_REQUIRED_MESSAGE,
         "back": safe_redirect_path(page.query.get("back")),
         "failure": "",
     }
@@ -65,7 +65,7 @@ async def log_out(page: PageRequest, form: Form) -> Response:
                 PageRequest(page.site, page.request),
             )
             response = await page.compute(
-                lambda: render.render_page(anonymous_page, "trouble", {"trouble": page_error}, 503)
+                lambda: render.render_page(anonymous_page, "error", {"error": page_error}, 503)
             )
     sessions.clear_session_cookie(page.request, response)
     return response

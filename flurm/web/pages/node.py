@@ -23,7 +23,7 @@ async def gather(page: PageRequest) -> None:
     """Fetch the node's load and free memory, if it is up. Raises PageError."""
     node = await page.compute(lambda: _find_node(page))
     response = await page.site.probes.load(node) if node.is_up else None
-    page.gathered["measured"] = response if isinstance(response, PingResponse) else None
+    page.gathered["ping"] = response if isinstance(response, PingResponse) else None
 
 
 def view(page: PageRequest) -> dict[str, Any]:
@@ -32,8 +32,8 @@ def view(page: PageRequest) -> dict[str, Any]:
     jobs = list(filter_visible_jobs(context, map(context.cluster.jobs.__getitem__, node.jobs)))
     return {
         "node": node,
-        "card": NodeView(node, derived_node_flags(context.cluster)),
-        "measured": page.gathered["measured"],
+        "node_view": NodeView(node, derived_node_flags(context.cluster)),
+        "ping": page.gathered["ping"],
         "gres": gres_totals(node.devices),
         "used_gres": gres_totals(node.used_gres),
         "partitions": [

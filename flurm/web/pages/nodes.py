@@ -67,14 +67,14 @@ def view(page: PageRequest) -> dict[str, Any]:
     offset, extra_flags = page.list_offset(len(nodes), PAGE_SIZE), derived_node_flags(context.cluster)
     out_of_service = [node for node in nodes if node.reason and not node.is_schedulable]
     return {
-        "sees_nodes": page.viewer.can_see_nodes(),
+        "can_see_nodes": page.viewer.can_see_nodes(),
         "load": load,
         "groups": STATE_GROUPS,
         "counts": counts,
-        "cards": [NodeView(node, extra_flags) for node in nodes[offset : offset + PAGE_SIZE]],
-        "are_many": len(nodes) > MAX_CARDS,
-        "away": [NodeView(node, extra_flags) for node in out_of_service[:MAX_REASONS]],
-        "before": offset,
+        "node_views": [NodeView(node, extra_flags) for node in nodes[offset : offset + PAGE_SIZE]],
+        "is_compact": len(nodes) > MAX_CARDS,
+        "out_of_service": [NodeView(node, extra_flags) for node in out_of_service[:MAX_REASONS]],
+        "offset": offset,
         "total": len(nodes),
         "per_page": PAGE_SIZE,
         "partitions": [partition.name for partition in partitions],

@@ -91,15 +91,15 @@ def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
     """Return the values that every template receives."""
     env = page.site.system.env
     return {
-        "page": name,
-        "visit": page,
+        "page_name": name,
+        "page": page,
         "query": page.query,
         "now_s": page.context.now_s,
         "user": login_name(page),
-        "has_logins": page.site.fixed_uid is None,
+        "login_enabled": page.site.fixed_uid is None,
         "config": env.config,
         "health": page.viewer.filter_health(env.published.health),
-        "closed": page.context.cluster.closed,
+        "closed_reason": page.context.cluster.closed,
         "version": env.release,
     }
 
@@ -112,8 +112,8 @@ def _jinja_environment(directory: Path) -> jinja2.Environment:
     )  # fmt: skip
     environment.filters |= {name: getattr(filters, name) for name in filters.__all__}
     environment.globals["static"] = lambda name: f"/static/{name}?v={_digest(_load_static_files(directory)[name])}"
-    environment.globals["as_typed"] = escape  # Text that is put back into a form must keep every character.
-    environment.globals["show"] = environment.get_template("show.html").module
+    environment.globals["verbatim"] = escape  # Text that is put back into a form must keep every character.
+    environment.globals["macros"] = environment.get_template("macros.html").module
     return environment
 
 

@@ -58,17 +58,17 @@ def view(page: PageRequest) -> dict[str, Any]:
     offset = page.list_offset(len(runs), PAGE_SIZE)
     return {
         "forecast": forecast,
-        "lines": [
+        "rows": [
             *_reservation_rows(page, until_s, visible_nodes),
             *(_job_row(page, job, visible_nodes, until_s) for job in runs[offset : offset + PAGE_SIZE]),
         ],
-        "before": offset,
+        "offset": offset,
         "total": len(runs),
         "per_page": PAGE_SIZE,
         "hours": hours,
-        "spans": SPANS,
+        "hour_options": SPANS,
         "until_s": until_s,
-        "marks": list(_axis_ticks(context.now_s, until_s, SPANS[hours])),
+        "ticks": list(_axis_ticks(context.now_s, until_s, SPANS[hours])),
     }
 
 

@@ -55,10 +55,10 @@ def view(page: PageRequest) -> dict[str, Any]:
     shares = list(_share_rows(page))
     return {
         "load": Utilization(page.viewer.nodes(context)),
-        "lines": lines[:MAX_ROWS],
+        "rows": lines[:MAX_ROWS],
         "shares": shares[:MAX_ROWS],
-        "is_cut": max(len(lines), len(shares)) > MAX_ROWS,
-        "all_usage": max((item.association.usage_raw for item in shares), default=0),
+        "is_truncated": max(len(lines), len(shares)) > MAX_ROWS,
+        "total_usage": max((item.association.usage_raw for item in shares), default=0),
         "is_private": is_private,
     }
 
