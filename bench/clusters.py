@@ -11,6 +11,7 @@ import shlex
 import subprocess
 import time
 from pathlib import Path
+from typing import Self
 
 from bench.checkout import THIS_CHECKOUT, Checkout
 from bench.load import BenchError, LoadResult, parse_load_result
@@ -87,7 +88,7 @@ class BenchCluster:
         """Start the controller and the node, and return the controller's wrapper process."""
         raise NotImplementedError
 
-    def __enter__(self) -> BenchCluster:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -12,6 +12,8 @@ and `codec`. From the outermost layer inwards:
 - `constants`, `versions` and `errors`: shared definitions.
 
 In addition, `credential` handles job and step credentials and `hostlist` handles hostlist expressions.
+
+This package imports none of FLURM's other packages.
 """
 
 import flurm  # noqa: F401  # makes the former module paths of this package importable

@@ -7,4 +7,6 @@ docs/internals/tla-specs.md. `python -m specs` checks them and prints a table.
 - `tlc`: runs TLC and parses its output.
 - `traces`, `job_traces`: validate simulator traces against `TraceRaft` and `TraceJob`.
 - `simulator_runs`: records the traces that `make tla` checks.
+
+This package imports no FLURM code. It reads the traces that the simulator writes.
 """

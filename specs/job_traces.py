@@ -27,9 +27,17 @@ from specs import tlc
 from specs.traces import InvalidRecordingError, TraceViolation, check_against_spec, run_cli
 
 INVARIANTS = (
-    "TypeOK", "OnlyAllowedChanges", "OnlyKnownTransitions", "TerminalStaysTerminal", "AllocationsAreConsistent", "NoConcurrentRuns",
-    "NoOrphanedProcesses", "ExitMatchesState", "LaunchedOnce", "OnlyLatestRunLaunched",
-)  # fmt: skip
+    "TypeOK",
+    "OnlyAllowedChanges",
+    "OnlyKnownTransitions",
+    "TerminalStaysTerminal",
+    "AllocationsAreConsistent",
+    "NoConcurrentRuns",
+    "NoOrphanedProcesses",
+    "ExitMatchesState",
+    "LaunchedOnce",
+    "OnlyLatestRunLaunched",
+)
 
 
 class JobState(msgspec.Struct, frozen=True):

@@ -36,9 +36,18 @@ import msgspec
 from specs import tlc
 
 INVARIANTS = (
-    "TermsAreMonotonic", "OneVotePerTerm", "RestartsFromDisk", "OneLeaderPerTerm", "LeadersAreElected",
-    "EntriesComeFromLeaders", "LogsMatch", "CommitsAreDurable", "CommitIndexIsBounded", "CommitIndexIsMonotonic", "CommittedEntriesPersist",
-)  # fmt: skip
+    "TermsAreMonotonic",
+    "OneVotePerTerm",
+    "RestartsFromDisk",
+    "OneLeaderPerTerm",
+    "LeadersAreElected",
+    "EntriesComeFromLeaders",
+    "LogsMatch",
+    "CommitsAreDurable",
+    "CommitIndexIsBounded",
+    "CommitIndexIsMonotonic",
+    "CommittedEntriesPersist",
+)
 _ENTRY_KIND_CODES = {"noop": 0, "command": 1, "machine_version": 2}
 _FIRST_CONFIGURATION_CODE = 3
 _ROLES = ("follower", "candidate", "leader")

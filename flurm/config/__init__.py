@@ -6,6 +6,9 @@ mistake raises a `ConfigError` with the file, line, key, value and expected valu
 Other modules derive data from a `Config`: the slurm.conf for Slurm's own programs (render.py), the response to
 `scontrol show config` (show.py), authentication keys (auth.py) and the difference between two configurations
 (reconfigure.py).
+
+This package shares an import layer with `flurm.storage` and `flurm.tls`. It may import the layers below, such as
+`flurm.core` and `protocol`, but not `flurm.net` or anything above it.
 """
 
 import flurm.config.show as show

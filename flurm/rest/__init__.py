@@ -6,6 +6,8 @@ and the OpenAPI document (openapi.py) therefore all derive from the same rows, i
 
 An `Operation`, in `operations`, combines a path, the codecs of its query, body and response, and a handler. Handlers
 call the controller or the accounting service as the user, and make no authorization decisions themselves.
+
+This package may import `actors` and the layers below it, but not `flurm.console`, `flurm.client` or `flurm.web`.
 """
 
 TOKEN_HEADER, NAME_HEADER = "X-SLURM-USER-TOKEN", "X-SLURM-USER-NAME"

@@ -12,4 +12,6 @@ Raft simulation never sleeps, uses real storage or draws unseeded random numbers
 - `shrink`: reduction of a failing plan to the faults that matter.
 - `tree`: the full supervision trees of several controllers, with nodes and clients.
 - `workload`: replay of historical jobs under a scheduling policy, without faults.
+
+This package may import `flurm.app`, `supervisors` and the layers below them, but not `flurm.cli` or the public API.
 """

@@ -40,8 +40,8 @@ _large_body_cache: dict[int, tuple[bytes, bytes]] = {}
 
 def _compute_digest(msg_type: int, body: bytes) -> bytes:
     """Compute the K12 digest with the C extension, falling back to pycryptodome."""
-    digest: bytes | None
-    if core is not None and (digest := core.k12(msg_type, body)) is not None:
+    digest: bytes | None = None if core is None else core.k12(msg_type, body)
+    if digest is not None:
         return digest
     from Crypto.Hash import KangarooTwelve
 

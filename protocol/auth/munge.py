@@ -275,8 +275,8 @@ def get_credential_serial(text: str | None) -> str:
 
     The credential is not verified. Raises MalformedCredential.
     """
-    serial: str | None
-    if core is not None and (serial := core.munge_serial(text)) is not None:
+    serial: str | None = None if core is None else core.munge_serial(text)
+    if serial is not None:
         return serial
     _, mac, _ = _split_credential(_unarmor(text))
     return binascii.b2a_base64(mac[:16], newline=False).decode().rstrip("=")
