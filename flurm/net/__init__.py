@@ -1,4 +1,6 @@
 """Networking shared by daemons and commands: Slurm RPCs over TCP, and MUNGE over its Unix socket.
 
 Start with `rpc`, the client for one request. `server` has the listeners and credential sockets.
+
+This package may import `flurm.storage`, `flurm.config`, `flurm.tls` and the layers below them.
 """

@@ -13,4 +13,7 @@ Start with `layout`, which opens a state directory as a whole.
 
 All failures raise `StorageError` or a subclass. Data reported as durable is durable, and unreadable data is reported,
 never skipped.
+
+This package may import `flurm.config`, `flurm.tls`, `flurm.sched`, `flurm.otp` and the layers below them, but not
+`flurm.net`.
 """

@@ -2,6 +2,9 @@
 
 Start with `issuing`, which creates the cluster's CA and its certificates. `names` defines the identity URIs in them,
 and `files` reads and writes them.
+
+This package may import `flurm.config`, `flurm.storage`, `flurm.sched`, `flurm.otp` and the layers below them, but not
+`flurm.net`.
 """
 
 from flurm.aliases import install_aliases

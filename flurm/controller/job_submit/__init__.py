@@ -1,6 +1,8 @@
 """Job submit plugins (JobSubmitPlugins): site code that checks each job submission and update.
 
 Start with `chain`, which runs them. `plugins` has the interface and the built-in plugins.
+
+This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.
 """
 
 from flurm.aliases import install_aliases

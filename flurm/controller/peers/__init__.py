@@ -8,6 +8,8 @@ Traffic is split into three lanes (Raft, snapshots and calls) that do not delay 
 - `calls`: requests and responses.
 - `identity`: certificates and peer authentication.
 - `rate_limited_log`: warnings that are logged at most once a minute.
+
+This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.
 """
 
 from flurm.aliases import install_aliases

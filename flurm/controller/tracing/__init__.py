@@ -5,4 +5,6 @@ Each job is one trace. Its root span, `job`, runs from submission to end. Its ch
 from replicated state, so a trace continues across a failover. Any other span is its own trace.
 
 Start with `job_spans`, which turns job changes into spans. `export` queues them, and `otlp` sends them.
+
+This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.
 """
