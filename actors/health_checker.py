@@ -64,44 +64,50 @@ class HealthChecker(GenServer[ControllerEnvironment]):
 
     def _check(self, previous: dict[str, Any]) -> dict[str, Any]:
         """Build, publish and return the health report, and log a change of status."""
+        env = self.system.env
         missing = [name for name in REQUIRED_PROCESSES if self.system.whereis(name) is None]
-        consensus = self.system.env.published.consensus
+        consensus = env.published.consensus
         role = consensus.role.value if consensus is not None else "unknown"
-        is_member = self.system.env.published.has_vote(self.system.env.config.member_name)
-        can_serve = is_member and (role != "leader" or self.system.env.published.is_active_leader)
-        can_serve = can_serve and not self.system.env.published.is_diverged
-        healthy = not missing and consensus is not None and consensus.leader is not None and can_serve
+        healthy = self._can_serve(role) and not missing and consensus is not None and consensus.leader is not None
         state: dict[str, Any] = {"status": "healthy" if healthy else "unhealthy", "consensus": role}
         state |= EMPTY_COUNTS
-        with self.system.env.failures.guard("counting nodes and jobs"):
-            state |= count_nodes_and_jobs(self.system.env.published.known_cluster)
+        with env.failures.guard("counting nodes and jobs"):
+            state |= count_nodes_and_jobs(env.published.known_cluster)
         if consensus is not None and consensus.not_voting:
             state |= {"status": "unhealthy", "not_voting": consensus.not_voting}
         if missing:
             state["missing"] = missing
-        if mailbox_depths := overloaded_mailboxes(self.system.processes()):
-            state["overloaded"] = mailbox_depths
-        if failure := self.system.env.published.written.failure:
-            state["log_failure"] = failure
-        if failure := self.system.env.published.snapshots.failure:
-            state["snapshot_failure"] = failure
-        if failure := self.system.env.published.checkpoints.failure:
-            state["checkpoint_failure"] = failure
-        if problem := self.system.env.published.comparison.problem:
-            state["state_divergence"] = problem
-        if warning := self.system.env.published.clocks.warning:
-            state["clocks"] = warning
-        if confinement_gaps := count_unconfined_nodes(self.system.env.published.known_cluster):
-            state["unconfined"] = confinement_gaps
-        cycles = self.system.env.published.cycles
-        if cycles is not None and cycles.trouble:
-            state["scheduler_failure"] = cycles.trouble
-        if failing := self.system.env.failures.current_problems():
-            state["failing"] = {KEY_BY_TASK.get(task, task): reason for task, reason in failing.items()}
+        state |= self._problems()
         if state["status"] != previous.get("status"):
             log.info("controller health changed", status=state["status"], missing=missing)
-        self.system.env.published.health = state
+        env.published.health = state
         return state
+
+    def _can_serve(self, role: str) -> bool:
+        """Return whether this controller votes, has not diverged and, if it is the leader, has become active."""
+        published = self.system.env.published
+        return (
+            published.has_vote(self.system.env.config.member_name)
+            and (role != "leader" or published.is_active_leader)
+            and not published.is_diverged
+        )
+
+    def _problems(self) -> dict[str, object]:
+        """Return the current problems that the report lists besides its status, by JSON key."""
+        published = self.system.env.published
+        cycles, failing = published.cycles, self.system.env.failures.current_problems()
+        problems = {
+            "overloaded": overloaded_mailboxes(self.system.processes()),
+            "log_failure": published.written.failure,
+            "snapshot_failure": published.snapshots.failure,
+            "checkpoint_failure": published.checkpoints.failure,
+            "state_divergence": published.comparison.problem,
+            "clocks": published.clocks.warning,
+            "unconfined": count_unconfined_nodes(published.known_cluster),
+            "scheduler_failure": cycles.trouble if cycles is not None else None,
+            "failing": {KEY_BY_TASK.get(task, task): reason for task, reason in failing.items()},
+        }
+        return {key: problem for key, problem in problems.items() if problem}
 
 
 def count_nodes_and_jobs(
@@ -113,8 +119,18 @@ def count_nodes_and_jobs(
     """
     if cluster is None:
         return EMPTY_COUNTS
+    return {"nodes": _count_nodes(cluster, hidden_nodes), "jobs": _count_jobs(cluster, is_hidden)}
+
+
+def _count_nodes(cluster: Cluster, hidden_nodes: int) -> dict[str, int]:
     present = (node for node in cluster.nodes.values() if node.state is not NodeState.FUTURE)
     nodes = [node for node in present if not (hidden_nodes and hidden_nodes >> node.index & 1)]
+    total, down = len(nodes), sum(1 for node in nodes if node.is_unexpectedly_down)
+    return {"total": total, "up": total - down, "down": down}
+
+
+def _count_jobs(cluster: Cluster, is_hidden: Callable[[Job], bool] | None) -> dict[str, int]:
+    """Count the running and pending jobs. Each waiting task of an array counts as one job."""
     active = map(cluster.jobs.__getitem__, cluster.active)
     running = sum(1 for job in active if job.state is JobState.RUNNING and not (is_hidden and is_hidden(job)))
     pending = len(cluster.pending) - (
@@ -123,8 +139,4 @@ def count_nodes_and_jobs(
     for array_job in (cluster.jobs[job_id] for job_id in cluster.arrays if job_id in cluster.pending):
         if array_job.array is not None and array_job.array.waiting and not (is_hidden and is_hidden(array_job)):
             pending += array_job.array.waiting.bit_count() - 1
-    total, down = len(nodes), sum(1 for node in nodes if node.is_unexpectedly_down)
-    return {
-        "nodes": {"total": total, "up": total - down, "down": down},
-        "jobs": {"running": running, "pending": pending},
-    }
+    return {"running": running, "pending": pending}

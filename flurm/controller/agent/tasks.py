@@ -35,6 +35,8 @@ from flurm.core.nodes.heartbeats.liveness import awaits_launch
 from flurm.core.nodes.reboots import has_unsent_reboot
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
+from flurm.core.records.jobs import Job
+from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS, Srun
 from flurm.core.steps import completion_tree
 from flurm.net import rpc
@@ -169,41 +171,48 @@ def is_task_needed(task: AgentTask, cluster: Cluster, *, is_retry: bool = False)
     match task.kind:
         case TaskKind.PING:
             return node.state is not NodeState.FUTURE
-        case TaskKind.PROLOG | TaskKind.SIGNAL:
-            if job is None or job.restarts != task.restarts:
-                return False
-            if task.kind is TaskKind.PROLOG and job.prolog_accepted >> node.index & 1:
-                return False
-            return job.state in (JobState.RUNNING, JobState.SUSPENDED)
         case TaskKind.LAUNCH:
             return awaits_launch(job, task.restarts, task.node)
         case TaskKind.TERMINATE:
-            if job is None or job.completing >> node.index & 1:
-                return True
-            return job.id not in node.jobs and (not is_retry or node.state is NodeState.DOWN or job.id in node.lost)
-        case TaskKind.NOTIFY:
-            return job is not None and job.state is JobState.RUNNING
-        case TaskKind.PAUSE:
-            return (
-                job is not None
-                and not job.is_completing
-                and job.id in node.jobs
-                and task.node in job.suspension.unacked_nodes
-            )
-        case TaskKind.LAUNCH_STEP:
-            step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
-            return step is not None and task.node in step.unlaunched_nodes
-        case TaskKind.EXPIRE_STEP:
-            step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
-            return step is not None and step.expired  # The job's next run may reuse the step ID.
-        case TaskKind.FORWARD_STEP_COMPLETION:
-            branch = task.branch
-            return branch is not None and branch in completion_tree.forward_effects(
-                cluster, branch.job_id, branch.step_id, branch.first
-            )
+            return job is None or _is_termination_needed(job, node, is_retry)
+        case TaskKind.PROLOG | TaskKind.SIGNAL | TaskKind.NOTIFY | TaskKind.PAUSE:
+            return job is not None and _is_job_task_needed(task, job, node)
+        case TaskKind.LAUNCH_STEP | TaskKind.EXPIRE_STEP | TaskKind.FORWARD_STEP_COMPLETION:
+            return _is_step_task_needed(task, cluster)
         case TaskKind.REBOOT:
             return has_unsent_reboot(node)
     return True
+
+
+def _is_termination_needed(job: Job, node: Node, is_retry: bool) -> bool:
+    """Return whether a job is completing on a node, or may have processes there without an allocation."""
+    if job.completing >> node.index & 1:
+        return True
+    return job.id not in node.jobs and (not is_retry or node.state is NodeState.DOWN or job.id in node.lost)
+
+
+def _is_job_task_needed(task: AgentTask, job: Job, node: Node) -> bool:
+    """Return whether a message, suspension, prolog or signal still applies to a job."""
+    if task.kind is TaskKind.NOTIFY:
+        return job.state is JobState.RUNNING
+    if task.kind is TaskKind.PAUSE:
+        return not job.is_completing and job.id in node.jobs and task.node in job.suspension.unacked_nodes
+    if task.kind is TaskKind.PROLOG and job.prolog_accepted >> node.index & 1:
+        return False
+    return job.restarts == task.restarts and job.state in (JobState.RUNNING, JobState.SUSPENDED)
+
+
+def _is_step_task_needed(task: AgentTask, cluster: Cluster) -> bool:
+    """Return whether a step's completion, launch or expiry still has to reach the node."""
+    if task.kind is TaskKind.FORWARD_STEP_COMPLETION:
+        branch = task.branch
+        return branch is not None and branch in completion_tree.forward_effects(
+            cluster, branch.job_id, branch.step_id, branch.first
+        )
+    step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
+    if task.kind is TaskKind.LAUNCH_STEP:
+        return step is not None and task.node in step.unlaunched_nodes
+    return step is not None and step.expired  # The job's next run may reuse the step ID.
 
 
 def backdate_for_recent_launches(
