@@ -141,7 +141,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         can_transfer = published.is_active_leader and len(published.members.voters) > 1
         if service.reply_health.record_failure(self.monotonic_s()) and can_transfer:
             log.error("write requests keep timing out on this controller; transferring leadership")
-            self.send_request(CONSENSUS, TransferLeadership(), "hand over")
+            self.send_request(CONSENSUS, TransferLeadership(), "transfer leadership")
 
     def _next_connection(self, state: State) -> IncomingRequest | None:
         """Take the next ready connection. Return None if there is none or the handler must exit."""

@@ -47,7 +47,7 @@ HA_RECOVERY_TIMEOUT_S = 0.5
 
 It then serves its own state without being the active leader.
 """
-_INTERNAL_TRANSFER_TOKEN = "its own wish"
+_INTERNAL_TRANSFER = "internal transfer"
 """The token of a leadership transfer that no caller is waiting for."""
 
 log = structlog.get_logger(__name__)
@@ -209,7 +209,7 @@ class Consensus(GenServer[ControllerEnvironment]):
                 "Raft log writes are stalled on this disk; transferring leadership",
                 state_dir=self.system.env.config.state_dir,
             )
-            self._step_raft(state, v.TransferLeadership(token=_INTERNAL_TRANSFER_TOKEN))
+            self._step_raft(state, v.TransferLeadership(token=_INTERNAL_TRANSFER))
 
     def _update_apply_lag(self, state: State) -> None:
         """Notify Raft whether the applied state lags or has diverged, so that it prefers another leader."""
@@ -243,7 +243,7 @@ class Consensus(GenServer[ControllerEnvironment]):
                     self._deliver_committed(state, entries, tokens)
                 case e.Reject(token=m.CallerToken(sender)):
                     self.reply(sender, effect)
-                case e.Reject(token) if token == _INTERNAL_TRANSFER_TOKEN:
+                case e.Reject(token) if token == _INTERNAL_TRANSFER:
                     pass
                 case e.Reject(token, reason, detail):
                     self.cast(STATE_MANAGER, m.ProposalRejected(token, reason, detail))

@@ -57,7 +57,7 @@ class State(msgspec.Struct):
     plans: int = 0
 
 
-class SchedulerPlugin(GenServer):
+class SchedulerPlugin(GenServer[object]):
     """An actor that runs one scheduling policy for the scheduler engine."""
 
     vsn = 1

@@ -188,12 +188,12 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                 if state.rerun:
                     state.rerun = False
                     self._request_cycle(state)
-            case Response("reckoning") | ResponseDown("reckoning"):
+            case Response("decay usage") | ResponseDown("decay usage"):
                 state.updating_priorities = False
                 if self.system.env.published.cluster.priority_state.calculated_through == 0:
                     # sprio already shows the new priorities, so update the first jobs now.
                     self._update_priorities(state)
-            case Response("ranking") | ResponseDown("ranking"):
+            case Response("update priorities") | ResponseDown("update priorities"):
                 state.updating_priorities = False
             case Response(plugin) | ResponseDown(plugin):
                 state.selection.stuck.discard(plugin)
@@ -324,7 +324,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     env.published.cluster, now_s, dampening, env.published.active_since_s
                 ):
                     state.updating_priorities = True
-                    tag = "reckoning" if isinstance(command, DecayUsage) else "ranking"
+                    tag = "decay usage" if isinstance(command, DecayUsage) else "update priorities"
                     self.send_request(STATE_MANAGER, m.Request(command), tag)
 
     def _record_failed_cycle(self, state: State) -> None:
@@ -334,7 +334,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             and len(self.system.env.published.members.voters) > 1
         ):
             log.error("scheduling cycles keep failing on this controller; transferring leadership")
-            self.send_request(CONSENSUS, TransferLeadership(), "hand over")
+            self.send_request(CONSENSUS, TransferLeadership(), "transfer leadership")
 
     def _ensure_plugins(self, required: str) -> None:
         """Start the built-in plugins and `required`, on first use or after their supervisor restarted."""

@@ -48,8 +48,8 @@ from flurm.raft.records import Configuration, Entry, EntryKind
 from flurm.storage.errors import BlobsLostError, StorageError
 from flurm.util.os_errors import describe_error
 
-SNAPSHOT_RETRY = "snapshot again"
-SNAPSHOT_COOLDOWN_ENDED = "snapshot rested"
+SNAPSHOT_RETRY = "snapshot retry"
+SNAPSHOT_COOLDOWN_ENDED = "snapshot cooldown ended"
 CHECKPOINT = "checkpoint"
 SNAPSHOT_RETRY_DELAY_S = 30.0
 """Freeing a full disk takes an operator some time, and each attempt loads the disk as much as a snapshot does."""

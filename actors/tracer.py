@@ -44,7 +44,7 @@ class State(msgspec.Struct):
     total: int = 0
 
 
-class Tracer(GenServer):
+class Tracer(GenServer[object]):
     """An actor that buffers recent trace spans and forwards them to the exporter."""
 
     vsn = 1

@@ -18,7 +18,7 @@ from flurm.otp import Environment, GenServer, NoReply, Ok
 from protocol.auth import Authenticator
 from protocol.persist import PersistTarget
 
-POLL = "look"
+POLL = "poll"
 
 
 class DbdEnvironment(Environment):

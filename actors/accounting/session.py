@@ -67,7 +67,7 @@ def accept_connection(arrival: IncomingRequest, form: PersistTarget, system: Sys
         return
     send_all(arrival.connection, [reply], POLL_TIMEOUT_S)
     with contextlib.suppress(OtpError):
-        system.start_child(SESSIONS, {"conversation": SessionState(arrival.connection, server, session)})
+        system.start_child(SESSIONS, {"state": SessionState(arrival.connection, server, session)})
 
 
 def _authenticate(
@@ -123,7 +123,7 @@ class Session(GenServer[AccountingEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        state: SessionState = args["conversation"]
+        state: SessionState = args["state"]
         state.connection = state.connection.dup()
         enable_keepalive(state.connection)
         state.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

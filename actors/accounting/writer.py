@@ -19,7 +19,7 @@ from flurm.controller.failure_tracker import FailureTracker
 from flurm.otp import GenServer, NoReply, Ok
 from flurm.util.os_errors import describe_error
 
-POLL = "look"
+POLL = "poll"
 POLL_INTERVAL_S = 0.5
 BUSY_INTERVAL_S = 0.01
 RETRY_DELAY_S = 2.0

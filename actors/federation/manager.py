@@ -37,7 +37,7 @@ __all__ = [
 ]
 
 OUTBOUND_SUPERVISOR = "flurm_sibling_lines"
-TICK = "look"
+TICK = "tick"
 TICK_INTERVAL_S, COMMIT_TIMEOUT_S, DRAINED_NOTICE_INTERVAL_S = 1.0, 8.0, 15.0
 
 log = structlog.get_logger(__name__)

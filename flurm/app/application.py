@@ -249,7 +249,7 @@ class Application:
     def _commit_configuration(self, command: Configure) -> Reply:
         """Commit a Configure command and return the reply. Raises StartupError if that fails."""
         assert self.system is not None
-        reply = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
+        reply: Reply | m.Unavailable = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
         if isinstance(reply, m.Unavailable):
             self._check_single_member_state()
             reason = self.system.env.published.written.failure or reply.detail or reply.reason.value

@@ -27,7 +27,6 @@ from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.scripts import burst_buffer
 from flurm.controller.tracing.export import SpanExporter
 from flurm.net.server.fd_budget import MIN_FDS, is_fd_limit_too_low, raise_fd_limit
-from flurm.net.server.listener import Listener
 from flurm.net.server.replay_cache import SharedReplayCache
 from flurm.otp import Behaviour, Dispatcher
 from flurm.otp.code import Loader
@@ -164,7 +163,7 @@ def check_certificates(config: Config) -> None:
         TlsIdentity(files, config.cluster_name, config.member_name)
 
 
-def create_peering(config: Config, listener: Listener) -> Peering | None:
+def create_peering(config: Config, listener: Acceptor) -> Peering | None:
     """Create the transport to the other controllers, or return None if there can be none.
 
     Raises StartupError or ConfigError.

@@ -1,7 +1,7 @@
 """The controller's environment: `self.system.env` in every actor, and `system.env` in the console.
 
-Actors derive from `GenServer[ControllerEnvironment]`, so that mypy checks their use of it. `flurm.controller.build_environment` builds
-it for both the real controller and the simulator.
+Actors derive from `GenServer[ControllerEnvironment]`, so that mypy checks their use of it.
+`flurm.controller.build_environment` builds it for both the real controller and the simulator.
 """
 
 from __future__ import annotations

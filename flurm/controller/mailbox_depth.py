@@ -16,7 +16,7 @@ from flurm.otp.messages import RuntimeEvent
 MAX_BACKLOG = 1000
 
 
-def is_keeping_up(system: SystemPort, name: str) -> bool:
+def is_keeping_up(system: SystemPort[object], name: str) -> bool:
     """Return whether a process has at most MAX_BACKLOG queued messages, or does not exist.
 
     Periodic checks skip a lagging process, because they would only queue duplicates. Client requests are bounded
@@ -26,7 +26,7 @@ def is_keeping_up(system: SystemPort, name: str) -> bool:
     return process is None or process.mailbox <= MAX_BACKLOG
 
 
-def check_not_overloaded(system: SystemPort, name: str) -> None:
+def check_not_overloaded(system: SystemPort[object], name: str) -> None:
     """Raise Overloaded if the process's mailbox is full, as a call to it would."""
     process = system.find(name)
     if process is not None and process.mailbox > process.max_mailbox:

@@ -1,4 +1,7 @@
-"""Messages between the controller's actors. tests/support/faults/communication_matrix.py lists which actors may send to each other."""
+"""Messages between the controller's actors.
+
+tests/support/faults/communication_matrix.py lists which actors may send to each other.
+"""
 
 from __future__ import annotations
 

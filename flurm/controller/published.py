@@ -112,7 +112,7 @@ class Published:
     applied: PublishedState = PublishedState(Cluster())
     """`cluster` and `cluster_index` in one value, for readers that need the two to match exactly."""
     comparison: Comparison = Comparison()
-    """The latest comparison of the state with that of the other controllers (`actors.replicas`)."""
+    """The latest comparison of the state with that of the other controllers (`actors.replica_checker`)."""
     is_active_leader: bool = True
     """Whether this controller is the active leader. Set by the state manager, and always true without consensus.
 

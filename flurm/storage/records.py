@@ -91,7 +91,7 @@ def decode_record(data: bytes, offset: int) -> LogRecord:
 
 def peek_index(data: bytes, offset: int) -> int:
     """Read the index field of a possible record at `offset`, without validation."""
-    (index,) = _INDEX.unpack_from(data, offset + _LENGTH.size + _CRC.size + 8)
+    index: int = _INDEX.unpack_from(data, offset + _LENGTH.size + _CRC.size + 8)[0]
     return index
 
 

@@ -140,7 +140,8 @@ def _current_owner() -> str:
     """Return the running actor's label, or else the current thread's owner, or APPLICATION."""
     thread = threading.current_thread()
     if isinstance(thread, ProcessThread) and thread.process is not None:
-        return thread.process.label
+        label: str = thread.process.label
+        return label
     owner, colon, _ = _library_threads.get(thread.name, thread.name).partition(": ")
     return owner if colon else APPLICATION
 

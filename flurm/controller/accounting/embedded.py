@@ -25,6 +25,7 @@ from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.accounting.store import AccountingStore
 from flurm.config import Config
 from flurm.controller.accounting import query_failover, recovery
+from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha import proposals
 from flurm.controller.peers import PeerError, Responder
 from flurm.core import commands
@@ -58,7 +59,7 @@ class EmbeddedBackend(AccountingBackend):
     _restored_s: int | None = None
     """After a start from a backup, the last second before startup. No new job can have started by then."""
 
-    def __init__(self, system: SystemPort[Any]) -> None:
+    def __init__(self, system: SystemPort[ControllerEnvironment]) -> None:
         self._system, self._env = system, system.env
         self.local_cluster = ascii_lower(self.config.cluster_name)
         super().__init__(AccountingStore(Path(self.config.state_dir), self.config.accounting_url, self.local_cluster))
@@ -120,6 +121,7 @@ class EmbeddedBackend(AccountingBackend):
 
         def notify_peer(member: str) -> None:
             with contextlib.suppress(PeerError):
+                assert self._env.peers is not None
                 self._env.peers.call(member, MARK_CREDENTIAL_USED, init_frame, TIMEOUT_S)
 
         for member in self._peer_names():

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 import structlog
@@ -17,6 +17,7 @@ from flurm.accounting import event_types, gaps
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.outbox import EventBatch, Outbox
+from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.peers import PeerError, PeerRemoteError
 
 if TYPE_CHECKING:
@@ -38,7 +39,9 @@ class HistoryRecovery:
     `peer_names` returns the other members' names.
     """
 
-    def __init__(self, backend: AccountingBackend, env: Any, peer_names: Callable[[], Sequence[str]]) -> None:
+    def __init__(
+        self, backend: AccountingBackend, env: ControllerEnvironment, peer_names: Callable[[], Sequence[str]]
+    ) -> None:
         self._backend, self._store, self._env, self._peer_names = backend, backend.store, env, peer_names
 
     def fill_gap(self, database: Database, after: int, upto: int, resynchronize: Callable[[Database], None]) -> None:
@@ -109,6 +112,7 @@ class HistoryRecovery:
             return False
 
     def _call(self, member: str, kind: str, request: object, timeout_s: float) -> bytes:
+        assert self._env.peers is not None
         return self._env.peers.call(member, kind, msgspec.msgpack.encode(request), timeout_s)
 
     def _fetch_inventory(self, member: str, queue: str, after: int, upto: int) -> gaps.GapInventory:

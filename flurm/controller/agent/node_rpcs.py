@@ -122,9 +122,9 @@ class TaskRun:
         """
         task = self.task
         try:
-            return (
-                self._coroutine.throw(response) if isinstance(response, Exception) else self._coroutine.send(response)
-            )  # type: ignore[arg-type]
+            if isinstance(response, Exception):
+                return self._coroutine.throw(response)
+            return next(self._coroutine) if response is None else self._coroutine.send(response)
         except StopIteration as stop:
             result: TaskResult = stop.value
         except rpc.UnreachableError as error:

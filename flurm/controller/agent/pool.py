@@ -166,17 +166,17 @@ class AgentPool:
         while agent_rpc is not None:
             try:
                 outcome = self._send(agent_rpc, task_run)
-                if outcome == "awaited":
+                if outcome == "pending":
                     return
                 response = _decode_or_raise(outcome, agent_rpc.address)
             except Exception as error:
                 response = error
             agent_rpc = task_run.advance(response)
 
-    def _send(self, agent_rpc: AgentRpc, task_run: TaskRun) -> RpcOutcome | Literal["awaited"]:
+    def _send(self, agent_rpc: AgentRpc, task_run: TaskRun) -> RpcOutcome | Literal["pending"]:
         """Send an RPC and return its outcome if that arrives immediately.
 
-        Otherwise return "awaited". The task resumes when the outcome arrives.
+        Otherwise return "pending". The task resumes when the outcome arrives.
         """
         config, address, is_routine = self._env.config, agent_rpc.address, task_run.task.kind in ROUTINE_KINDS
         request = make_request(
@@ -191,7 +191,7 @@ class AgentPool:
             timeout_s=config.message_timeout, connect_s=config.tcp_timeout or None, throttled=is_routine,
             in_flight=outcome if isinstance(outcome, InFlightRequest) else None,
         )  # fmt: skip
-        return "awaited"
+        return "pending"
 
     def _on_response(self, task_run: TaskRun, outcome: RpcOutcome, address: tuple[str, int]) -> None:
         """Resume a task with the response or error of its pending RPC."""

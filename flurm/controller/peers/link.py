@@ -49,7 +49,7 @@ class PeerContext(msgspec.Struct, frozen=True):
     """The TLS identity and rate-limited log shared by all of a controller's peer connections."""
 
     tls: TlsIdentity
-    log: RateLimitedLog
+    warnings: RateLimitedLog
 
 
 class Link:
@@ -167,7 +167,7 @@ class Link:
         self.outbox.clear()
         self.calls.fail(reason)
         if not self._closed:
-            self._context.log.warn(
+            self._context.warnings.warn(
                 "cannot reach another controller",
                 self.name,
                 reason,
@@ -208,7 +208,7 @@ class Link:
         name, self.certificate_expires_s = self._context.tls.identify_peer(tls)
         if name != self.name:
             raise UntrustedPeerError(f"the peer's certificate is for controller {name!r}, expected {self.name!r}")
-        self._context.log.warn_if_expiring(name, self.certificate_expires_s, time.time())
+        self._context.warnings.warn_if_expiring(name, self.certificate_expires_s, time.time())
         identity = self._context.tls
         # If the peer rejected our certificate, go on to read its alert.
         with contextlib.suppress(ssl.SSLEOFError, ConnectionError):

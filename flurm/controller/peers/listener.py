@@ -86,7 +86,9 @@ class PeerListener:
                 sock, (host, *_) = listening.accept()
             except OSError as error:
                 if not self._closed:
-                    self._context.log.warn("cannot accept a connection on raft_port", str(error), reason=str(error))
+                    self._context.warnings.warn(
+                        "cannot accept a connection on raft_port", str(error), reason=str(error)
+                    )
                     time.sleep(ACCEPT_RETRY_DELAY_S)  # Out of descriptors, and there is no event to wait for.
                 continue
             if self._members() is None:
@@ -105,7 +107,7 @@ class PeerListener:
         except RuntimeError as error:  # The system cannot start another thread.
             self._untrack(sock)
             sock.close()
-            self._context.log.warn("cannot accept a connection on raft_port", str(error), reason=str(error))
+            self._context.warnings.warn("cannot accept a connection on raft_port", str(error), reason=str(error))
 
     def _evict_if_full(self) -> None:
         """At the limit, drop the oldest unauthenticated connection of the address that has the most."""
@@ -127,7 +129,9 @@ class PeerListener:
         except (OSError, FrameError, UntrustedPeerError, ValueError) as error:
             if not self._closed:
                 reason = f"{type(error).__name__}: {error}"
-                self._context.log.warn("rejected a connection on raft_port", host, reason, address=host, reason=reason)
+                self._context.warnings.warn(
+                    "rejected a connection on raft_port", host, reason, address=host, reason=reason
+                )
         finally:
             self._untrack(sock)
 

@@ -106,7 +106,7 @@ class Peers:
 
     def start(self) -> None:
         """Connect to the members and start accepting their connections."""
-        self._context.log.warn_if_expiring(self.member, self.certificate_until_s, time.time())
+        self._context.warnings.warn_if_expiring(self.member, self.certificate_until_s, time.time())
         with self._lock:
             self._started = True
             for peer in self._peers.values():
@@ -153,7 +153,7 @@ class Peers:
             data = encode(RaftFrame(message))  # type: ignore[arg-type]
         except FrameError as error:
             peer.counters[lane].dropped += 1
-            self._context.log.warn(
+            self._context.warnings.warn(
                 "cannot encode a Raft message for another controller; dropping it", to, peer=to, reason=str(error)
             )
             return
@@ -224,7 +224,7 @@ class Peers:
             if peer.incoming.get(lane) is connection:
                 del peer.incoming[lane]
         if not self._closed:
-            self._context.log.warn(
+            self._context.warnings.warn(
                 "connection from another controller closed", name, lane.value, peer=name, lane=lane.value, reason=reason
             )
 

@@ -199,7 +199,9 @@ class RpcService:
         cluster = self.published.known_cluster
         return uid == 0 if cluster is None else is_super_user(cluster, uid)
 
-    def handle_request(self, rpc_request: RpcRequest, system: SystemPort) -> ManagerCoroutine[ReplyFrame | None]:
+    def handle_request(
+        self, rpc_request: RpcRequest, system: SystemPort[object]
+    ) -> ManagerCoroutine[ReplyFrame | None]:
         """Serve or forward an authenticated request, and return its reply or None to close without one.
 
         Raises OtpError if a manager is gone, StorageError if a script cannot be read, and NotLeaderError if the request
@@ -248,7 +250,7 @@ class RpcService:
         return self._is_replica_stale() and lookup_rpc(rpc_request.frame.msg_type).served_by is ServedBy.LEADER
 
     def _forward(
-        self, rpc_request: RpcRequest, forwarder: Forwarder, system: SystemPort, maybe_executed: bool
+        self, rpc_request: RpcRequest, forwarder: Forwarder, system: SystemPort[object], maybe_executed: bool
     ) -> ForwardedResponse | None:
         """Forward a request and return the leader's response, or None if this controller became the leader."""
         identity = rpc_request.identity
@@ -276,7 +278,7 @@ class RpcService:
                     True, self._framer.return_code(rpc_request.frame, errno_of_unavailable("TOO_LARGE"))
                 )
 
-    def _read_barrier(self, rpc_request: RpcRequest, system: SystemPort) -> ManagerCoroutine[None]:
+    def _read_barrier(self, rpc_request: RpcRequest, system: SystemPort[object]) -> ManagerCoroutine[None]:
         """Before a read that must be current, confirm leadership and wait until the commit index is applied.
 
         Raises LeadershipLostError, `Overloaded` or OtpError.
@@ -293,7 +295,9 @@ class RpcService:
             while self.published.cluster_index < confirmation.index and self._clock.monotonic() < deadline_s:
                 cooperative_sleep(self._clock, APPLIED_POLL_S)
 
-    def _handle_locally(self, rpc_request: RpcRequest, system: SystemPort) -> ManagerCoroutine[ReplyFrame | None]:
+    def _handle_locally(
+        self, rpc_request: RpcRequest, system: SystemPort[object]
+    ) -> ManagerCoroutine[ReplyFrame | None]:
         """Serve a request on this controller, and return its reply or None to close without one."""
         yield from self._read_barrier(rpc_request, system)
         frame, record, spec = rpc_request.frame, rpc_request.record, lookup_rpc(rpc_request.frame.msg_type)
@@ -324,7 +328,7 @@ class RpcService:
         return (yield from self._execute_command(call, rpc_request, context, system))
 
     def _intercept(
-        self, rpc_request: RpcRequest, context: Context, system: SystemPort
+        self, rpc_request: RpcRequest, context: Context, system: SystemPort[object]
     ) -> handler_results.RpcResponse | Rejected | None:
         """Return an early response, or None if the request should be processed normally.
 
@@ -349,7 +353,7 @@ class RpcService:
         return None
 
     def _translate(
-        self, rpc_request: RpcRequest, request: RpcSpec, context: Context, system: SystemPort
+        self, rpc_request: RpcRequest, request: RpcSpec, context: Context, system: SystemPort[object]
     ) -> handler_results.RpcResponse | handler_results.Action:
         """Translate a request into a response or a command, then apply the site's burst buffer script."""
         if isinstance(request.handler, RejectingHandler):
@@ -365,7 +369,7 @@ class RpcService:
         return call
 
     def _execute_command(
-        self, call: ManagerCall, rpc_request: RpcRequest, context: Context, system: SystemPort
+        self, call: ManagerCall, rpc_request: RpcRequest, context: Context, system: SystemPort[object]
     ) -> ManagerCoroutine[ReplyFrame | None]:
         """Send a command to its manager and encode the outcome as the client's reply."""
         frame, spec, command = rpc_request.frame, lookup_rpc(rpc_request.frame.msg_type), call.command
@@ -390,7 +394,7 @@ class RpcService:
         return (yield from self._reply_to_command(reply, rpc_request, context, system))
 
     def _reply_to_command(
-        self, reply: Any, rpc_request: RpcRequest, context: Context, system: SystemPort
+        self, reply: Any, rpc_request: RpcRequest, context: Context, system: SystemPort[object]
     ) -> ManagerCoroutine[ReplyFrame]:
         """Build the client's reply frame from the state machine's reply to its command."""
         frame, spec = rpc_request.frame, lookup_rpc(rpc_request.frame.msg_type)
@@ -413,7 +417,7 @@ class RpcService:
             response = replies.add_plugin_message(response, rpc_request.message)
         return self._framer.reply(frame, *response)
 
-    def _allocation_reply(self, rpc_request: RpcRequest, system: SystemPort) -> ManagerCoroutine[ReplyFrame]:
+    def _allocation_reply(self, rpc_request: RpcRequest, system: SystemPort[object]) -> ManagerCoroutine[ReplyFrame]:
         """Build the reply to srun or salloc for a new job, withdrawing it if it had to start immediately and did
         not.
         """
@@ -428,7 +432,7 @@ class RpcService:
             rpc_request.frame, *allocations.initial_response(rpc_request.job_id, context, rpc_request.message)
         )
 
-    def _audit(self, admin_request: AdminRequest, context: Context, system: SystemPort) -> None:
+    def _audit(self, admin_request: AdminRequest, context: Context, system: SystemPort[object]) -> None:
         """Record an administrative request in the audit trail, which only the active leader can do."""
         if isinstance(admin_request, Notify | ReadAccounts):
             return
@@ -437,7 +441,7 @@ class RpcService:
             command = AuditAdminRequest(context.uid, name, details, now_s=context.now_s, origin=context.peer[0])
             system.cast(CONFIRMING_MANAGER, m.Request(command))
 
-    def _await_decision(self, job_id: int, system: SystemPort) -> None:
+    def _await_decision(self, job_id: int, system: SystemPort[object]) -> None:
         """Wait briefly for the scheduler's first decision on a new job."""
         deadline_s = self._clock.monotonic() + SCHEDULER_WAIT_S
         with self.pool.blocking(system):
@@ -446,7 +450,9 @@ class RpcService:
                     break
                 cooperative_sleep(self._clock, APPLIED_POLL_S)
 
-    def _run_submit_plugins(self, rpc_request: RpcRequest, context: Context, system: SystemPort) -> PluginResult:
+    def _run_submit_plugins(
+        self, rpc_request: RpcRequest, context: Context, system: SystemPort[object]
+    ) -> PluginResult:
         """Run the job submit plugins on a submission, will-run test, job update or crontab, once per request."""
         # No plugin has seen it yet, but one may have been configured since.
         if rpc_request.submit_result is None or rpc_request.submit_result is _NO_PLUGIN_RESULT:

@@ -2,8 +2,8 @@
 
 The follower authenticates the client, and the leader trusts the result because only members can use peer connections.
 Each request has a unique ID. If the leader fails or steps down before it responds, the request goes to the next leader
-with the same ID. The cluster deduplicates by ID (`flurm.core.request_dedup`), so it does not matter whether the first attempt
-was committed.
+with the same ID. The cluster deduplicates by ID (`flurm.core.request_dedup`), so it does not matter whether the first
+attempt was committed.
 
 Without a leader, a request waits as long as the client would (`message_timeout`), or until this controller is known to
 have no quorum. The client then gets a standby error and tries the next controller. If the leader is unknown or

@@ -31,7 +31,7 @@ class HandlerPool:
         self._lock = threading.Lock()
 
     @contextlib.contextmanager
-    def blocking(self, system: SystemPort) -> Iterator[None]:
+    def blocking(self, system: SystemPort[object]) -> Iterator[None]:
         """Count the caller as blocked on a manager, a disk or a slow client for the duration of the block.
 
         Starts a spare handler if none would be left for a new connection.
@@ -47,7 +47,7 @@ class HandlerPool:
     def _needs_spare(self) -> bool:
         return self.blocked >= self.min_size + len(self.spares) - 1
 
-    def reserve_spare(self, system: SystemPort) -> bool:
+    def reserve_spare(self, system: SystemPort[object]) -> bool:
         """Reserve room for one more handler and return whether there was any. The caller then starts it."""
         with self._lock:
             self.spares = {pid for pid in self.spares if system.is_alive(pid)}
@@ -61,11 +61,11 @@ class HandlerPool:
         with self._lock:
             self.spares.add(pid)
 
-    def _start_spare(self, system: SystemPort) -> None:
+    def _start_spare(self, system: SystemPort[object]) -> None:
         """Start a spare handler from a background thread, because the caller has a request to serve."""
         system.beside(lambda: self._start_child(system), "starts an additional connection handler")
 
-    def _start_child(self, system: SystemPort) -> None:
+    def _start_child(self, system: SystemPort[object]) -> None:
         try:
             system.start_child(POOL, {"spare": True})
         except OtpError as error:

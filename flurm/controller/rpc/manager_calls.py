@@ -34,7 +34,7 @@ ManagerCoroutine: TypeAlias = Generator[ManagerCall, Any, T]
 
 
 def call_manager(
-    manager: str, request: m.Request | m.ConfirmLeadership, system: SystemPort, clock: Clock
+    manager: str, request: m.Request | m.ConfirmLeadership, system: SystemPort[object], clock: Clock
 ) -> ManagerCoroutine[Any]:
     """Call a manager, retrying while it restarts. An undelivered request is safe to retry.
 
@@ -50,7 +50,7 @@ def call_manager(
                 raise
 
 
-def await_process(name: str, system: SystemPort, clock: Clock) -> None:
+def await_process(name: str, system: SystemPort[object], clock: Clock) -> None:
     """Wait up to `RESTART_TIMEOUT_S` for the supervisors to restart a missing process."""
     deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
     while system.whereis(name) is None and clock.monotonic() < deadline_s:

@@ -1,7 +1,8 @@
 """Runs one burst_buffer.lua function in its own process. As in Slurm, the script is loaded for each call.
 
-The environment variable CALL names a file that describes the call, as written by `flurm.controller.scripts.burst_buffer`. Other
-variables name the files passed to the function. Programs that the script starts do not see these variables.
+The environment variable CALL names a file that describes the call, as written by
+`flurm.controller.scripts.burst_buffer`. Other variables name the files passed to the function. Programs that the script
+starts do not see these variables.
 
 The file named by ANSWER receives one JSON object per line: {"log": level, "text": ...} for each log message, then
 {"failed": ..., "text": ..., "path_file": ...}, or {"error": ...} if the function did not return.

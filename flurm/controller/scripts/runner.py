@@ -5,8 +5,8 @@
 manager proposes until the entry leaves the table, so a lost proposal is harmless. A controller that loses leadership
 kills its programs, and the next leader restarts them.
 
-The programs are children of the script runner process (`flurm.controller.scripts.scriptd`), which starts on first use. If it
-dies, `ScriptdExited` is reported and a new one restarts them.
+The programs are children of the script runner process (`flurm.controller.scripts.scriptd`), which starts on first use.
+If it dies, `ScriptdExited` is reported and a new one restarts them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A thread-safe cache that detects replayed credentials. Only the lookup is locked, not the cryptography.
 
 The cache covers only this process. State changes are also deduplicated across controllers and restarts by
-`flurm.core.request_dedup`. For reads and for requests to the controller itself, such as a shutdown or a log level change,
-this cache is the only protection.
+`flurm.core.request_dedup`. For reads and for requests to the controller itself, such as a shutdown or a log level
+change, this cache is the only protection.
 """
 
 from __future__ import annotations

@@ -83,7 +83,7 @@ EXTRA_MESSAGES = (
     ("cast", "flurm_consensus", v.ChunkFailed(0, 0)),
     ("cast", "flurm_state_manager", TakeSnapshot(0)),
     ("cast", "flurm_state_manager", m.DivergenceChanged()),
-    ("info", "flurm_state_manager", "snapshot again"),
+    ("info", "flurm_state_manager", "snapshot retry"),
     ("info", "flurm_state_manager", "checkpoint"),
     ("info", "flurm_job_manager", m.NodeRequest(c.UpdateNode(now_s=0, user_id=ROOT, names="n1"), None)),
     ("info", "flurm_job_manager", ScriptdExited(0)),

@@ -10,12 +10,12 @@ pings can fall within one second, so each heartbeat counts as missed at most onc
 A node can fail in three independent ways, so its state has three parts. Events that are not listed for a state leave it
 unchanged. "The limit" is `Context.max_missed_heartbeats`.
 
-Contact: does anything answer at the node's address?
+Contact: does anything answer at the node's address? A missed ping marks nothing if the node is already DOWN, or while
+consensus has a backlog. A node that was not MARKED is then SILENT, and the next missed ping tries again.
 
     State       Event                                   Next state  Effect
     any         PingMissed during power saving          ASLEEP
     not MARKED  PingMissed                              MARKED      mark not responding
-    not MARKED  PingMissed, but DOWN or cannot propose  SILENT
     any         PingMissed at the limit, without peers  MARKED      mark DOWN
     any         PingMissed at the limit, with peers     MARKED      probe from peers
     any         SilenceConfirmed at the limit                       mark DOWN
