@@ -73,9 +73,7 @@ def accept_connection(arrival: IncomingRequest, form: PersistTarget, system: Sys
 def _authenticate(
     server: PersistServer, arrival: IncomingRequest, env: AccountingEnvironment
 ) -> tuple[ClientSession, bytes]:
-    """Validate the connection request and return `(client session, acceptance reply)`, or raise
-    `PersistentRpcError`.
-    """
+    """Validate the connection request, and return the session and the reply. Raises PersistentRpcError."""
     try:
         server.receive_data(len(arrival.data).to_bytes(4) + arrival.data)
         opening = server.next_event()

@@ -227,7 +227,6 @@ class EmbeddedBackend(AccountingBackend):
 
     def serve(self, kind: str, payload: bytes, reply: Responder) -> None:
         """Handle another controller's accounting call in a background thread."""
-
         handlers = {
             MARK_CREDENTIAL_USED: self._mark_credential_used,
             recovery.COPY: self._recovery.serve_copy,

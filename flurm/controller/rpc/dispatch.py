@@ -418,9 +418,7 @@ class RpcService:
         return self._framer.reply(frame, *response)
 
     def _allocation_reply(self, rpc_request: RpcRequest, system: SystemPort[object]) -> ManagerCoroutine[ReplyFrame]:
-        """Build the reply to srun or salloc for a new job, withdrawing it if it had to start immediately and did
-        not.
-        """
+        """Build the reply to srun or salloc for a new job. An immediate job that did not start is withdrawn."""
         self._await_decision(rpc_request.job_id, system)
         context = self._request_context(rpc_request)
         if (cancel := allocations.cancel_if_immediate(rpc_request.job_id, context)) is not None:
