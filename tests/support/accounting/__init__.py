@@ -1,1 +1,1 @@
-"""Tests of accounting: the job history, the registry, flurmdbd and embedded accounting."""
+"""Support for tests of accounting: the job history, the registry, flurmdbd and embedded accounting."""

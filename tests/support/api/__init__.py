@@ -1,1 +1,1 @@
-"""Tests of the public Python API and the commands built on it."""
+"""Support for tests of the public Python API and the commands built on it."""

@@ -1,1 +1,1 @@
-"""Tests of the bridge, which translates between Slurm's RPCs and the core's commands and records."""
+"""Support for tests of the bridge, which translates between Slurm's RPCs and the core's commands and records."""

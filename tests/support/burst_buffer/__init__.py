@@ -1,1 +1,1 @@
-"""Tests of burst buffers: the state machine, the Lua script and comparisons with slurmctld."""
+"""Support for tests of burst buffers: the state machine, the Lua script and comparisons with slurmctld."""

@@ -1,1 +1,1 @@
-"""Tests of FLURM's implementations of Slurm's commands, such as sbatch, squeue and scontrol."""
+"""Support for tests of FLURM's implementations of Slurm's commands, such as sbatch, squeue and scontrol."""

@@ -1,1 +1,1 @@
-"""Tests of loading and validating flurm.toml, slurm.conf and related files."""
+"""Support for tests of loading and validating flurm.toml, slurm.conf and related files."""

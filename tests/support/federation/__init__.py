@@ -1,1 +1,1 @@
-"""Tests of federated scheduling."""
+"""Support for tests of federated scheduling."""

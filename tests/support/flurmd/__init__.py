@@ -1,1 +1,1 @@
-"""Tests of the node daemon, flurmd."""
+"""Support for tests of the node daemon, flurmd."""

@@ -1,1 +1,1 @@
-"""Tests of multi-cluster operation."""
+"""Support for tests of multi-cluster operation."""

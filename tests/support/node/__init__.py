@@ -1,1 +1,1 @@
-"""Tests of job launch and step daemons on a node, `flurm.node`."""
+"""Support for tests of job launch and step daemons on a node, `flurm.node`."""

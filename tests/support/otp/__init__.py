@@ -1,1 +1,1 @@
-"""Tests of the actor runtime, `flurm.otp`."""
+"""Support for tests of the actor runtime, `flurm.otp`."""

@@ -1,1 +1,1 @@
-"""Tests of SSH logins to nodes: pam_slurm_adopt with a real sshd, and the stepd sockets that it and scontrol use."""
+"""Support for tests of SSH logins to nodes, using pam_slurm_adopt and a real sshd."""

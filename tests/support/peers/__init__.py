@@ -1,1 +1,1 @@
-"""Tests of the TLS transport between controllers."""
+"""Support for tests of the TLS transport between controllers."""

@@ -1,1 +1,1 @@
-"""Tests for power saving and cloud nodes, which are started and stopped on demand."""
+"""Support for tests for power saving and cloud nodes, which are started and stopped on demand."""

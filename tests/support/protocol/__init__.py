@@ -1,1 +1,1 @@
-"""Tests of the Slurm wire protocol: framing, message encoding and authentication."""
+"""Support for tests of the Slurm wire protocol: framing, message encoding and authentication."""

@@ -1,1 +1,1 @@
-"""Tests of GPUs and other GRES, CPU binding, cgroup confinement and heterogeneous jobs."""
+"""Support for tests of GPUs and other GRES, CPU binding, cgroup confinement and heterogeneous jobs."""

@@ -1,1 +1,1 @@
-"""Tests of the slurmrestd-compatible REST API."""
+"""Support for tests of the slurmrestd-compatible REST API."""

@@ -1,1 +1,1 @@
-"""Tests that run controllers and their actors on the deterministic simulator."""
+"""Support for tests that run controllers and their actors on the deterministic simulator."""

@@ -1,1 +1,1 @@
-"""Tests of SPANK plugin support. Most use the test plugin probe.c."""
+"""Support for tests of SPANK plugin support. Most use the test plugin probe.c."""

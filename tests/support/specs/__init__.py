@@ -1,1 +1,1 @@
-"""Tests of the TLA+ specifications, and of recorded runs against them."""
+"""Support for tests of the TLA+ specifications, and of recorded runs against them."""

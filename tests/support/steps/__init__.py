@@ -1,1 +1,1 @@
-"""End-to-end tests of job steps. Most use the two-node cluster in `tests.support.steps.two_node_cluster`."""
+"""Support for end-to-end tests of job steps. Start with `two_node_cluster`."""

@@ -1,1 +1,1 @@
-"""Tests of the controller's on-disk state, `flurm.storage`."""
+"""Support for tests of the controller's on-disk state, `flurm.storage`."""

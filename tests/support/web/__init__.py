@@ -1,1 +1,1 @@
-"""Tests of the web UI."""
+"""Support for tests of the web UI."""

@@ -1,1 +1,1 @@
-"""Tests of the `flurm wire` commands, which record, check and decode Slurm traffic."""
+"""Support for tests of the `flurm wire` commands, which record, check and decode Slurm traffic."""
