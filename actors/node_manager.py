@@ -39,6 +39,7 @@ from flurm.controller.mailbox_depth import is_keeping_up
 from flurm.controller.names import CONSENSUS
 from flurm.controller.tracing.spans import Span
 from flurm.core import commands as c
+from flurm.core.compat import capabilities
 from flurm.core.effects import (
     Done,
     Effect,
@@ -420,7 +421,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _persist_signal_queue(self, task: node_rpcs.AgentTask, state: State) -> None:
         """Propose an update of a job's undelivered signals, if they have changed."""
         command = state.signals.persist_command(task, int(self.now_s()))
-        if command is not None and self.system.env.published.is_active_leader and self._cluster().machine_version >= 2:
+        if (
+            command is not None
+            and self.system.env.published.is_active_leader
+            and capabilities.supports_pending_signals(self._cluster())
+        ):
             self.cast(CONSENSUS, m.propose(command))
 
     def _wake_waiting_sruns(self, debounce: StepDebounce, state: State) -> None:

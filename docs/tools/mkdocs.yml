@@ -131,4 +131,5 @@ nav:
           - decisions/022-federation-job-lock.md
           - decisions/023-state-digests.md
           - decisions/024-storage-identity.md
+          - decisions/025-versioned-rules.md
   - Changelog: changelog.md

@@ -12,6 +12,7 @@ import msgspec
 
 from flurm.config.records import NodeConfig, PartitionConfig
 from flurm.core.commands import Configure
+from flurm.core.compat import capabilities
 from flurm.core.records.burst_buffer import BurstBufferSettings
 from flurm.core.records.cluster import AccountingSettings, Settings
 from flurm.core.records.nodes import Node, Partition, Switch
@@ -95,7 +96,7 @@ _ATTRIBUTES = {record: _attributes(record) for record in _VERSION_2}
 
 def for_machine_version(command: Configure, version: int) -> Configure:
     """Reset the fields that controllers of this machine version cannot decode, so that they are not written."""
-    return command if version >= 3 else _without_later_fields(command)
+    return command if capabilities.decodes_all_settings(version) else _without_later_fields(command)
 
 
 def as_encoded_by_version_2(value: Any) -> Any:

@@ -10,6 +10,7 @@ from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.info.resources import node_bits, node_list
 from flurm.bridge.nodes.node_sets import expand_node_sets
 from flurm.core.commands import DeleteReservation, SetReservation
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import format_tasks
 from flurm.core.records.cluster import Cluster
@@ -67,7 +68,7 @@ def create(record: wire.ReservationUpdate, context: Context) -> Action:
 
 def update(record: wire.ReservationUpdate, context: Context, *, is_new: bool = False) -> Action:
     """Handle REQUEST_UPDATE_RESERVATION, or create the reservation if `is_new` is set."""
-    if context.cluster.machine_version < 2:
+    if not capabilities.supports_reservations(context.cluster):
         return Rejected(Refusal.NOT_SUPPORTED)
     if record.start_time == INFINITE or any(
         not 0 <= time_s < 1 << 36 for time_s in (record.start_time, record.end_time)
@@ -90,9 +91,7 @@ def _parse_request(record: wire.ReservationUpdate, context: Context) -> Reservat
     bits, members = 0 if record.flags == NO_VAL64 else record.flags, ReservationFlag.__members__
     seconds = None if record.duration == NO_VAL else YEAR_S if record.duration == INFINITE else 60 * record.duration
     sign = 1 if bits & ReservationFlag.DUR_PLUS else -1 if bits & ReservationFlag.DUR_MINUS else 0
-    texts = {field: text for field, name in LIST_FIELDS.items() if (text := getattr(record, name)) is not None}
-    lists = {field: tuple(filter(None, text.split(","))) for field, text in texts.items()}
-    lists |= {field: tuple(map(ascii_lower, lists[field])) for field in ("accounts", "qos") if field in lists}
+    lists = _parse_lists(record)
     user_names = (entry.lstrip("+-") for entry in lists.get("users", ()))
     return ReservationRequest(
         start_s=_none_if_unset(record.start_time),
@@ -110,9 +109,24 @@ def _parse_request(record: wire.ReservationUpdate, context: Context) -> Reservat
         core_counts=tuple(filter(None, (*record.core_cnts, _none_if_unset(record.core_cnt)))) or None,
         lists=lists,
         uids={name: uid for name in user_names if (uid := name_service.uid_of(name)) is not None},
-        plain={name: text or None for name in _STRING_FIELDS if (text := getattr(record, name)) is not None}
-        | {field: number for field, name in _DURATION_FIELDS.items() if (number := getattr(record, name)) != NO_VAL},
+        plain=_parse_plain_fields(record),
     )
+
+
+def _parse_lists(record: wire.ReservationUpdate) -> dict[str, tuple[str, ...]]:
+    """Split the comma-separated fields that a request sets. Accounts and QOS are converted to lower case."""
+    texts = {field: text for field, name in LIST_FIELDS.items() if (text := getattr(record, name)) is not None}
+    lists = {field: tuple(filter(None, text.split(","))) for field, text in texts.items()}
+    return lists | {field: tuple(map(ascii_lower, lists[field])) for field in ("accounts", "qos") if field in lists}
+
+
+def _parse_plain_fields(record: wire.ReservationUpdate) -> dict[str, object]:
+    """Return the texts and durations that a request sets. An empty text clears its field."""
+    texts = {name: text or None for name in _STRING_FIELDS if (text := getattr(record, name)) is not None}
+    durations = {
+        field: number for field, name in _DURATION_FIELDS.items() if (number := getattr(record, name)) != NO_VAL
+    }
+    return {**texts, **durations}
 
 
 def _apply_tres(spec: ReservationRequest, record: wire.ReservationUpdate) -> ReservationRequest | None:

@@ -13,6 +13,7 @@ from flurm.bridge.handler_results import ManagerCall, RpcResponse, to_job_manage
 from flurm.bridge.replies import rc_response
 from flurm.config import Config
 from flurm.core.commands import RevokeLogin
+from flurm.core.compat import capabilities
 from protocol.auth import CredentialError, make_user_token
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S, MAX_USER_NAME
 from protocol.constants import MessageType
@@ -59,7 +60,7 @@ def end_login(request: ForwardData, context: Context) -> RpcResponse | ManagerCa
     """Log out one of the caller's sessions. FLURM sends this as REQUEST_FORWARD_DATA (`protocol.logout`)."""
     if (logout := LogoutRequest.from_address(request.address)) is None:
         return rc_response(errno.EINVAL)
-    if context.cluster.machine_version < 2:
+    if not capabilities.supports_logins(context.cluster):
         return rc_response(Errno.ESLURM_NOT_SUPPORTED)
     return to_job_manager(RevokeLogin(context.uid, *logout, now_s=context.now_s))
 

@@ -1,8 +1,8 @@
 """The entry point of the state machine: apply one command to the cluster state.
 
 `apply` is pure and total. It uses no clock or randomness and never raises for a command that decodes, so the same log
-produces the same state on every controller. `RULES` maps each command type to its rule. A later machine version can
-override a rule (`flurm.core.versions`).
+produces the same state on every controller. `RULES` maps each command type to its rule. The rules are those of the
+newest machine version; `flurm.core.compat` holds what older versions do differently.
 """
 
 import traceback
@@ -15,6 +15,9 @@ from flurm.core import commands as c
 from flurm.core import configuration, logins, request_dedup, versions
 from flurm.core.burst_buffer import script_results as buffer_answers
 from flurm.core.burst_buffer import stages as buffer_stages
+
+# Load the old rules now. An import that failed inside a rule would reject the command on this controller alone.
+from flurm.core.compat import old_rules  # noqa: F401
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
 from flurm.core.jobs import (
     accounts,
@@ -177,8 +180,7 @@ def apply(cluster: Cluster, command: c.AnyCommand) -> Outcome:
     if cached_reply is not None:
         return Outcome(cluster.with_(version=cluster.version + 1), cached_reply)
     try:
-        rule = versions.find_rule_override(cluster.machine_version, type(command)) or RULES[type(command)]
-        outcome = _run_rule(rule, cluster, command)
+        outcome = _run_rule(RULES[type(command)], cluster, command)
     except Exception:
         failure = RuleFailed(type(command).__name__, traceback.format_exc())
         outcome = Outcome(cluster, Rejected(Refusal.INTERNAL), (failure,))

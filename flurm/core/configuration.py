@@ -9,16 +9,17 @@ from immutables import Map
 
 from flurm.core import rejection_texts
 from flurm.core.commands import Configure
-from flurm.core.effects import Effect, PingNodes, ScheduleSoon
+from flurm.core.compat.dispatch import versioned
+from flurm.core.effects import Effect, PingNodes, Rejected, ScheduleSoon
 from flurm.core.jobs import accounts, implicit_time_limit, lifecycle
 from flurm.core.nodes import config_changes
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic, renumber_nodes
 from flurm.core.nodes.power import power_save as power
-from flurm.core.outcome import Outcome, rejected
+from flurm.core.outcome import Outcome
 from flurm.core.policy import mcs
 from flurm.core.policy.priority import convert_to_basic_priorities, with_normalization
-from flurm.core.records.cluster import Cluster
+from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
@@ -41,22 +42,33 @@ CONFIGURED_NODE_FIELDS = _DEFINITION_FIELDS + _ADDRESS_FIELDS
 
 def configure(cluster: Cluster, command: Configure) -> Outcome:
     """Validate and apply a configuration, preserving jobs, node states and run-time changes."""
-    if cluster.machine_version < 2:
-        return _apply_configuration(cluster, command)
-    name, new_name = cluster.settings.cluster_name, command.settings.cluster_name
-    if new_name != name and cluster.fingerprint and not command.keep_changes:  # accounting is keyed by the name
-        text = rejection_texts.CLUSTER_RENAMED.render(cluster, old=name, new=new_name)
-        return rejected(cluster, Refusal.INVALID_ARGUMENT, text)
+    if (refusal := check_cluster_name(cluster, command)) is not None:
+        return Outcome(cluster, refusal)
     outcome = _apply_configuration(cluster, command)
-    # A configuration without nodes or partitions is probably a truncated file. Do not let it end jobs.
-    if not (command.nodes and command.partitions) and (
-        lost_jobs := _count_unfinished_jobs(cluster) - _count_unfinished_jobs(outcome.cluster)
-    ):
-        text = rejection_texts.EMPTY_CONFIGURATION.render(
-            cluster, kind="partition" if command.nodes else "node", count=lost_jobs
-        )
-        return rejected(cluster, Refusal.INVALID_ARGUMENT, text)
-    return outcome
+    refusal = check_truncation(cluster, outcome.cluster, command)
+    return outcome if refusal is None else Outcome(cluster, refusal)
+
+
+@versioned
+def check_cluster_name(cluster: Cluster, command: Configure) -> Rejected | None:
+    """Reject a reconfiguration that renames the cluster, because accounting is keyed by the name."""
+    name, new_name = cluster.settings.cluster_name, command.settings.cluster_name
+    if new_name != name and cluster.fingerprint and not command.keep_changes:
+        text = rejection_texts.CLUSTER_RENAMED.render(cluster, old=name, new=new_name)
+        return Rejected(Refusal.INVALID_ARGUMENT, text)
+    return None
+
+
+@versioned
+def check_truncation(cluster: Cluster, after: Cluster, command: Configure) -> Rejected | None:
+    """Reject a configuration without nodes or partitions if it would end jobs. Its file is probably truncated."""
+    if command.nodes and command.partitions:
+        return None
+    if lost_jobs := _count_unfinished_jobs(cluster) - _count_unfinished_jobs(after):
+        kind = "partition" if command.nodes else "node"
+        text = rejection_texts.EMPTY_CONFIGURATION.render(cluster, kind=kind, count=lost_jobs)
+        return Rejected(Refusal.INVALID_ARGUMENT, text)
+    return None
 
 
 def _count_unfinished_jobs(cluster: Cluster) -> int:
@@ -65,14 +77,14 @@ def _count_unfinished_jobs(cluster: Cluster) -> int:
 
 def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     """Apply a configuration without the safety checks of `configure`."""
-    is_new_cluster = not cluster.nodes and not cluster.jobs
+    cluster = apply_job_id_range(cluster, command.settings)
     changed = (
         _cluster_fingerprint(command.fingerprint) != _cluster_fingerprint(cluster.fingerprint)
         or not command.keep_changes
     )
     cluster, effects = _remove_unconfigured_nodes(cluster, command)
     power_before, mcs_before = cluster.settings.power, cluster.settings.mcs
-    if cluster.machine_version >= 2 and command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
+    if command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
         cluster = config_changes.allocate_running_memory(cluster)
     if cluster.scheduling.priorities.weights is not None and command.scheduling.priorities.weights is None:
         cluster = convert_to_basic_priorities(cluster)
@@ -88,9 +100,6 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     if command.accounting.backend == "controllers":
         registry = with_cluster(cluster.own_registry, ascii_lower(command.settings.cluster_name))
         cluster = cluster.with_(own_registry=with_tres(registry, command.accounting.tracked))
-    if is_new_cluster or cluster.machine_version >= 2:
-        next_id = cluster.next_job_id if cluster.next_job_id <= command.settings.max_job_id else 0
-        cluster = cluster.with_(next_job_id=max(next_id, command.settings.first_job_id))
     indexes = {name: index for index, name in enumerate(cluster.node_order)}
     for node in command.nodes:
         cluster = _merge_configured_node(cluster, node, indexes[node.name], changed)
@@ -115,6 +124,13 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     cluster = record_trigger_event(cluster, TriggerKind.RECONFIG)
     pings = PingNodes(tuple(node.name for node in command.nodes))
     return Outcome(cluster, effects=(*effects, *power_effects, *job_effects, pings, ScheduleSoon()))
+
+
+@versioned
+def apply_job_id_range(cluster: Cluster, settings: Settings) -> Cluster:
+    """Move the next job id into the range from FirstJobId to MaxJobId."""
+    next_id = cluster.next_job_id if cluster.next_job_id <= settings.max_job_id else 0
+    return cluster.with_(next_job_id=max(next_id, settings.first_job_id))
 
 
 def _cluster_fingerprint(fingerprint: str) -> str:
@@ -153,7 +169,7 @@ def _fail_orphaned_jobs(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Ef
         elif job.state.is_finished:
             continue
         elif job.partition in cluster.partitions:
-            updated = lifecycle.drop_deleted_partitions(cluster, job) if cluster.machine_version >= 2 else job
+            updated = lifecycle.prune_partitions_for_next_run(cluster, job)
             outcome = Outcome(cluster if updated is job else put_job(cluster, updated))
         else:
             outcome = lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
@@ -209,9 +225,7 @@ def _merge_configured_node(cluster: Cluster, node: Node, index: int, changed: bo
             **{name: getattr(node, name) for name in _DEFINITION_FIELDS + (() if keep_address else _ADDRESS_FIELDS)}
         )
     cluster = cluster.with_(nodes=cluster.nodes.set(node.name, existing))
-    return (
-        config_changes.with_cores_renumbered(cluster, node.name, threads) if cluster.machine_version >= 2 else cluster
-    )
+    return config_changes.with_cores_renumbered(cluster, node.name, threads)
 
 
 def _merge_partitions(cluster: Cluster, configured: tuple[Partition, ...], *, keep_existing: bool) -> Cluster:

@@ -8,6 +8,7 @@ others out.
 from collections import Counter
 from collections.abc import Mapping
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 
 __all__ = ["admits", "admits_job", "reserve_of"]
@@ -28,9 +29,10 @@ def admits(capacity: int, usage: Mapping[int, int], uid: int, amount: int = 1) -
     return sum(min(held, capacity) for held in usage.values()) + amount <= capacity + reserve_of(capacity)
 
 
+@versioned
 def admits_job(cluster: Cluster, capacity: int, usage_by_job: Mapping[int, int], uid: int | None, amount: int) -> bool:
-    """Apply `admits` to a full pool in the replicated state. Such pools have a reserve from machine version 3."""
-    if uid is None or cluster.machine_version < 3:
+    """Apply `admits` to a full pool in the replicated state."""
+    if uid is None:
         return False
     usage = Counter[int]()
     for job_id, held in usage_by_job.items():

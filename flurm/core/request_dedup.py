@@ -12,6 +12,7 @@ flight, never expire. Above `MAX_CACHED_REPLIES` (400 changes per second for ten
 
 from immutables import Map
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Reply
 from flurm.core.records.cluster import Cluster
 
@@ -32,18 +33,22 @@ def cache_reply(cluster: Cluster, request_id: str, reply: Reply, now_s: int) -> 
     """Return the `Cluster` field changes that cache a reply and evict expired ones."""
     if not request_id:
         return {}
-    sequence, times = cluster.reply_count, cluster.reply_times_s
+    sequence = cluster.reply_count
     replies = cluster.replies.set(request_id, reply)
     request_ids = cluster.reply_order.set(sequence, request_id)
-    if cluster.machine_version >= 2:
-        times = times.set(sequence, now_s) if sequence & _BLOCK_MASK == _BLOCK_MASK else times
-        evicted = _select_evictions(times, sequence - len(request_ids) + 1, len(request_ids), now_s)
-    else:  # version 1 keeps a fixed number of replies, regardless of age
-        evicted = [sequence - MIN_CACHED_REPLIES] if sequence >= MIN_CACHED_REPLIES else []
+    times, evicted = age_replies(cluster, len(request_ids), now_s)
     for oldest in evicted:
         replies, request_ids = replies.delete(request_ids[oldest]), request_ids.delete(oldest)
         times = times.delete(oldest) if oldest in times else times
     return {"replies": replies, "reply_order": request_ids, "reply_times_s": times, "reply_count": sequence + 1}
+
+
+@versioned
+def age_replies(cluster: Cluster, count: int, now_s: int) -> tuple[Map[int, int], list[int]]:
+    """Return the timestamps and the sequence numbers to evict, once a new reply brings the cache to `count`."""
+    sequence, times = cluster.reply_count, cluster.reply_times_s
+    times = times.set(sequence, now_s) if sequence & _BLOCK_MASK == _BLOCK_MASK else times
+    return times, _select_evictions(times, sequence - count + 1, count, now_s)
 
 
 def _select_evictions(times: Map[int, int], first: int, count: int, now_s: int) -> list[int]:

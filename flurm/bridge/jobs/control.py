@@ -17,6 +17,7 @@ from flurm.bridge.jobs.partition_access import filter_allowed_partitions
 from flurm.bridge.jobs.submission import mail_address
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, resolve_target, task_id_limit
 from flurm.core.jobs.budget import RequestBudget, excess_work
@@ -84,7 +85,7 @@ def update(record: wire.JobDescription, context: Context) -> Action:
         array_limit=update_checks.parse_array_throttle(record),
         resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
         strict=bool(dependencies) and slurm_versions.rejects_unsatisfiable_jobs(context.version),
-        end_s=record.end_time if context.cluster.machine_version >= 2 else 0,
+        end_s=record.end_time if capabilities.supports_exact_end_time(context.cluster) else 0,
     )
     checks = _check_budget, _check_move, _check_gres, _check_group_label
     return next(filter(None, (check(context.cluster, command) for check in checks)), None) or to_job_manager(command)
@@ -164,6 +165,19 @@ def _spec_changes(record: wire.JobDescription, target: Target, context: Context)
     operator = is_operator(context.cluster, context.uid)
     if not operator and _needs_operator(changes, jobs):
         return Rejected(Refusal.ACCESS_DENIED)
+    refusal = _check_supported_changes(changes, jobs, context)
+    refusal = refusal or _check_times(changes, jobs, context, sets_end_time=bool(record.end_time))
+    if refusal is None and jobs:
+        refusal = _restrict_to_owner(changes, context, jobs[0].spec.user_id)
+    if refusal is not None:
+        return refusal
+    if record.priority == UNLIMITED and operator:
+        changes |= group_approval_changes(jobs)
+    return changes
+
+
+def _check_supported_changes(changes: dict[str, object], jobs: list[Job], context: Context) -> Rejected | None:
+    """Reject federation options for local jobs, a changed burst buffer and an invalid --prefer."""
     if changes.get("clusters") and not all(job.federation and not job.array for job in jobs):
         return Rejected(Refusal.JOB_NOT_FEDERATED)
     if changes.get("burst_buffer") or ("burst_buffer" in changes and any(job.buffer_stage for job in jobs)):
@@ -172,18 +186,13 @@ def _spec_changes(record: wire.JobDescription, target: Target, context: Context)
         return Rejected(Refusal.INVALID_PREFER)
     if "cluster_features" in changes and not all(job.federation for job in jobs):
         return Rejected(Refusal.JOB_NOT_FEDERATED)
-    refusal = _check_times(changes, jobs, context, sets_end_time=bool(record.end_time))
-    for job in jobs[:1]:
-        refusal = refusal or check_reservation_groups(changes.get("reservation"), job.spec.user_id, context.cluster)
-    if refusal is not None:
-        return refusal
-    if "partitions" in changes and jobs:
-        refusal = _resolve_partitions(changes, context, jobs[0].spec.user_id)
-        if refusal is not None:
-            return refusal
-    if record.priority == UNLIMITED and operator:
-        changes |= group_approval_changes(jobs)
-    return changes
+    return None
+
+
+def _restrict_to_owner(changes: dict[str, object], context: Context, user_id: int) -> Rejected | None:
+    """Check the owner's access to a new reservation, and reduce new partitions to those that the owner may use."""
+    refusal = check_reservation_groups(changes.get("reservation"), user_id, context.cluster)
+    return refusal or (_resolve_partitions(changes, context, user_id) if "partitions" in changes else None)
 
 
 def _resolve_partitions(changes: dict[str, object], context: Context, user_id: int) -> Rejected | None:
@@ -474,7 +483,7 @@ def _is_unflagged_launch_failure(record: wire.RequeueJob, job: Job, context: Con
 def suspend(record: wire.SuspendJob, context: Context) -> Action:
     """Handle REQUEST_SUSPEND (`scontrol suspend` and `resume`)."""
     target = _exact_target(record.job_id_str, record.job_id or record.step_id.job_id, context)
-    if target is None or context.cluster.machine_version < 2:
+    if target is None or not capabilities.supports_suspend(context.cluster):
         return Rejected(Refusal.INVALID_JOB_ID if target is None else Refusal.NOT_SUPPORTED)
     return to_job_manager(SuspendJob(context.uid, target, record.op == SuspendOp.RESUME, now_s=context.now_s))
 

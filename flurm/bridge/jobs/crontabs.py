@@ -8,6 +8,7 @@ from flurm.bridge.jobs import submission
 from flurm.bridge.replies import ResponseForm, rc_response, to_wire
 from flurm.bridge.sanitize import restore_text
 from flurm.core.commands import SetCrontab, SubmitJob
+from flurm.core.compat import capabilities
 from flurm.core.effects import CrontabSet, Rejected
 from flurm.core.jobs import scrontab, validation
 from flurm.core.jobs.budget import RequestBudget
@@ -50,7 +51,7 @@ def job_descriptions(request: wire.CrontabUpdateRequest) -> list[wire.JobDescrip
 
 def update_crontab(request: wire.CrontabUpdateRequest, context: Context) -> RpcResponse | Action:
     """Handle REQUEST_UPDATE_CRONTAB."""
-    if not context.config.scron_enable or context.cluster.machine_version < 2:
+    if not context.config.scron_enable or not capabilities.supports_crontabs(context.cluster):
         return Rejected(Refusal.UNSPECIFIED)
     if request.uid != context.uid and not is_super_user(context.cluster, context.uid):
         return Rejected(Refusal.USER_ID_MISSING)

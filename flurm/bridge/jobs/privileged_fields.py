@@ -7,6 +7,7 @@ the request is converted to a command.
 from __future__ import annotations
 
 from flurm.bridge.context import Context
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import Refusal
@@ -38,7 +39,11 @@ def check_update(record: JobDescription, context: Context) -> Rejected | None:
 def grants_priority(record: JobDescription, context: Context) -> bool:
     """Return whether a new job's explicit priority has passed the plugins and so applies for any owner."""
     has_priority = record.priority not in (0, NO_VAL)
-    return has_priority and bool(context.config.job_submit_plugins) and context.cluster.machine_version >= 2
+    return (
+        has_priority
+        and bool(context.config.job_submit_plugins)
+        and capabilities.supports_granted_priority(context.cluster)
+    )
 
 
 def _check_submission_fields(record: JobDescription, context: Context) -> Rejected | None:

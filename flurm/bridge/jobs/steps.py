@@ -19,6 +19,7 @@ from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import rc_response
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs.budget import SCHEDULING_BUDGET
 from flurm.core.records.cluster import Cluster
@@ -191,7 +192,7 @@ def _check_step_limits(record: wire.StepCreateRequest, job: Job, context: Contex
 
 def _check_step_supported(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
     """Return the error if FLURM cannot run the requested step, otherwise None."""
-    if context.cluster.machine_version < 2 or signer_for(job.node_names, context) is None:
+    if not capabilities.supports_steps(context.cluster) or signer_for(job.node_names, context) is None:
         return Refusal.NOT_SUPPORTED
     if any(len(text) > _MAX_DISPLAY_LEN for text in _gres_fields(record, context.version).values()):
         return Refusal.INVALID_GRES

@@ -15,7 +15,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import privileged_fields
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
-from flurm.bridge.jobs.fields import split_fields
+from flurm.bridge.jobs.fields import Changes, split_fields
 from flurm.bridge.jobs.job_desc import parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import authorize_owner
@@ -24,6 +24,7 @@ from flurm.bridge.nodes.identities import login_from_token
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
 from flurm.core.commands import SubmitJob
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.budget import RequestBudget
 from flurm.core.jobs.targets import ArrayRequest, parse_array
@@ -115,7 +116,7 @@ def build_het_submit(
 
     `leader` converts the first description and `follower` converts the others.
     """
-    if not 0 < len(record.job_req_list) <= MAX_HET_COMPONENTS or context.cluster.machine_version < 2:
+    if not 0 < len(record.job_req_list) <= MAX_HET_COMPONENTS or not capabilities.supports_hetjobs(context.cluster):
         return Rejected(Refusal.NOT_SUPPORTED)
     components: list[SubmitJob] = []
     budget = RequestBudget(context.cluster)
@@ -172,29 +173,9 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     owner = authorize_owner(record, context)
     if isinstance(owner, Rejected):
         return owner
-    fields = privileged_fields.check_submission(record, context) or parse_job_desc(record, context)
+    fields = _submission_fields(record, owner.uid, context)
     if isinstance(fields, Rejected):
         return fields
-    if record.partition == "" and slurm_versions.rejects_empty_partition(context.version):
-        return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
-    refusal = filter_allowed_partitions(fields, context, owner.uid)
-    refusal = refusal or check_reservation_groups(fields.get("reservation"), owner.uid, context.cluster)
-    if refusal is not None:
-        return refusal
-    fields.setdefault("requeue", context.config.job_requeue)
-    fields |= _derive_min_nodes(fields)
-    if fields.get("min_nodes") == 0:
-        return Rejected(Refusal.INVALID_NODE_COUNT)
-    fields |= _derive_num_tasks(fields)
-    if fields.get("mail_type"):
-        fields["mail_user"] = mail_address(fields.get("mail_user"), owner.uid, context)
-    if record.priority not in (NO_VAL, 0):
-        fields["requested_priority"] = record.priority
-    if context.cluster.settings.buffers is not None:
-        buffer = directives.parse_buffer_request(record, owner.uid, context.cluster)
-        if isinstance(buffer, Rejected):
-            return buffer
-        fields |= buffer
     spec_fields, script_fields = split_fields(fields)
     spec = JobSpec(
         user_id=owner.uid,
@@ -202,7 +183,7 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
         group_proven=True,
         user_name=context.user_name(owner.uid),
         login=login_from_token(context.client_identity_for(owner.uid))
-        if context.cluster.machine_version >= 2
+        if capabilities.supports_logins(context.cluster)
         else None,
         submit_host=client_host_for_display(context) or record.alloc_node,
         submit_sid=0 if record.alloc_sid == NO_VAL else record.alloc_sid,
@@ -220,6 +201,34 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     if isinstance(labelled, Rejected):
         return labelled
     return RequestBudget(context.cluster).charge(spec) or (labelled, script)
+
+
+def _submission_fields(record: JobDescription, uid: int, context: Context) -> Changes | Rejected:
+    """Validate the options of a submission for the owner `uid`, and return them with derived fields added."""
+    fields = privileged_fields.check_submission(record, context) or parse_job_desc(record, context)
+    if isinstance(fields, Rejected):
+        return fields
+    if record.partition == "" and slurm_versions.rejects_empty_partition(context.version):
+        return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
+    refusal = filter_allowed_partitions(fields, context, uid)
+    refusal = refusal or check_reservation_groups(fields.get("reservation"), uid, context.cluster)
+    if refusal is not None:
+        return refusal
+    fields.setdefault("requeue", context.config.job_requeue)
+    fields |= _derive_min_nodes(fields)
+    if fields.get("min_nodes") == 0:
+        return Rejected(Refusal.INVALID_NODE_COUNT)
+    fields |= _derive_num_tasks(fields)
+    if fields.get("mail_type"):
+        fields["mail_user"] = mail_address(fields.get("mail_user"), uid, context)
+    if record.priority not in (NO_VAL, 0):
+        fields["requested_priority"] = record.priority
+    if context.cluster.settings.buffers is not None:
+        buffer = directives.parse_buffer_request(record, uid, context.cluster)
+        if isinstance(buffer, Rejected):
+            return buffer
+        fields |= buffer
+    return fields
 
 
 def _with_cpus_for_tasks_per_node(spec: JobSpec) -> JobSpec:

@@ -23,6 +23,7 @@ from flurm.core.commands import (
     StepEnded,
     UpdateNode,
 )
+from flurm.core.compat import capabilities
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
@@ -98,7 +99,11 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
         return Rejected(Refusal.INVALID_ARGUMENT)
     name = record.node_name or record.hostname or ""
     cluster, host = context.cluster, record.hostname or name
-    if record.dynamic_type == DynamicNode.FUTURE and name not in cluster.nodes and cluster.machine_version >= 2:
+    if (
+        record.dynamic_type == DynamicNode.FUTURE
+        and name not in cluster.nodes
+        and capabilities.supports_future_node_claims(cluster)
+    ):
         facts, address = _parse_registration(name, record, context), context.peer[0] or host
         return to_job_manager(ClaimFutureNode(host, address, facts, record.dynamic_feature, now_s=context.now_s))
     jobs = tuple(sorted({step.job_id for step in record.step_id if _proves_job_present(step, name, context)}))
@@ -112,18 +117,18 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
                 _parse_registration(name, record, context), new_node or context.cluster.nodes.get(name), context
             ),
             jobs=jobs,
-            steps=_reported_steps(record) if context.cluster.machine_version >= 2 else (),
+            steps=_reported_steps(record) if capabilities.supports_steps(context.cluster) else (),
             since_s=_lost_job_cutoff_s(name, record, context),
             startup=bool(record.flags & RegistrationFlag.RESP),
             no_controller_contact=lost_contact,
             sender=context.peer[0] if lost_contact else "",
             dynamic_node=new_node,
             reached_at=_registered_address(name, record, context),
-            labels=_startup_labels(record) if cluster.machine_version >= 2 else {},
+            labels=_startup_labels(record) if capabilities.supports_node_labels(cluster) else {},
             drain_reason=reason if record.status in _PROLOG_FAULTS else None,
             min_memory_percent=_min_memory_percent(name, context),
             reported_gres=node_gres.parse_registered_devices(record.gres_info, context.version)
-            if context.cluster.machine_version >= 2
+            if capabilities.supports_reported_gres(context.cluster)
             else None,
         )
     )
@@ -131,7 +136,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
 
 def _min_memory_percent(name: str, context: Context) -> float:
     """Return the percentage of its configured memory that a node must report."""
-    if context.cluster.machine_version < 2:
+    if not capabilities.supports_memory_tolerance(context.cluster):
         return 100.0
     node = context.cluster.nodes.get(name)
     return context.config.min_memory_percent(is_cloud=node is not None and NodeFlag.CLOUD in node.flags)
@@ -339,7 +344,12 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
 def supports_fast_completion(cluster: Cluster, name: str) -> bool:
     """Return whether a node may report a job's cleanup together with the end of its script."""
     node = cluster.nodes.get(name)
-    return cluster.machine_version >= 2 and node is not None and node.facts is not None and node.facts.is_flurm
+    return (
+        capabilities.supports_fast_completion(cluster)
+        and node is not None
+        and node.facts is not None
+        and node.facts.is_flurm
+    )
 
 
 def _drain_reason(slurm_rc: int, node: Node | None) -> str | None:

@@ -7,11 +7,13 @@ changed since submission.
 from collections.abc import Container, Iterable
 
 from flurm.core import rejection_texts
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, implicit_time_limit
 from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
 from flurm.core.policy import admin_overrides, limit_usage, mcs
-from flurm.core.policy.effective_limits import ENFORCE_USAGE_THRES, AppliedLimit, effective_limits_of, usage_groups_in
+from flurm.core.policy.assoc_qos_limits import AppliedLimit
+from flurm.core.policy.effective_limits import ENFORCE_USAGE_THRES, effective_limits_of, usage_groups_in
 from flurm.core.records import text_budget
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -47,13 +49,12 @@ def _resolve_uncached(cluster: Cluster, spec: JobSpec) -> JobSpec:
     return spec
 
 
+@versioned
 def check_access(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | None = None) -> Rejected | None:
     """Return a rejection if `tasks` jobs with a resolved spec fail an access check or limit, else None.
 
     For an update, `previous` is the job before the change.
     """
-    if cluster.machine_version < 2:
-        return None
     before = previous.spec if previous and _has_same_access(previous, spec) else None
     if code := _check_changed_access(cluster, before, spec) if before else _check_all_access(cluster, spec):
         is_list = code is Refusal.INVALID_QOS and "," in (spec.qos or "")

@@ -3,6 +3,7 @@
 from functools import cache, partial
 
 from flurm.core.commands import AccountingAcked, ChangeRegistry
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs.implicit_time_limit import refresh_pending_jobs
 from flurm.core.outcome import Outcome, rejected
@@ -27,13 +28,14 @@ def association_of(cluster: Cluster, spec: JobSpec, partition: str) -> Associati
     return next(iter(effective_limits_of(cluster, spec, partition).lineage), None)
 
 
+@versioned
 def drop_invalid_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
     """Clear an account for which the user has no association, so that the default account is charged.
 
     This applies only if associations are not enforced. Until an account has been created, the name is kept as a label.
     """
     is_unenforced = cluster.accounting.is_configured and "associations" not in cluster.accounting.enforced
-    if not (spec.account and is_unenforced and cluster.machine_version >= 2):
+    if not (spec.account and is_unenforced):
         return spec
     if any(association_of(cluster, spec, name) for name in spec.partitions):
         return spec
@@ -171,8 +173,8 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
     if command.base_version != cluster.registry.version:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     modifies_rows = any(map(cluster.registry.has, command.rows))
-    if cluster.machine_version >= 2 and modifies_rows:  # new rows alone do not invalidate a plan
-        cluster = cluster.with_(limits_version=cluster.limits_version + 1)
+    if modifies_rows:  # new rows alone do not invalidate a plan
+        cluster = invalidate_plans(cluster)
     registry = cluster.registry.with_rows(command.rows).with_(version=command.base_version + 1)
     field = "copied_registry" if cluster.accounting.backend == "daemon" else "own_registry"
     cluster = usage.drop_removed_usage(cluster.with_(**{field: registry}), cluster.registry, command.rows)
@@ -184,6 +186,12 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
     ):
         cluster = refresh_pending_jobs(cluster, command.now_s)
     return Outcome(cluster, effects=(ScheduleSoon(),) if cluster.pending else ())
+
+
+@versioned
+def invalidate_plans(cluster: Cluster) -> Cluster:
+    """Record a change of limits, so that plans computed before it are discarded."""
+    return cluster.with_(limits_version=cluster.limits_version + 1)
 
 
 def record_accounting_ack(cluster: Cluster, command: AccountingAcked) -> Outcome:

@@ -7,6 +7,7 @@ under the next free job id. The last task keeps the array's id. Sets of tasks ar
 from collections.abc import Iterator
 from itertools import chain
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.jobs.targets import ArrayRequest, Target, format_tasks
 from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, array_task_mask
 from flurm.core.records.bits import EMPTY, bit_indexes
@@ -84,9 +85,10 @@ def _as_single_task(array: ArrayTask, task_id: int) -> ArrayTask:
     return array.with_(task_id=task_id, waiting=EMPTY)
 
 
+@versioned
 def cancel_tasks(cluster: Cluster, array: ArrayTask, tasks: int) -> ArrayTask:
     """Return a meta record's array fields with the given tasks moved from pending to cancelled."""
-    cancelled = array.cancelled | array.waiting & tasks if cluster.machine_version >= 2 else EMPTY
+    cancelled = array.cancelled | array.waiting & tasks
     return array.with_(waiting=array.waiting & ~tasks, cancelled=cancelled)
 
 
@@ -151,10 +153,11 @@ def records_for_tasks(cluster: Cluster, array_job_id: int, tasks: int) -> list[J
     return [cluster.jobs[job_id] for job_id in ([*ids, array_job_id] if waiting else ids)]
 
 
+@versioned
 def task_id_limit(cluster: Cluster, array_job_id: int) -> int:
     """Return the exclusive upper bound of valid task ids, allowing for a MaxArraySize lowered since submission."""
     member = cluster.jobs.get(next(iter(cluster.arrays.get(array_job_id, EMPTY_ARRAY_INDEX).ids), 0))
-    array_size = member.array.highest + 1 if member and member.array and cluster.machine_version >= 2 else 0
+    array_size = member.array.highest + 1 if member and member.array else 0
     return max(array_size, cluster.settings.max_array_size)
 
 

@@ -2,6 +2,7 @@
 
 from itertools import compress
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.select.demand import features_of
@@ -13,8 +14,14 @@ __all__ = ["ordered_node_names"]
 def ordered_node_names(cluster: Cluster, spec: JobSpec, allocation: Allocation) -> tuple[str, ...]:
     """Return the names of the allocated nodes, with the batch host first."""
     names = cluster.names_in(allocation.node_mask)
-    if spec.batch_features and cluster.machine_version >= 2 and is_expression(spec.batch_features, is_accepted=True):
-        node_features = (features_of(cluster.nodes[name]) for name in names)
-        matching = list(compress(names, which_match(spec.batch_features, node_features)))
-        names = [*matching[:1], *(name for name in names if name not in matching[:1])]
-    return tuple(names)
+    return tuple(batch_host_first(cluster, names, spec.batch_features) if spec.batch_features else names)
+
+
+@versioned
+def batch_host_first(cluster: Cluster, names: list[str], batch_features: str) -> list[str]:
+    """Move the first node that satisfies --batch to the front of the list."""
+    if not is_expression(batch_features, is_accepted=True):
+        return names
+    node_features = (features_of(cluster.nodes[name]) for name in names)
+    matching = list(compress(names, which_match(batch_features, node_features)))
+    return [*matching[:1], *(name for name in names if name not in matching[:1])]

@@ -2,6 +2,7 @@
 
 from flurm.core.burst_buffer import stages
 from flurm.core.commands import KillJob, KillJobs
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, Rejected, Results, SignalJob, TargetResult
 from flurm.core.jobs import arrays, lifecycle
 from flurm.core.jobs.target_actions import apply_to_target
@@ -58,26 +59,50 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         return Outcome(put_job(cluster, job.with_(spec=job.spec.with_(cronspec=None))))
     if job.state.is_finished:
         return rejected(cluster, Refusal.ALREADY_DONE)
-    cancels = command.signal == SIGKILL and not (command.batch_only or command.steps_only)
     if job.state is JobState.PENDING:
-        if command.signal != SIGKILL:
-            return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
-        if job.is_het_follower and (command.target.component is not None or command.target.job_id == job.id):
-            return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
-        if job.flags & JobFlag.COMPLETING:
-            job = lifecycle.without_hold_flags(cluster, job)
-            ended = job.with_(state=JobState.CANCELLED, reason=Reason.NONE, end_s=command.now_s)
-            ended = ended.with_(start_s=0) if cluster.machine_version >= 2 else ended  # it was only an estimate
-            cluster = mail.notify_end(put_job(cluster, ended), ended, command.now_s)
-            return Outcome(cluster, effects=(JobEnded(job.id, ended.state.name),))
-        return lifecycle.cancel_pending(cluster, job, command.now_s)
-    if cancels or _kills_unreachable_shell(cluster, job, command):
+        return _kill_pending(cluster, job, command)
+    cancels = command.signal == SIGKILL and not (command.batch_only or command.steps_only)
+    if cancels or kills_unreachable_shell(cluster, job, command):
         return lifecycle.finish(cluster, job.with_(kill_requested_s=command.now_s), "cancel", command.now_s)
-    if command.batch_only and job.is_interactive and cluster.machine_version >= 2:
+    return signal_job(cluster, job, command)
+
+
+def _kill_pending(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
+    """Cancel a pending job. It has no processes, so other signals than SIGKILL are rejected."""
+    if command.signal != SIGKILL:
+        return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
+    if job.is_het_follower and (command.target.component is not None or command.target.job_id == job.id):
+        return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
+    if job.flags & JobFlag.COMPLETING:
+        ended = cancel_requeued(cluster, job, command.now_s)
+        cluster = mail.notify_end(put_job(cluster, ended), ended, command.now_s)
+        return Outcome(cluster, effects=(JobEnded(job.id, ended.state.name),))
+    return lifecycle.cancel_pending(cluster, job, command.now_s)
+
+
+@versioned
+def cancel_requeued(cluster: Cluster, job: Job, now_s: int) -> Job:
+    """Return a requeued job that is still COMPLETING as CANCELLED, without its estimated start time."""
+    job = lifecycle.without_hold_flags(cluster, job)
+    return job.with_(state=JobState.CANCELLED, reason=Reason.NONE, start_s=0, end_s=now_s)
+
+
+@versioned
+def signal_job(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
+    """Signal a started job if the signal can be delivered, and track SIGSTOP and SIGCONT."""
+    if command.batch_only and job.is_interactive:
         return rejected(cluster, Refusal.JOB_SCRIPT_MISSING)
     if command.signal != SIGKILL and _is_suspended_by_slurmd(cluster, job):
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
-    signal = SignalJob(
+    if command.signal in _STOPPED_BY_SIGNAL and not job.flags & JobFlag.CONFIGURING:
+        job = job.with_(suspension=job.suspension.with_(by_signal=_STOPPED_BY_SIGNAL[command.signal]))
+        cluster = put_job(cluster, job).with_(jobs_changed_s=command.now_s)
+    return Outcome(cluster, effects=(signal_effect(job, command),))
+
+
+def signal_effect(job: Job, command: KillJob) -> SignalJob:
+    """Return the effect that delivers a command's signal to the job's nodes."""
+    return SignalJob(
         job.id,
         job.node_names,
         command.signal,
@@ -85,20 +110,17 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         whole_job=command.whole_job,
         steps_only=command.steps_only,
     )
-    if command.signal in _STOPPED_BY_SIGNAL and not job.flags & JobFlag.CONFIGURING and cluster.machine_version >= 2:
-        job = job.with_(suspension=job.suspension.with_(by_signal=_STOPPED_BY_SIGNAL[command.signal]))
-        cluster = put_job(cluster, job).with_(jobs_changed_s=command.now_s)
-    return Outcome(cluster, effects=(signal,))
 
 
-def _kills_unreachable_shell(cluster: Cluster, job: Job, command: KillJob) -> bool:
+@versioned
+def kills_unreachable_shell(cluster: Cluster, job: Job, command: KillJob) -> bool:
     """Return whether SIGKILL targets a batch shell that has not started or is suspended.
 
     The former would miss the signal, and the latter may exit only after it is resumed.
     """
     is_unreachable = job.state is JobState.SUSPENDED or bool(job.flags & JobFlag.CONFIGURING)
     kills_shell = command.signal == SIGKILL and command.batch_only and not job.is_interactive
-    return kills_shell and is_unreachable and cluster.machine_version >= 2
+    return kills_shell and is_unreachable
 
 
 def _is_suspended_by_slurmd(cluster: Cluster, job: Job) -> bool:
@@ -106,7 +128,7 @@ def _is_suspended_by_slurmd(cluster: Cluster, job: Job) -> bool:
 
     Unlike flurmd, slurmd drops signals for suspended jobs. Rejecting the signal makes scancel retry.
     """
-    if job.state is not JobState.SUSPENDED or cluster.machine_version < 2:
+    if job.state is not JobState.SUSPENDED:
         return False
     daemons = (cluster.nodes[name].facts for name in job.node_names if name in cluster.nodes)
     return any(facts is not None and not facts.is_flurm for facts in daemons)

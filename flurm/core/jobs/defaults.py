@@ -5,6 +5,7 @@ from collections.abc import Collection
 
 import msgspec
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
@@ -22,9 +23,10 @@ def default_partition(cluster: Cluster) -> Partition | None:
     return next((p for p in cluster.partitions.values() if p.is_default), None)
 
 
+@versioned
 def implicit_partition(cluster: Cluster, reservation: str | None) -> Partition | None:
     """Return the partition for a job that names none: its single reservation's, or else the default."""
-    record = cluster.reservations.get(reservation or "") if cluster.machine_version >= 2 else None
+    record = cluster.reservations.get(reservation or "")
     return (cluster.partitions.get(record.partition or "") if record else None) or default_partition(cluster)
 
 
@@ -36,11 +38,12 @@ def partition_names(cluster: Cluster, spec: JobSpec) -> tuple[str, ...]:
     return tuple(dict.fromkeys([resolve_alternate(cluster, name) for name in spec.partitions]))
 
 
+@versioned
 def resolve_alternate(cluster: Cluster, name: str) -> str:
     """Follow Alternate (slurm.conf(5)) from a partition until one accepts jobs, and return its name."""
     partition = cluster.partitions.get(name)
     seen: set[str] = set()
-    while partition is not None and not partition.accepts_jobs and cluster.machine_version >= 2 and name not in seen:
+    while partition is not None and not partition.accepts_jobs and name not in seen:
         seen.add(name)
         partition = cluster.partitions.get(partition.alternate or "")
         name = partition.name if partition is not None else name
@@ -56,11 +59,19 @@ def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
     if not partitions:
         return spec
     first = cluster.partitions[partitions[0]]
-    spec = _resolve_memory(cluster, spec if partitions == spec.partitions else spec.with_(partitions=partitions), first)
-    if cluster.machine_version < 2:
-        return spec
+    spec = spec if partitions == spec.partitions else spec.with_(partitions=partitions)
+    return with_partition_defaults(cluster, spec, first)
+
+
+@versioned
+def with_partition_defaults(cluster: Cluster, spec: JobSpec, first: Partition) -> JobSpec:
+    """Apply the first partition's default memory and time.
+
+    MinNodes and MaxMemPerCPU apply too if the job has no other partition.
+    """
+    spec = _resolve_memory(cluster, spec, first)
     spec = with_default_time(spec, first)
-    if len(partitions) > 1:
+    if len(spec.partitions) > 1:
         return spec
     if spec.max_nodes is None and spec.min_nodes < first.min_nodes:
         spec = spec.with_(
@@ -78,10 +89,9 @@ def with_default_time(spec: JobSpec, first: Partition) -> JobSpec:
     return spec.with_(time_limit_min=first.default_time_min, takes_max_time=first.default_time_min is None)
 
 
+@versioned
 def spec_at_start(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
     """Return the spec adjusted to the partition in which the job starts, or the same object if unchanged."""
-    if cluster.machine_version < 2:
-        return spec
     if spec.takes_max_time and spec.time_limit_min is not None:  # an implicit limit applies to this run only
         spec = spec.with_(time_limit_min=None)
     return add_cpus_for_memory(cluster, with_default_memory(cluster, spec, partition), partition)
@@ -108,15 +118,14 @@ def sync_tres_per_task(spec: JobSpec) -> JobSpec:
 
 def _resolve_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
     """Normalize a spec's memory request, applying the default if there is none."""
-    if spec.memory_per_cpu_mib == 0 and cluster.machine_version >= 2:
+    if spec.memory_per_cpu_mib == 0:
         return spec.with_(memory_per_cpu_mib=None, memory_per_node_mib=0)  # like --mem=0: all node memory
     if spec.memory_per_cpu_mib is not None or spec.memory_per_node_mib is not None:
         return spec
-    if cluster.machine_version >= 2:
-        if not spec.mem_per_tres:
-            return with_default_memory(cluster, spec.with_(memory_is_default=True), partition)
-        if any(gres.name == GPU for gres in valid_gres_requests_of(spec)):
-            return spec
+    if not spec.mem_per_tres:
+        return with_default_memory(cluster, spec.with_(memory_is_default=True), partition)
+    if any(gres.name == GPU for gres in valid_gres_requests_of(spec)):
+        return spec
     return spec.with_(**default_memory(cluster.settings, partition))
 
 

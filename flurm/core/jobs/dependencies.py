@@ -1,10 +1,11 @@
 """Parse, evaluate and format job dependencies (sbatch(1), --dependency)."""
 
 import re
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from itertools import chain
 
 from flurm.core import pools
+from flurm.core.compat.dispatch import versioned
 from flurm.core.jobs.arrays import cancelled_placeholder, iter_array_records, records_for_tasks, sorted_records
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, parse_tasks
 from flurm.core.records import singleton_index
@@ -181,7 +182,7 @@ class DependencyEvaluator:
             )
         elif (federation := self._cluster.federation) is not None and is_remote(self._cluster, dependency):
             state = dependency.state if origin_of(dependency.job_id) in federation.members else FAILED
-        elif self._is_per_task(job, dependency):
+        elif dependency.kind == AFTERCORR and is_per_task(self._cluster, job, dependency):
             states = list(self._split_by_state(array_task_mask(job), dependency))
             state = states[0] if len(states) == 1 else UNFULFILLED
         else:
@@ -192,7 +193,8 @@ class DependencyEvaluator:
         """Partition an array's pending tasks into masks whose aftercorr dependencies have the same states."""
         groups = [array_task_mask(job)]
         for dependency in job.dependencies:
-            if dependency.state != FULFILLED and self._is_per_task(job, dependency):
+            is_open_aftercorr = dependency.kind == AFTERCORR and dependency.state != FULFILLED
+            if is_open_aftercorr and is_per_task(self._cluster, job, dependency):
                 groups = [subgroup for group in groups for subgroup in self._split_by_state(group, dependency).values()]
         return groups
 
@@ -207,33 +209,24 @@ class DependencyEvaluator:
         return records_for_tasks(cluster, job_id, 1 << task_id) or list(cancelled)
 
     def target_states(self, dependency: Dependency) -> set[str]:
-        """Return the set of states that the dependency has for its targets, stopping once the result is decided."""
-        if dependency.kind == "afternotok" and not dependency.whole_array and self._has_special_exit(dependency):
+        """Return the set of states that the dependency has for its targets."""
+        awaits_failure = dependency.kind == "afternotok" and not dependency.whole_array
+        if awaits_failure and has_special_exit(self._cluster, self.targets(dependency)):
             return {FULFILLED}
         targets_array = dependency.whole_array or dependency.task_id is not None
-        depends_on_end = dependency.kind not in ("after", "afterburstbuffer")
-        if targets_array and depends_on_end and self._cluster.machine_version >= 2:
-            task_mask = -1 if dependency.whole_array or dependency.task_id is None else 1 << dependency.task_id
-            return {state for state, tasks in _tasks_by_state(self._cluster, dependency).items() if tasks & task_mask}
+        if targets_array and _depends_on_end(dependency):
+            return array_end_states(self._cluster, dependency)
+        return self.record_states(dependency)
+
+    def record_states(self, dependency: Dependency) -> set[str]:
+        """Evaluate the dependency for each target record, stopping once the result is decided."""
         states, cluster, job_id = set(), self._cluster, dependency.job_id
         all_tasks = chain(iter_array_records(cluster, job_id), cancelled_placeholder(cluster, job_id))
         for other in all_tasks if dependency.whole_array else self.targets(dependency):
             states.add(_state_for_target(cluster, other, dependency, self._now_s))
-            if UNFULFILLED in states and not depends_on_end:
+            if UNFULFILLED in states and not _depends_on_end(dependency):
                 break
         return states
-
-    def _has_special_exit(self, dependency: Dependency) -> bool:
-        """Return whether a target is held in SPECIAL_EXIT, which means that its run failed although it is pending."""
-        return self._cluster.machine_version >= 2 and any(
-            other.flags & JobFlag.SPECIAL_EXIT and other.is_pending and not other.completing
-            for other in self.targets(dependency)
-        )
-
-    def _is_per_task(self, job: Job, dependency: Dependency) -> bool:
-        """Return whether this is an aftercorr dependency between arrays, which is evaluated task by task."""
-        by_task = dependency.kind == AFTERCORR and dependency.whole_array and job.array is not None
-        return by_task and self._cluster.machine_version >= 2
 
     def _split_by_state(self, tasks: int, dependency: Dependency) -> dict[str, int]:
         """Split a task mask by aftercorr state. A task without a counterpart depends on the whole array."""
@@ -259,11 +252,38 @@ class DependencyEvaluator:
             singleton_index.job_ids_for(cluster.singleton_index, singleton_index.singleton_key(job)),
         )
         others = (other for other in same_name if _submission_id(other) != submission_id)
-        if cluster.machine_version < 2:
-            return any(other.id < job.id for other in others)
-        return any(
-            _submission_id(other) < submission_id or not other.is_pending or other.is_on_sibling for other in others
-        )
+        return blocks_singleton(cluster, others, job)
+
+
+def _depends_on_end(dependency: Dependency) -> bool:
+    """Return whether the dependency is decided by the end of its target alone."""
+    return dependency.kind not in ("after", "afterburstbuffer")
+
+
+@versioned
+def has_special_exit(cluster: Cluster, targets: list[Job]) -> bool:
+    """Return whether a target is held in SPECIAL_EXIT, which means that its run failed although it is pending."""
+    return any(job.flags & JobFlag.SPECIAL_EXIT and job.is_pending and not job.completing for job in targets)
+
+
+@versioned
+def array_end_states(cluster: Cluster, dependency: Dependency) -> set[str]:
+    """Return the states of a dependency on the end of an array or task, using the array's index."""
+    task_mask = -1 if dependency.whole_array or dependency.task_id is None else 1 << dependency.task_id
+    return {state for state, tasks in _tasks_by_state(cluster, dependency).items() if tasks & task_mask}
+
+
+@versioned
+def is_per_task(cluster: Cluster, job: Job, dependency: Dependency) -> bool:
+    """Return whether an aftercorr dependency is between two arrays, and so is evaluated task by task."""
+    return dependency.whole_array and job.array is not None
+
+
+@versioned
+def blocks_singleton(cluster: Cluster, others: Iterable[Job], job: Job) -> bool:
+    """Return whether one of `others` belongs to an earlier submission than the singleton job, or has started."""
+    submission_id = _submission_id(job)
+    return any(_submission_id(other) < submission_id or not other.is_pending or other.is_on_sibling for other in others)
 
 
 def earliest_submission(cluster: Cluster, name: singleton_index.SingletonKey) -> list[Job]:
@@ -301,13 +321,18 @@ def evaluate_job(
 
 def _combine_states(cluster: Cluster, dependency: Dependency, states: set[str]) -> str:
     """Reduce the states of a dependency's targets to the state of the dependency."""
-    if not states:  # the target was purged or never existed; an earlier failure still counts
-        had_failed = dependency.state == FAILED and cluster.machine_version >= 2
-        return FAILED if dependency.kind == "afternotok" or had_failed else FULFILLED
+    if not states:
+        return state_without_target(cluster, dependency)
     precedence = (
         (UNFULFILLED, FULFILLED, FAILED) if dependency.kind == "afternotok" else (FAILED, UNFULFILLED, FULFILLED)
     )
     return next(state for state in precedence if state in states)
+
+
+@versioned
+def state_without_target(cluster: Cluster, dependency: Dependency) -> str:
+    """Return the state of a dependency whose target was purged or never existed. An earlier failure still counts."""
+    return FAILED if dependency.kind == "afternotok" or dependency.state == FAILED else FULFILLED
 
 
 def known_tasks(cluster: Cluster, array_id: int) -> int:
@@ -327,18 +352,28 @@ def _tasks_by_state(cluster: Cluster, dependency: Dependency) -> dict[str, int]:
 
 def _state_for_target(cluster: Cluster, target: Job, dependency: Dependency, now_s: int) -> str:
     """Return the state of a dependency with respect to one target record."""
-    is_completing = target.is_completing if cluster.machine_version >= 2 else target.completing
-    finished = target.state.is_finished and not is_completing
     if dependency.kind == "after":
         runs_remotely = target.federation is not None and target.federation.phase is FederationPhase.AWAY
         start_s = (target.state is not JobState.PENDING or runs_remotely) and (target.start_s or target.end_s)
-        is_immediate = not dependency.delay_min and cluster.machine_version >= 2  # start_s may be from another clock
-        return FULFILLED if start_s and (is_immediate or now_s >= start_s + 60 * dependency.delay_min) else UNFULFILLED
-    if not finished or (
+        return FULFILLED if start_s and is_delay_over(cluster, dependency, start_s, now_s) else UNFULFILLED
+    if not has_ended(cluster, target) or (
         dependency.kind == "afterburstbuffer" and target.buffer_stage not in (None, BufferStage.COMPLETE)
     ):
         return UNFULFILLED
     return _state_after_end(dependency, succeeded=target.state is JobState.COMPLETED)
+
+
+@versioned
+def is_delay_over(cluster: Cluster, dependency: Dependency, start_s: int, now_s: int) -> bool:
+    """Return whether the delay of an `after` dependency has passed since its target started."""
+    # Without a delay, the times are not compared, because start_s may be from another leader's clock.
+    return not dependency.delay_min or now_s >= start_s + 60 * dependency.delay_min
+
+
+@versioned
+def has_ended(cluster: Cluster, target: Job) -> bool:
+    """Return whether a target has finished and is no longer COMPLETING."""
+    return target.state.is_finished and not target.is_completing
 
 
 def _state_after_end(dependency: Dependency, *, succeeded: bool) -> str:

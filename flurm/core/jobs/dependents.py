@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from immutables import Map
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, ScheduleSoon
 from flurm.core.jobs import arrays, dependencies
 from flurm.core.jobs.dependencies import DependencyEvaluator
@@ -20,28 +21,28 @@ from flurm.core.records.tables import put_job
 from flurm.core.scripts import mail
 
 
+@versioned
 def propagate_changes(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
     """Re-evaluate the dependents of all changed jobs until stable. Return the cluster and the effects."""
     effects: list[Effect] = []
-    if cluster.machine_version < 2:  # version 1 re-evaluates every dependent job
-        cluster, effects = reevaluate(cluster.with_(changed_targets=Map()), sorted(cluster.dependent), now_s)
     while cluster.changed_targets:
         changed, cluster = cluster.changed_targets, cluster.with_(changed_targets=Map())
-        waiting = {job_id for key, tasks in changed.items() for job_id in _affected_dependents(cluster, key, tasks)}
+        waiting = {job_id for key, tasks in changed.items() for job_id in affected_dependents(cluster, key, tasks)}
         cluster, new_effects = reevaluate(cluster, sorted(waiting), now_s, changed)
         effects += new_effects
     return cluster, tuple(effects)
 
 
-def _affected_dependents(cluster: Cluster, key: DependencyTarget, tasks: int) -> Iterable[int]:
+@versioned
+def affected_dependents(cluster: Cluster, key: DependencyTarget, tasks: int) -> Iterable[int]:
     """Return the ids of the jobs whose dependencies a change to this target may affect.
 
     Among singletons, only the earliest can become eligible. A job that waits for a nonexistent task follows the whole
     array.
     """
     waiting = cluster.dependents_by_target.get(key)
-    if waiting is None or cluster.machine_version < 2:
-        return waiting or ()
+    if waiting is None:
+        return ()
     if not isinstance(key, int):
         return [job.id for job in dependencies.earliest_submission(cluster, key) if job.id in waiting]
     unchanged = dependencies.known_tasks(cluster, key) & ~tasks

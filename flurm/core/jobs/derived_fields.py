@@ -7,6 +7,7 @@ explicitly are left alone.
 
 from collections.abc import Collection
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.jobs.accounts import with_account_defaults
 from flurm.core.jobs.defaults import (
     add_cpus_for_memory,
@@ -29,6 +30,7 @@ _MAX_COUNT = UNLIMITED - 2
 """The largest task or CPU count that the protocol can carry. A job this large never runs."""
 
 
+@versioned
 def recompute_derived(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
     """Return `spec`, which is `old` with the `changed` fields updated, with its derived fields recomputed."""
     spec = _recompute(cluster, restore_requested_cpus(old), restore_requested_cpus(spec, keep=changed), changed)

@@ -11,6 +11,7 @@ firewall may refuse connections to a live client, and may treat controllers diff
 from collections.abc import Iterator
 
 from flurm.core.commands import BatchEnded, SubmitterSeen
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, NotifySruns, SrunEvent
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.outcome import Outcome
@@ -61,11 +62,12 @@ def is_inactive(cluster: Cluster, job: Job) -> bool:
     return not cluster.steps.get(job.id, NO_STEPS).running
 
 
+@versioned
 def can_ping_client(cluster: Cluster, job: Job) -> bool:
     """Return whether the job is an active allocation whose salloc or srun can be pinged."""
     if not (job.spec.notice_port and job.is_interactive) or job.is_het_follower:
         return False
-    return job.state in (JobState.RUNNING, JobState.SUSPENDED) and cluster.machine_version >= 2
+    return job.state in (JobState.RUNNING, JobState.SUSPENDED)
 
 
 def record_client_contact(cluster: Cluster, command: SubmitterSeen) -> Outcome:

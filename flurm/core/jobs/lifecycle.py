@@ -22,6 +22,7 @@ from flurm.core.commands import (
     PurgeJobs,
     SubmitterGone,
 )
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, PingNodes, ScheduleSoon, SrunEvent, TerminateJob
 from flurm.core.jobs import accounts, implicit_time_limit, interactive
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
@@ -119,10 +120,11 @@ def handle_prolog_done(cluster: Cluster, command: PrologDone) -> Outcome:
     return Outcome(put_job(cluster, ready).with_(jobs_changed_s=command.now_s))
 
 
+@versioned
 def handle_launch_failure(cluster: Cluster, job: Job, now_s: int, reason: Reason = Reason.NONE) -> Outcome:
     """Requeue a job that failed to launch, and hold it after MaxBatchRequeue failures."""
     failures = job.launch_failures + 1
-    if failures < cluster.settings.max_launch_failures or cluster.machine_version < 2:
+    if failures < cluster.settings.max_launch_failures:
         return requeue(cluster, job.with_(launch_failures=failures), now_s, reason=reason)
     requeued = job.with_(launch_failures=0, flags=job.flags | JobFlag.REQUEUE_HOLD, reason_text=TOO_MANY_LAUNCHES_HELD)
     return requeue(cluster, requeued, now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
@@ -160,7 +162,7 @@ def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
         return rejected(cluster, Refusal.ALREADY_DONE)  # a run that the node lost; stop its retries
     if job.state.is_finished or job.flags & JobFlag.COMPLETING:
         if job.flags & JobFlag.COMPLETING and job.state in _TERMINATED_STATES and not job.exit_status:
-            cluster = _record_late_exit(cluster, job.with_(exit_status=command.exit_status), command.now_s)
+            cluster = record_late_exit(cluster, job.with_(exit_status=command.exit_status), command.now_s)
         elif job.is_completing and cluster.touched is not None:
             cluster = put_job(cluster, job)  # so that accounting records the script's usage
         return rejected(cluster, Refusal.ALREADY_DONE)
@@ -172,39 +174,52 @@ def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
         if command.drain_reason and command.node in cluster.nodes:
             cluster = _drain_node(cluster, command.node, command.drain_reason, command.now_s)
         if command.slurm_rc in _SPANK_ERRORS:
-            return _handle_spank_rejection(cluster, job, command)
+            return handle_spank_rejection(cluster, job, command)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
-    job = job.with_(exit_status=command.exit_status)
+    return _end_run(cluster, job.with_(exit_status=command.exit_status), command.now_s)
+
+
+def _end_run(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """Finish or requeue a job according to its script's exit status."""
     if job.preempted_s:
-        return evict(cluster, job, command.now_s)
-    if (requeued := _requeue_on_exit_code(cluster, job, command.now_s)) is not None:
+        return evict(cluster, job, now_s)
+    if (requeued := _requeue_on_exit_code(cluster, job, now_s)) is not None:
         return requeued
-    if command.exit_status == OUT_OF_MEMORY and cluster.machine_version >= 2:
-        return finish(cluster, job, "run out of memory", command.now_s, reason=Reason.OUT_OF_MEMORY)
-    if command.exit_status == 0:
-        return finish(cluster, job, "succeed", command.now_s)
-    if signal_number := split_wait_status(command.exit_status)[1]:
+    if job.exit_status == 0:
+        return finish(cluster, job, "succeed", now_s)
+    if job.exit_status == OUT_OF_MEMORY:
+        return finish_out_of_memory(cluster, job, now_s)
+    return finish_failed(cluster, job, now_s)
+
+
+@versioned
+def finish_out_of_memory(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """End a job that was killed for exceeding its memory."""
+    return finish(cluster, job, "run out of memory", now_s, reason=Reason.OUT_OF_MEMORY)
+
+
+def finish_failed(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """End a job as FAILED, with its signal or nonzero exit code as the reason."""
+    if signal_number := split_wait_status(job.exit_status)[1]:
         text = f"{Reason.RAISED_SIGNAL}:{signal_number}({describe_signal(signal_number)})"
-        return finish(cluster, job, "fail", command.now_s, reason=Reason.RAISED_SIGNAL, text=text)
-    return finish(cluster, job, "fail", command.now_s, reason=Reason.NON_ZERO_EXIT_CODE)
+        return finish(cluster, job, "fail", now_s, reason=Reason.RAISED_SIGNAL, text=text)
+    return finish(cluster, job, "fail", now_s, reason=Reason.NON_ZERO_EXIT_CODE)
 
 
-def _handle_spank_rejection(cluster: Cluster, job: Job, command: BatchEnded) -> Outcome:
+@versioned
+def handle_spank_rejection(cluster: Cluster, job: Job, command: BatchEnded) -> Outcome:
     """Retry a job that a SPANK plugin rejected, as far as --no-requeue and MaxBatchRequeue allow."""
-    if cluster.machine_version < 3:
-        return requeue(cluster, job, command.now_s)
     if job.can_requeue:
         return handle_launch_failure(cluster, job, command.now_s)
     failed = job.with_(exit_status=command.exit_status)
     return finish(cluster, failed, "fail", command.now_s, reason=Reason.LAUNCH_FAILURE)
 
 
-def _record_late_exit(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+@versioned
+def record_late_exit(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Store the exit status of a script that outlived its job. A timed-out job may be requeued by that status."""
     cluster = put_job(cluster, job).with_(jobs_changed_s=now_s)
-    requeued = (
-        _match_requeue_exit(cluster, job) if job.state is JobState.TIMEOUT and cluster.machine_version >= 2 else None
-    )
+    requeued = _match_requeue_exit(cluster, job) if job.state is JobState.TIMEOUT else None
     if requeued is None:
         return cluster
     return requeue_silently(cluster, requeued, now_s, hold=requeued is not job, delay=True, show_hold_reason=False)
@@ -254,9 +269,8 @@ def finish(
     """End a job that holds resources. It is COMPLETING until its nodes have cleaned up."""
     assert job.allocation is not None
     mask = job.allocation.node_mask
-    job = _with_failure_status(cluster, job) if event == "lose node" else job
-    # The job may have started or resumed under a leader whose clock was ahead.
-    end_s = max(now_s, job.start_s, job.suspension.since_s) if cluster.machine_version >= 2 else now_s
+    job = with_failure_status(cluster, job) if event == "lose node" else job
+    end_s = end_time_s(cluster, job, now_s)
     ended = job.with_(
         state=next_state(job.state, event),
         flags=job.flags | JobFlag.COMPLETING,
@@ -282,6 +296,12 @@ def finish(
             *interactive.notify_client(job, SrunEvent.TIME_UP if reason is Reason.TIME_LIMIT else SrunEvent.OVER),
         )
     return Outcome(cluster, effects=(*effects, *notifications))
+
+
+@versioned
+def end_time_s(cluster: Cluster, job: Job, now_s: int) -> int:
+    """Return the end time of a job, which may have started or resumed under a leader whose clock was ahead."""
+    return max(now_s, job.start_s, job.suspension.since_s)
 
 
 def requeue(
@@ -330,8 +350,14 @@ def requeue_silently(
     requeued = _reset_for_requeue(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
     requeued = requeued if show_hold_reason else requeued.with_(requeue_held=False)
     if not job.is_completing:
-        requeued = requeued.with_(allocation=None, node_names=() if cluster.machine_version >= 2 else job.node_names)
+        requeued = without_nodes(cluster, requeued)
     return put_job(cluster, with_pending_reason(cluster, requeued, now_s)).with_(jobs_changed_s=now_s)
+
+
+@versioned
+def without_nodes(cluster: Cluster, job: Job) -> Job:
+    """Return a requeued job without the allocation and node names of its finished run."""
+    return job.with_(allocation=None, node_names=())
 
 
 def drop_deleted_partitions(cluster: Cluster, job: Job) -> Job:
@@ -345,11 +371,9 @@ def drop_deleted_partitions(cluster: Cluster, job: Job) -> Job:
 
 def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, hold: bool, delay: bool) -> Job:
     """Return the job as PENDING, with its per-run fields cleared and its restart count incremented."""
-    job = drop_deleted_partitions(cluster, job) if cluster.machine_version >= 2 else job
+    job = prune_partitions_for_next_run(cluster, job)
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
-    reservation = (
-        access.existing_reservations(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
-    )
+    reservation = reservation_after_requeue(cluster, job)
     spec = accounts.with_late_defaults(
         cluster, implicit_time_limit.refresh_on_requeue(cluster, licenses.without_choice(job.spec))
     )
@@ -379,6 +403,18 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
     return requeued
 
 
+@versioned
+def reservation_after_requeue(cluster: Cluster, job: Job) -> str | None:
+    """Return the reservations that a requeued job keeps: those that still exist."""
+    return access.existing_reservations(cluster, job.spec)
+
+
+@versioned
+def prune_partitions_for_next_run(cluster: Cluster, job: Job) -> Job:
+    """Remove deleted partitions from a job that has started, so that a requeue does not put it into one."""
+    return drop_deleted_partitions(cluster, job)
+
+
 def handle_epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
     """Release a node that has cleaned up after a job, and clear COMPLETING after the last node.
 
@@ -389,9 +425,8 @@ def handle_epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
     job = cluster.jobs.get(command.job_id)
     if node is not None and command.job_id in node.lost:
         node = node.with_(lost=tuple(job_id for job_id in node.lost if job_id != command.job_id))
-        if command.return_code and node.state is not NodeState.DOWN and cluster.machine_version >= 2:
-            node = with_drain(cluster, node, EPILOG_FAILED, command.now_s)
-            cluster = cluster.with_(nodes_changed_s=command.now_s)
+        if command.return_code and node.state is not NodeState.DOWN:
+            cluster, node = drain_for_late_epilog(cluster, node, command.now_s)
         cluster = put_node(cluster, node)
     if node is None or job is None or not job.completing >> node.index & 1:
         is_down = node is not None and node.state is NodeState.DOWN
@@ -403,6 +438,12 @@ def handle_epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
     job = clear_completing_if_done(cluster, job.with_(completing=job.completing & ~(1 << node.index)), command.now_s)
     cluster = put_job(cluster, job).with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
     return Outcome(cluster, effects=RESOURCES_FREED)
+
+
+@versioned
+def drain_for_late_epilog(cluster: Cluster, node: Node, now_s: int) -> tuple[Cluster, Node]:
+    """Drain a node for the failed Epilog of a job that it had already lost. The caller stores the node."""
+    return cluster.with_(nodes_changed_s=now_s), with_drain(cluster, node, EPILOG_FAILED, now_s)
 
 
 def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
@@ -419,7 +460,7 @@ def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
 def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "cancel") -> Outcome:
     """End a job that never started."""
     state = next_state(job.state, event)
-    job = job if event == "cancel" else _with_failure_status(cluster, job)
+    job = job if event == "cancel" else with_failure_status(cluster, job)
     ended = without_hold_flags(cluster, job).with_(
         state=state, start_s=now_s, end_s=now_s, dependencies=(), planned_nodes=0
     )
@@ -428,16 +469,18 @@ def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "canc
     return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *interactive.notify_client(job)))
 
 
+@versioned
 def without_hold_flags(cluster: Cluster, job: Job) -> Job:
     """Clear an ending job's hold flags, which clients would otherwise display instead of its state."""
-    if job.flags is JobFlag.NONE or cluster.machine_version < 2:
+    if job.flags is JobFlag.NONE:
         return job
     return job.with_(flags=job.flags & ~HOLD_FLAGS)
 
 
-def _with_failure_status(cluster: Cluster, job: Job) -> Job:
+@versioned
+def with_failure_status(cluster: Cluster, job: Job) -> Job:
     """Give the job a nonzero exit status if it has none."""
-    return job if job.exit_status or cluster.machine_version < 2 else job.with_(exit_status=FAILURE_STATUS)
+    return job if job.exit_status else job.with_(exit_status=FAILURE_STATUS)
 
 
 def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
@@ -454,9 +497,7 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
         if job.state is JobState.PENDING:
             if event != "deadline":
                 continue
-            if cluster.machine_version >= 2:
-                job = job.with_(reason=Reason.DEADLINE, reason_text=None)
-            outcome = cancel_pending(cluster, job, command.now_s, event=event)
+            outcome = expire_pending(cluster, job, command.now_s)
         elif job.preempted_s:
             outcome = evict(cluster, job, command.now_s)
         else:
@@ -467,6 +508,12 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
         cluster = outcome.cluster
         effects.extend(outcome.effects)
     return Outcome(cluster, effects=tuple(effects))
+
+
+@versioned
+def expire_pending(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """End a pending job that cannot meet its deadline."""
+    return cancel_pending(cluster, job.with_(reason=Reason.DEADLINE, reason_text=None), now_s, event="deadline")
 
 
 def handle_submitter_gone(cluster: Cluster, command: SubmitterGone) -> Outcome:
@@ -500,14 +547,16 @@ def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
     jobs = filter(None, map(cluster.jobs.get, dict.fromkeys(command.ids)))
     purgeable = [job for job in jobs if job.state.is_finished and not job.completing and not job.is_recurring]
     purgeable = [job for job in purgeable if job.id not in cluster.buffers] if cluster.buffers else purgeable
-    if cluster.machine_version >= 2:
-        array_ids = {job.array.job_id for job in purgeable if job.array}
-        requeued = {array_id for array_id in array_ids if cluster.arrays[array_id].unfinished}
-        purgeable = [job for job in purgeable if job.array is None or job.array.job_id not in requeued]
-        purgeable = [
-            job
-            for job in purgeable
-            if not job.het_components or all(e.state.is_finished for e in cluster.components_of(job))
-        ]
-        cluster = evaluate_before_purge(cluster, purgeable, command.now_s)
-    return Outcome(remove_jobs(cluster, purgeable).with_(jobs_changed_s=command.now_s))
+    return Outcome(remove_finished(cluster, purgeable, command.now_s).with_(jobs_changed_s=command.now_s))
+
+
+@versioned
+def remove_finished(cluster: Cluster, jobs: list[Job], now_s: int) -> Cluster:
+    """Remove finished jobs, except parts of unfinished arrays and hetjobs. Dependents first record the results."""
+    array_ids = {job.array.job_id for job in jobs if job.array}
+    requeued = {array_id for array_id in array_ids if cluster.arrays[array_id].unfinished}
+    jobs = [job for job in jobs if job.array is None or job.array.job_id not in requeued]
+    jobs = [
+        job for job in jobs if not job.het_components or all(e.state.is_finished for e in cluster.components_of(job))
+    ]
+    return remove_jobs(evaluate_before_purge(cluster, jobs, now_s), jobs)

@@ -4,9 +4,10 @@ from signal import SIGCONT, SIGTERM
 
 from flurm.core.burst_buffer import stages
 from flurm.core.commands import ApplyPlan, PendingUpdate, Preemption, StartDecision
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, Effect, LaunchBatch, PlanChunkApplied, ScheduleSoon, SignalJob
 from flurm.core.jobs import arrays, batch_host, suspend_gang, warning_signal
-from flurm.core.jobs.defaults import misses_deadline, spec_at_start, time_limit_at, time_limit_of
+from flurm.core.jobs.defaults import misses_deadline, spec_at_start, time_limit_at
 from flurm.core.jobs.lifecycle import evict, next_state
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
@@ -16,6 +17,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import NO_PAUSE, Job
+from flurm.core.records.nodes import Partition
 from flurm.core.records.occupancy import occupy_nodes
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.tables import put_changed_jobs, put_job
@@ -52,7 +54,7 @@ def _preempt(cluster: Cluster, preemption: Preemption, now_s: int) -> Outcome:
     job, preemptor = cluster.jobs.get(preemption.job_id), cluster.jobs.get(preemption.preemptor_id)
     if job is None or job.state not in (JobState.RUNNING, JobState.SUSPENDED) or job.restarts != preemption.restarts:
         return Outcome(cluster)
-    if job.preempted_s or preemptor is None or not _is_still_eligible(cluster, preemptor, now_s):
+    if job.preempted_s or preemptor is None or not is_still_eligible(cluster, preemptor, now_s):
         return Outcome(cluster)
     if preemption.mode == preempt_rules.SUSPEND:
         return suspend_gang.suspend(cluster, job, now_s)
@@ -96,7 +98,7 @@ def _apply_starts_and_reasons(cluster: Cluster, command: ApplyPlan) -> Outcome:
     waiting = [
         with_pending_update(_record_throttle_release(cluster, job, update.reason, command.now_s), update, command.now_s)
         for update in command.pending_updates
-        if (job := cluster.jobs.get(update.job_id)) is not None and _is_still_eligible(cluster, job, command.now_s)
+        if (job := cluster.jobs.get(update.job_id)) is not None and is_still_eligible(cluster, job, command.now_s)
     ]
     cluster = put_changed_jobs(cluster, waiting)
     if cluster.settings.buffers is not None:
@@ -109,14 +111,19 @@ def _apply_starts_and_reasons(cluster: Cluster, command: ApplyPlan) -> Outcome:
 def _record_throttle_release(cluster: Cluster, job: Job, reason: Reason, now_s: int) -> Job:
     """Record the time on an array whose reason changes from JobArrayTaskLimit to `reason`."""
     was_throttled = job.reason is Reason.JOB_ARRAY_TASK_LIMIT and reason is not job.reason
-    if not was_throttled or job.array is None or cluster.machine_version < 2:
-        return job
-    return job.with_(array=job.array.with_(unthrottled_s=now_s))
+    return mark_unthrottled(cluster, job, now_s) if was_throttled else job
 
 
-def _is_still_eligible(cluster: Cluster, job: Job, now_s: int) -> bool:
+@versioned
+def mark_unthrottled(cluster: Cluster, job: Job, now_s: int) -> Job:
+    """Record when an array's throttle released its next task."""
+    return job if job.array is None else job.with_(array=job.array.with_(unthrottled_s=now_s))
+
+
+@versioned
+def is_still_eligible(cluster: Cluster, job: Job, now_s: int) -> bool:
     """Return whether the job is still pending and has not been held or deferred since the plan was computed."""
-    is_deferred = (job.dependencies or job.spec.begin_s > now_s) and cluster.machine_version >= 2
+    is_deferred = job.dependencies or job.spec.begin_s > now_s
     return job.is_pending and job.priority != 0 and not is_deferred
 
 
@@ -151,7 +158,7 @@ def _get_startable_job(cluster: Cluster, start: StartDecision, now_s: int) -> Jo
     job = cluster.jobs.get(start.job_id)
     if job is None or not job.is_pending or job.priority == 0 or job.dependencies:
         return None
-    if job.spec.deadline_s and cluster.machine_version >= 2 and misses_deadline(cluster, job.spec, now_s):
+    if job.spec.deadline_s and is_too_late_to_start(cluster, job, now_s):
         return None  # the next timer tick ends it
     if start.revision not in (None, job.revision) or job.buffer_stage not in (None, BufferStage.STAGED_IN):
         return None
@@ -164,10 +171,16 @@ def _get_startable_job(cluster: Cluster, start: StartDecision, now_s: int) -> Jo
     return job if is_free and mcs.may_share_nodes(cluster, job.spec, start.allocation) else None
 
 
+@versioned
+def is_too_late_to_start(cluster: Cluster, job: Job, now_s: int) -> bool:
+    """Return whether a planned job can no longer finish by its deadline."""
+    return misses_deadline(cluster, job.spec, now_s)
+
+
 def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan) -> tuple[Cluster, Job]:
     """Move a job to RUNNING, allocate its nodes and queue its prolog and mail. Return the cluster and the job."""
     partition, now_s = cluster.partitions[start.partition], plan.now_s
-    limit = time_limit_at(job, partition, now_s) if cluster.machine_version >= 2 else time_limit_of(job, partition)
+    limit = start_time_limit_min(cluster, job, partition, now_s)
     limit = min(limit, start.time_limit_min or UNLIMITED)
     if start.reservation not in (None, job.spec.reservation):
         job = job.with_(spec=job.spec.with_(reservation=start.reservation), is_magnetic=not job.spec.reservation)
@@ -191,9 +204,7 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         got_preferred=start.is_preferred,
         node_names=batch_host.ordered_node_names(cluster, job.spec, start.allocation),
         launch="wanted",
-        prolog_nodes=start.allocation.node_mask
-        if cluster.settings.awaits_prologs and cluster.machine_version >= 2
-        else 0,
+        prolog_nodes=awaited_prolog_nodes(cluster, start) if cluster.settings.awaits_prologs else 0,
         exit_status=0,
         derived_exit_status=0,
         kill_requested_s=0,
@@ -211,3 +222,15 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
     cluster, started = prolog_epilog.start_prolog(cluster, started, now_s)
     cluster = occupy_nodes(put_job(cluster, started), started, now_s)
     return mail.notify_begin(cluster, started, now_s), started
+
+
+@versioned
+def start_time_limit_min(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> int:
+    """Return the time limit of a starting job, which its deadline may shorten."""
+    return time_limit_at(job, partition, now_s)
+
+
+@versioned
+def awaited_prolog_nodes(cluster: Cluster, start: StartDecision) -> int:
+    """Return the mask of the nodes whose Prolog a starting job waits for."""
+    return start.allocation.node_mask

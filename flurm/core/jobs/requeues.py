@@ -1,6 +1,7 @@
 """Explicit requeue requests (`scontrol requeue`). The state change itself is in `lifecycle`."""
 
 from flurm.core.commands import RequeueJob
+from flurm.core.compat.dispatch import versioned
 from flurm.core.jobs import lifecycle
 from flurm.core.jobs.target_actions import apply_to_target
 from flurm.core.jobs.targets import Target
@@ -25,21 +26,33 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return rejected(cluster, Refusal.BATCH_ONLY if job.is_interactive else Refusal.DISABLED)
     if command.incomplete and (job.state.is_finished or job.state is JobState.PENDING):
         return Outcome(cluster)
-    if job.is_completing and (cluster.machine_version < 2 or command.launch_failed):
-        return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
-    if job.state is JobState.PENDING:
-        return rejected(cluster, Refusal.JOB_PENDING)
-    has_partition = all(
-        any(name in cluster.partitions for name in (component.partition, *component.spec.partitions))
-        for component in cluster.components_of(job)
-    )
-    if not has_partition and cluster.machine_version >= 2:
-        return rejected(cluster, Refusal.DISABLED)
-    if command.special_exit and cluster.machine_version >= 2:
-        job = job.with_(flags=job.flags | JobFlag.SPECIAL_EXIT)
+    if (refusal := check_requeue_state(cluster, job, command)) is not None:
+        return rejected(cluster, refusal)
+    if command.special_exit:
+        job = with_special_exit(cluster, job)
     if job.state.is_finished:
         return lifecycle.requeue_ended(cluster, job, command.now_s, hold=command.hold)
     if command.launch_failed and not command.hold:
         return lifecycle.handle_launch_failure(cluster, job, command.now_s, Reason.LAUNCH_FAILURE)
     reason = Reason.LAUNCH_FAILURE if command.launch_failed else Reason.NONE
     return lifecycle.requeue(cluster, job, command.now_s, reason=reason, hold=command.hold)
+
+
+@versioned
+def check_requeue_state(cluster: Cluster, job: Job, command: RequeueJob) -> Refusal | None:
+    """Return an error code if the job's state or the deletion of its partitions prevents a requeue."""
+    if job.is_completing and command.launch_failed:
+        return Refusal.TRANSITION_STATE_NO_UPDATE
+    if job.state is JobState.PENDING:
+        return Refusal.JOB_PENDING
+    has_partition = all(
+        any(name in cluster.partitions for name in (component.partition, *component.spec.partitions))
+        for component in cluster.components_of(job)
+    )
+    return None if has_partition else Refusal.DISABLED
+
+
+@versioned
+def with_special_exit(cluster: Cluster, job: Job) -> Job:
+    """Mark a job as SPECIAL_EXIT, which is displayed until it is released or ends."""
+    return job.with_(flags=job.flags | JobFlag.SPECIAL_EXIT)

@@ -7,6 +7,7 @@ must terminate the job's processes, and gets no other job until it reports that 
 from collections.abc import Collection, Mapping
 
 from flurm.core.commands import StepEnded
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, SignalJob, TerminateJob
 from flurm.core.jobs import accounts
 from flurm.core.outcome import Outcome
@@ -33,10 +34,11 @@ SIZE_FIELDS = frozenset({"min_nodes", "max_nodes", "node_counts", "required_node
 """The update fields that set the size of a running job."""
 
 
+@versioned
 def is_resize_request(cluster: Cluster, job: Job, changes: Mapping[str, object]) -> bool:
     """Return whether an update changes the size of a running or suspended job."""
     has_nodes = job.state in (JobState.RUNNING, JobState.SUSPENDED)
-    return has_nodes and not SIZE_FIELDS.isdisjoint(changes) and cluster.machine_version >= 2
+    return has_nodes and not SIZE_FIELDS.isdisjoint(changes)
 
 
 def nodes_to_release(job: Job, changes: Mapping[str, object]) -> frozenset[str] | Refusal:
@@ -55,10 +57,11 @@ def nodes_to_release(job: Job, changes: Mapping[str, object]) -> frozenset[str] 
     return frozenset(job.node_names).difference([name for name in job.node_names if name in listed][:count])
 
 
+@versioned
 def survives_node_failure(cluster: Cluster, job: Job, node: str) -> bool:
     """Return whether the job keeps running when this node fails (--no-kill)."""
     is_needed = len(job.node_names) == 1 or (node == job.batch_host and job.is_batch)
-    return not (job.spec.kill_on_node_fail or is_needed) and cluster.machine_version >= 2
+    return not (job.spec.kill_on_node_fail or is_needed)
 
 
 def release_nodes(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:

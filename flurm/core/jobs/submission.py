@@ -1,7 +1,8 @@
 """Job submission: create the job record with its initial priority and pending reason."""
 
 from flurm.core.commands import CloseQueue, OpenQueue, SubmitJob
-from flurm.core.effects import ScheduleSoon, Submitted
+from flurm.core.compat.dispatch import versioned
+from flurm.core.effects import Rejected, ScheduleSoon, Submitted
 from flurm.core.jobs import access_checks, arrays, dependencies
 from flurm.core.jobs.validation import check_against_queue, check_basic_rules
 from flurm.core.outcome import Outcome, is_administrator, is_operator, rejected
@@ -34,10 +35,7 @@ def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
 
 def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     """Validate and store one job or hetjob component."""
-    refusal = check_basic_rules(cluster, command)
-    if refusal is None and cluster.machine_version >= 2:
-        refusal = check_against_queue(cluster, command)
-    if refusal is not None:
+    if (refusal := recheck_submission(cluster, command)) is not None:
         return Outcome(cluster, refusal)
     spec = access_checks.resolve_spec(cluster, command.spec)
     if (refusal := access_checks.check_access(cluster, spec, command.task_count)) is not None:
@@ -56,8 +54,9 @@ def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
         submit_s=command.now_s,
         eligible_s=max(spec.begin_s, command.now_s if priority else 0),
         dependencies=dependencies.mark_whole_arrays(cluster, command.dependencies),
-        has_fixed_priority=bool(spec.requested_priority) and not by_user and cluster.machine_version >= 2,
     )
+    if spec.requested_priority and not by_user:
+        job = with_fixed_priority(cluster, job)
     job = with_multifactor_priority(cluster, job)
     cluster, job = mail.notify_invalid_dependency(
         cluster, with_pending_reason(cluster, job, command.now_s), command.now_s
@@ -67,6 +66,18 @@ def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     )
     may_start = job.priority > 0 and not job.dependencies and job.spec.begin_s <= command.now_s
     return Outcome(cluster, Submitted(job_id), (ScheduleSoon(),) if may_start else ())
+
+
+@versioned
+def recheck_submission(cluster: Cluster, command: SubmitJob) -> Rejected | None:
+    """Repeat the checks whose result may have changed since the submission was proposed."""
+    return check_basic_rules(cluster, command) or check_against_queue(cluster, command)
+
+
+@versioned
+def with_fixed_priority(cluster: Cluster, job: Job) -> Job:
+    """Exempt a new job's explicit priority from recalculation."""
+    return job.with_(has_fixed_priority=True)
 
 
 def close_queue(cluster: Cluster, command: CloseQueue) -> Outcome:
@@ -108,8 +119,8 @@ def with_pending_reason(
     evaluated, dependency_state = dependencies.evaluate_job(cluster, job, now_s, evaluator)
     if evaluated != job.dependencies:
         job = job.with_(dependencies=evaluated)
-    if not evaluated and job.reason in _DEPENDENCY_REASONS and cluster.machine_version >= 2:
-        job = job.with_(eligible_s=max(job.eligible_s, now_s))
+    if not evaluated and job.reason in _DEPENDENCY_REASONS:
+        job = mark_dependencies_satisfied(cluster, job, now_s)
     if dependency_state == dependencies.FAILED:
         reason = Reason.DEPENDENCY_NEVER_SATISFIED
     elif dependency_state == dependencies.UNFULFILLED:
@@ -124,6 +135,12 @@ def with_pending_reason(
     if (job.reason, job.reason_text, job.start_s, job.planned_nodes) == (reason, None, start_s, 0):
         return job
     return job.with_(reason=reason, reason_text=None, start_s=start_s, planned_nodes=0)
+
+
+@versioned
+def mark_dependencies_satisfied(cluster: Cluster, job: Job, now_s: int) -> Job:
+    """Make a job eligible from the time at which its dependencies were satisfied."""
+    return job.with_(eligible_s=max(job.eligible_s, now_s))
 
 
 def _with_hold_reason(job: Job) -> Job:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, Effect, Rejected, Results, TargetResult
 from flurm.core.jobs import arrays
 from flurm.core.jobs.targets import Target
@@ -20,10 +21,13 @@ def apply_to_target(cluster: Cluster, target: Target, action: Callable[[Cluster,
     if not ids or target.tasks.bit_length() > arrays.task_id_limit(cluster, target.job_id):
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     outcome = _apply_to_jobs(cluster_after, ids, action)
-    changed_state = outcome.cluster is not cluster_after and cluster.machine_version >= 2
-    if isinstance(outcome.reply, Rejected) and not changed_state:
-        return Outcome(cluster, outcome.reply)  # undo the split
-    return outcome
+    return undo_split(cluster, cluster_after, outcome) if isinstance(outcome.reply, Rejected) else outcome
+
+
+@versioned
+def undo_split(cluster: Cluster, after_split: Cluster, outcome: Outcome) -> Outcome:
+    """Undo the split of array tasks for a rejected action, unless the action changed them despite its reply."""
+    return Outcome(cluster, outcome.reply) if outcome.cluster is after_split else outcome
 
 
 def _split_tasks(cluster: Cluster, target: Target) -> tuple[Cluster, list[int]]:

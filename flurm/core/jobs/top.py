@@ -3,6 +3,7 @@
 from operator import attrgetter
 
 from flurm.core.commands import TopJobs
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs import arrays
 from flurm.core.jobs.targets import Target
@@ -28,20 +29,15 @@ def move_to_top(cluster: Cluster, command: TopJobs) -> Outcome:
         if isinstance(jobs, Refusal):
             return rejected(cluster, jobs)
         promoted += jobs
-        positions += [position if cluster.machine_version >= 2 else 0] * len(jobs)
+        positions += [position] * len(jobs)
     if not promoted:
         return Outcome(cluster)
-    if cluster.machine_version >= 3:
-        cluster = _reorder_each_queue(cluster, promoted, positions, by_operator=is_operator(cluster, command.user_id))
-    else:
-        owner = promoted[0].spec.user_id
-        peers = [cluster.jobs[i] for i in cluster.pending if cluster.jobs[i].spec.user_id == owner]
-        peers = [job for job in peers if job.priority and job.partition == promoted[0].partition]
-        cluster = _reorder(cluster, promoted, positions, peers)
+    cluster = reorder_each_queue(cluster, promoted, positions, by_operator=is_operator(cluster, command.user_id))
     return Outcome(cluster.with_(jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
 
 
-def _reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[int], *, by_operator: bool) -> Cluster:
+@versioned
+def reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[int], *, by_operator: bool) -> Cluster:
     """Reorder jobs only among those of the same user, partitions, account and QOS.
 
     Only an operator can move a job whose priority an operator has set, or move another job past it.
@@ -54,39 +50,41 @@ def _reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[i
             queues[_QUEUE_KEY(job)].append(job)
     for peers in queues.values():
         if selected := sorted((job for job in peers if job.id in position_of), key=lambda job: position_of[job.id]):
-            cluster = _reorder(
+            cluster = reorder(
                 cluster, selected, [position_of[job.id] - position_of[selected[0].id] for job in selected], peers
             )
     return cluster
 
 
-def _reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: list[Job]) -> Cluster:
+@versioned
+def reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: list[Job]) -> Cluster:
     """Set each promoted job `position` below the highest priority, and lower the other peers by the total gain."""
     chosen = {job.id for job in promoted}
     others = [job for job in peers if job.id not in chosen]
-    highest = max((job.priority for job in (*peers, *(promoted if cluster.machine_version >= 2 else ()))), default=0)
+    highest = max((job.priority for job in (*peers, *promoted)), default=0)
     shifts = [highest - position - job.priority for position, job in zip(positions, promoted, strict=True)]
-    if not others and cluster.machine_version >= 3:
-        # No other job pays for the gain, so the named jobs share its cost.
-        cost = max(0, -(-sum(shifts) // len(shifts)))
-        shifts = [shift - cost for shift in shifts]
+    if not others:
+        shifts = share_cost(cluster, shifts)
     for job, shift in zip(promoted, shifts, strict=True):
-        cluster = put_job(cluster, _shift_priority(cluster, job, shift))
+        cluster = put_job(cluster, shift_priority(cluster, job, shift))
     lowered = sum(shifts) // max(1, len(others))
-    if others and cluster.machine_version >= 2:  # rounding down could leave a tie with a promoted job
+    if others:  # rounding down could leave a tie with a promoted job
         lowered = max(lowered, max(job.priority for job in others) - (highest - positions[-1]) + 1)
     for job in others:
-        cluster = put_job(cluster, _shift_priority(cluster, job, -lowered))
+        cluster = put_job(cluster, shift_priority(cluster, job, -lowered))
     return cluster
+
+
+@versioned
+def share_cost(cluster: Cluster, shifts: list[int]) -> list[int]:
+    """Make the promoted jobs share the cost of their priority gain, when no other job pays for it."""
+    cost = max(0, -(-sum(shifts) // len(shifts)))
+    return [shift - cost for shift in shifts]
 
 
 def _resolve_promotable(cluster: Cluster, target: Target, user_id: int) -> list[Job] | Refusal:
     """Return a target's pending, unheld records, including all hetjob components, or an error code."""
-    if cluster.machine_version >= 2:
-        jobs = arrays.resolve_target(cluster, target)
-        jobs = cluster.components_of(jobs[0]) if jobs and jobs[0].het_components else jobs
-    else:
-        jobs = [cluster.jobs[target.job_id]] if target.job_id in cluster.jobs else []
+    jobs = records_to_promote(cluster, target)
     if not jobs:
         return Refusal.INVALID_JOB_ID
     if not all(can_modify_job(cluster, job, user_id) for job in jobs):
@@ -95,9 +93,15 @@ def _resolve_promotable(cluster: Cluster, target: Target, user_id: int) -> list[
     return [job for job in waiting if job.priority] or (Refusal.JOB_HELD if waiting else Refusal.JOB_NOT_PENDING)
 
 
-def _shift_priority(cluster: Cluster, job: Job, delta: int) -> Job:
+@versioned
+def records_to_promote(cluster: Cluster, target: Target) -> list[Job]:
+    """Return the records that a target names, or all components if it names a hetjob."""
+    jobs = arrays.resolve_target(cluster, target)
+    return cluster.components_of(jobs[0]) if jobs and jobs[0].het_components else jobs
+
+
+@versioned
+def shift_priority(cluster: Cluster, job: Job, delta: int) -> Job:
     """Return the job with `delta` added to its priority and subtracted from its nice value."""
-    nice = (
-        max(-MAX_NICE, min(job.spec.nice - delta, MAX_NICE)) if cluster.machine_version >= 2 else job.spec.nice - delta
-    )
+    nice = max(-MAX_NICE, min(job.spec.nice - delta, MAX_NICE))
     return job.with_(priority=clamp_priority(job.priority + delta), spec=job.spec.with_(nice=nice))

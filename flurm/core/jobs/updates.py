@@ -1,10 +1,12 @@
 """Job updates (`scontrol update`, `hold` and `release`): fields, dependencies, priorities and holds."""
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, cast
 
 import msgspec
 
 from flurm.core.commands import UpdateJob
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.jobs import access_checks, accounts, arrays, dependencies, invalid_dependencies, lifecycle, resize
 from flurm.core.jobs.derived_fields import recompute_derived
@@ -44,16 +46,16 @@ _FIELD_TYPES = {field.name: field.type for kind in (JobSpec, Script) for field i
 
 def update(cluster: Cluster, command: UpdateJob) -> Outcome:
     """Update, hold or release the target jobs."""
-    if (refusal := _check_dependencies(cluster, command)) is not None:
+    if (refusal := check_dependencies(cluster, command)) is not None:
         return Outcome(cluster, refusal)
     outcome = apply_to_target(
-        cluster, command.target, lambda c, job: _update_one(_rewind_priority_counter(c, job, cluster), job, command)
+        cluster, command.target, lambda c, job: _update_one(rewind_priority_counter(c, job, cluster), job, command)
     )
     outcome = report_missing_tasks(cluster, command.target, outcome)
     changed = outcome.cluster is not cluster
     if not changed:
         return outcome
-    cluster = _throttle_ended_tasks(outcome.cluster, command).with_(jobs_changed_s=command.now_s)
+    cluster = throttle_ended_tasks(outcome.cluster, command).with_(jobs_changed_s=command.now_s)
     return outcome._replace(cluster=cluster, effects=(*outcome.effects, ScheduleSoon()))
 
 
@@ -63,20 +65,20 @@ def time_limit_for_end(job: Job, end_s: int) -> int:
     return min(max(1, (run_s + 59) // 60), UNLIMITED - 2)
 
 
-def _rewind_priority_counter(cluster: Cluster, job: Job, before: Cluster) -> Cluster:
+@versioned
+def rewind_priority_counter(cluster: Cluster, job: Job, before: Cluster) -> Cluster:
     """Reset the priority counter so that array records released together get one priority.
 
     They then start in task order.
     """
     should_rewind = job.array is not None and not job.priority and cluster.next_priority != before.next_priority
-    return (
-        cluster.with_(next_priority=before.next_priority) if should_rewind and cluster.machine_version >= 2 else cluster
-    )
+    return cluster.with_(next_priority=before.next_priority) if should_rewind else cluster
 
 
-def _throttle_ended_tasks(cluster: Cluster, command: UpdateJob) -> Cluster:
+@versioned
+def throttle_ended_tasks(cluster: Cluster, command: UpdateJob) -> Cluster:
     """Apply a new array throttle to finished tasks too, because they may be requeued."""
-    if command.array_limit is None or cluster.machine_version < 2:
+    if command.array_limit is None:
         return cluster
     for job in arrays.resolve_target(cluster, command.target):
         if job.array is not None and job.state.is_finished:
@@ -84,12 +86,13 @@ def _throttle_ended_tasks(cluster: Cluster, command: UpdateJob) -> Cluster:
     return cluster
 
 
-def _check_dependencies(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+@versioned
+def check_dependencies(cluster: Cluster, command: UpdateJob) -> Rejected | None:
     """Reject new dependencies that are circular or have unknown targets.
 
     Jobs that the user may not modify are skipped, so that the reply reveals nothing about them.
     """
-    if not (requested := command.dependencies) or cluster.machine_version < 2:
+    if not (requested := command.dependencies):
         return None
     jobs = [
         job for job in arrays.resolve_target(cluster, command.target) if can_modify_job(cluster, job, command.user_id)
@@ -115,12 +118,12 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         )
     if resize.is_resize_request(cluster, job, command.spec_changes):
         return _update_and_shrink(cluster, job, command)
-    if job.state is not JobState.PENDING and cluster.machine_version >= 2:
-        command = command.with_(spec_changes=_drop_unchanged(job, command.spec_changes))
+    if job.state is not JobState.PENDING:
+        command = command.with_(spec_changes=drop_unchanged(cluster, job, command.spec_changes))
     refusal = _check_changes(cluster, job, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
-    changed = _validate_updated_job(cluster, job, with_changes(cluster, job, command), command)
+    changed = validate_updated_job(cluster, job, with_changes(cluster, job, command), command)
     if isinstance(changed, Rejected):
         return Outcome(cluster, changed)
     job = changed
@@ -128,11 +131,15 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         cluster, text_budget.job_text_size(job.spec, job.script), _reserve_uid(job)
     ):
         return rejected(cluster, Refusal.MAX_JOBS)
+    return _update_scheduling(cluster, job, command)
+
+
+def _update_scheduling(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
+    """Apply an accepted update's dependencies, throttle, age and priority, and store the job."""
     if command.dependencies is not None:
         job = job.with_(dependencies=dependencies.mark_whole_arrays(cluster, command.dependencies))
-    if command.array_limit is not None and job.array is not None:
-        job = job.with_(array=job.array.with_(max_running=command.array_limit))
-        job = job.with_(revision=job.revision + 1) if cluster.machine_version >= 2 else job
+    if command.array_limit is not None:
+        job = with_throttle(cluster, job, command.array_limit)
     if command.resets_age:
         job = job.with_(accrue_s=command.now_s)
     if command.priority is not None:
@@ -145,10 +152,23 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     )
     if _is_release_in_inactive_partition(cluster, job, command):
         return Outcome(cluster, Rejected(Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE))
+    warning = check_priority_lasts(cluster, command)
+    return Outcome(cluster) if warning is None else Outcome(cluster, warning)
+
+
+@versioned
+def with_throttle(cluster: Cluster, job: Job, max_running: int) -> Job:
+    """Set an array's throttle and invalidate its planned starts. Other jobs are returned unchanged."""
+    if job.array is None:
+        return job
+    return job.with_(array=job.array.with_(max_running=max_running), revision=job.revision + 1)
+
+
+@versioned
+def check_priority_lasts(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+    """Return the warning that a priority set by a non-operator may change again, or None."""
     is_set = command.priority not in (None, 0, UNLIMITED)
-    if is_set and not is_operator(cluster, command.user_id) and cluster.machine_version >= 2:
-        return Outcome(cluster, Rejected(Refusal.PRIORITY_MAY_CHANGE))
-    return Outcome(cluster)
+    return Rejected(Refusal.PRIORITY_MAY_CHANGE) if is_set and not is_operator(cluster, command.user_id) else None
 
 
 def _reserve_uid(job: Job) -> int | None:
@@ -159,7 +179,8 @@ def _reserve_uid(job: Job) -> int | None:
     return job.spec.user_id if job.array is None or job.array.task_id is None else None
 
 
-def _drop_unchanged(job: Job, changes: dict[str, object]) -> dict[str, object]:
+@versioned
+def drop_unchanged(cluster: Cluster, job: Job, changes: dict[str, object]) -> dict[str, object]:
     """Drop changes that only repeat a started job's current value of a field that is fixed at start."""
 
     def is_unchanged(name: str, value: object) -> bool:
@@ -180,10 +201,11 @@ def _convert_field(name: str, value: object) -> Any:
     return msgspec.convert(value, _FIELD_TYPES[name], strict=False)
 
 
-def _validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: UpdateJob) -> Job | Rejected:
+@versioned
+def validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: UpdateJob) -> Job | Rejected:
     """Apply the submission checks to an updated job. Return it with defaults filled in, or a rejection."""
     changes = command.spec_changes
-    if not changes or cluster.machine_version < 2:
+    if not changes:
         return job
     if job.is_recurring:
         return Rejected(Refusal.CANNOT_MODIFY_CRON_JOB)
@@ -204,15 +226,20 @@ def _validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: Up
         if not mcs.has_valid_label(cluster.settings.mcs, spec):
             return Rejected(Refusal.INVALID_MCS_LABEL)
     spec = admin_overrides.update_overrides(spec, changes, by_operator=is_operator(cluster, command.user_id))
+    refusal = _recheck_access(cluster, previous, job, spec, changes)
+    return refusal or job.with_(spec=spec, revision=job.revision + 1)
+
+
+def _recheck_access(
+    cluster: Cluster, previous: Job, job: Job, spec: JobSpec, changes: dict[str, object]
+) -> Rejected | None:
+    """Check access and limits for a job's new spec, if the changed fields can affect them."""
     checked_fields = (*accounts.ACCOUNTING_FIELDS, "reservation", *(ResourceRequest._fields if job.is_pending else ()))
     tasks = arrays.array_task_mask(job).bit_count() if job.array else 1
     checked_spec = spec if job.is_pending else spec.with_(partitions=(job.partition,))
-    refusal = (
-        None
-        if changes.keys().isdisjoint(checked_fields)
-        else access_checks.check_access(cluster, checked_spec, tasks, previous)
-    )
-    return refusal or job.with_(spec=spec, revision=job.revision + 1)
+    if changes.keys().isdisjoint(checked_fields):
+        return None
+    return access_checks.check_access(cluster, checked_spec, tasks, previous)
 
 
 def _is_forbidden_after_start(cluster: Cluster, previous: Job, job: Job, command: UpdateJob) -> bool:
@@ -256,7 +283,7 @@ def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected |
     needs_pending = set(changes) & _PENDING_ONLY or command.dependencies is not None or command.resets_age
     if needs_pending and job.state is not JobState.PENDING:
         return Rejected(Refusal.JOB_NOT_PENDING)
-    for name in changes.get("partitions", ()):  # type: ignore[attr-defined]
+    for name in _new_partitions(changes):
         if name not in cluster.partitions:
             return Rejected(Refusal.INVALID_PARTITION_NAME)
     if not dependencies.has_capacity(cluster, len(command.dependencies or ()), _reserve_uid(job)):
@@ -264,23 +291,32 @@ def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected |
     features = changes.get("features")
     if features and not is_valid_constraint(cluster, str(features)):
         return Rejected(Refusal.INVALID_FEATURE)
-    nice = changes.get("nice")
-    if isinstance(nice, int) and nice < 0 and not by_operator:
-        return Rejected(Refusal.ACCESS_DENIED)
-    if not _FILE_PATH_FIELDS.isdisjoint(changes) and not can_act_as_owner(cluster, command.user_id, job):
-        return Rejected(Refusal.ACCESS_DENIED)
-    if "admin_comment" in changes and not by_operator:
-        return Rejected(Refusal.ACCESS_DENIED)
-    limit = changes.get("time_limit_min")
-    if isinstance(limit, int) and not by_operator and not _user_can_set_limit(cluster, job, limit):
-        return Rejected(Refusal.ACCESS_DENIED)
-    if command.end_s > job.end_s and not by_operator:
+    if not _may_change_fields(cluster, job, command):
         return Rejected(Refusal.ACCESS_DENIED)
     if job.is_pending and job.priority == 0 and command.priority not in (None, 0, UNLIMITED):
         return Rejected(Refusal.JOB_HELD)
     if command.priority is not None and not by_operator and not _user_can_set_priority(job, command):
         return Rejected(Refusal.ACCESS_DENIED)
     return _check_nodes(cluster, job, changes)
+
+
+def _new_partitions(changes: dict[str, object]) -> Sequence[str]:
+    """Return the partitions that an update sets, which is empty if it sets none."""
+    return cast("Sequence[str]", changes.get("partitions", ()))
+
+
+def _may_change_fields(cluster: Cluster, job: Job, command: UpdateJob) -> bool:
+    """Return whether the user has the rights for the changed paths, nice value, AdminComment and time limit."""
+    changes = command.spec_changes
+    if not _FILE_PATH_FIELDS.isdisjoint(changes) and not can_act_as_owner(cluster, command.user_id, job):
+        return False
+    nice, limit = changes.get("nice"), changes.get("time_limit_min")
+    return is_operator(cluster, command.user_id) or not (
+        (isinstance(nice, int) and nice < 0)
+        or "admin_comment" in changes
+        or (isinstance(limit, int) and not _user_can_set_limit(cluster, job, limit))
+        or command.end_s > job.end_s
+    )
 
 
 def _check_nodes(cluster: Cluster, job: Job, changes: dict[str, object]) -> Rejected | None:
@@ -293,14 +329,19 @@ def _check_nodes(cluster: Cluster, job: Job, changes: dict[str, object]) -> Reje
             return Rejected(Refusal.INVALID_NODE_NAME)
         if any(name not in cluster.nodes for name in names):
             return Rejected(Refusal.INVALID_NODE_NAME)
-    min_nodes, new_partitions = changes.get("min_nodes"), changes.get("partitions", ())
+    min_nodes = changes.get("min_nodes")
     if not isinstance(min_nodes, int):
         return None
-    others = (*job.possible_partitions, *new_partitions) if cluster.machine_version >= 2 else ()  # type: ignore[misc]
-    partitions = filter(None, map(cluster.partitions.get, (job.partition, *others)))
+    partitions = filter(None, map(cluster.partitions.get, candidate_partitions(cluster, job, changes)))
     if min_nodes > max((partition.node_mask.bit_count() for partition in partitions), default=min_nodes):
         return Rejected(Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE)
     return None
+
+
+@versioned
+def candidate_partitions(cluster: Cluster, job: Job, changes: dict[str, object]) -> tuple[str, ...]:
+    """Return the job's current and new partitions, the largest of which limits its node count."""
+    return (job.partition, *job.possible_partitions, *_new_partitions(changes))
 
 
 def _user_can_set_limit(cluster: Cluster, job: Job, limit_min: int) -> bool:
@@ -322,11 +363,15 @@ def _user_can_set_priority(job: Job, command: UpdateJob) -> bool:
 def with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     """Return the job with an update's fields and derived values applied, without validation."""
     changes = {name: _convert_field(name, value) for name, value in command.spec_changes.items()}
-    if job.state is not JobState.PENDING and cluster.machine_version < 2:
-        changes.pop("nice", None)
     script_changes = {name: changes.pop(name) for name in command.spec_changes if name in _SCRIPT_FIELDS}
     if script_changes:
         job = job.with_(script=job.script.with_(**script_changes))
+    return with_spec_changes(cluster, job, changes, command.end_s)
+
+
+@versioned
+def with_spec_changes(cluster: Cluster, job: Job, changes: dict[str, Any], end_s: int) -> Job:
+    """Return the job with changed spec fields and the values that follow from them. `end_s` is a new EndTime or 0."""
     if not changes:
         return job
     before, spec = job.spec, job.spec.with_(**changes)
@@ -334,7 +379,7 @@ def with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
         spec = accounts.drop_invalid_account(cluster, spec)
     if "licenses" in changes:
         spec = spec.with_(license_choice=None)
-    if job.state is JobState.PENDING and cluster.machine_version >= 2:
+    if job.state is JobState.PENDING:
         spec = recompute_derived(cluster, before, spec, changes)
     job = job.with_(spec=spec)
     if "reservation" in changes:
@@ -346,27 +391,25 @@ def with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     if "nice" in changes and job.priority > 0:
         job = job.with_(priority=clamp_priority(job.priority + before.nice - spec.nice))
     if "time_limit_min" in changes and job.state in (JobState.RUNNING, JobState.SUSPENDED):
-        limit = spec.time_limit_min if spec.time_limit_min is not None else UNLIMITED
-        end_s = command.end_s or (
-            (job.suspension.since_s or job.start_s)
-            - job.suspension.ran_s
-            + (60 * limit if limit != UNLIMITED else 365 * 24 * 3600)
-        )
-        job = job.with_(time_limit_min=limit, end_s=job.end_s if job.preempted_s else end_s)
+        job = _with_new_time_limit(job, end_s)
     return job
+
+
+def _with_new_time_limit(job: Job, end_s: int) -> Job:
+    """Apply the time limit in a started job's spec to its run. A nonzero `end_s` gives the exact end time."""
+    limit = job.spec.time_limit_min if job.spec.time_limit_min is not None else UNLIMITED
+    end_s = end_s or (
+        (job.suspension.since_s or job.start_s)
+        - job.suspension.ran_s
+        + (60 * limit if limit != UNLIMITED else 365 * 24 * 3600)
+    )
+    return job.with_(time_limit_min=limit, end_s=job.end_s if job.preempted_s else end_s)
 
 
 def _apply_priority_change(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Cluster, Job]:
     """Hold a job, release it or set its priority. Return the cluster and the updated job."""
-    is_user_hold = command.priority == 0 and not is_operator(cluster, command.user_id)
-    if is_user_hold and job.hold == "admin" and cluster.machine_version >= 2:
-        return cluster, job  # the user could otherwise release it
     if command.priority == 0:
-        kind = command.hold_kind or ("admin" if is_operator(cluster, command.user_id) else "user")
-        if job.state is not JobState.PENDING:
-            reason = Reason.HELD_ADMIN if kind == "admin" else Reason.HELD_USER
-            return cluster, job.with_(priority=0, hold=kind, reason=reason)
-        return cluster, job.with_(priority=0, hold=kind, eligible_s=job.spec.begin_s)
+        return cluster, _hold(cluster, job, command) if may_replace_hold(cluster, job, command.user_id) else job
     if command.priority == UNLIMITED:
         return _release(cluster, job, command)
     assert command.priority is not None
@@ -375,9 +418,29 @@ def _apply_priority_change(cluster: Cluster, job: Job, command: UpdateJob) -> tu
         # a fixed priority could no longer decrease
         nice = min(job.spec.nice + job.priority - command.priority, MAX_NICE)
         return cluster, job.with_(spec=job.spec.with_(nice=nice))
-    job = job.with_(has_fixed_priority=is_fixed and cluster.machine_version >= 2)
-    job = job.with_(spec=job.spec.with_(nice=0)) if job.spec.nice and cluster.machine_version >= 2 else job
+    job = prepare_explicit_priority(cluster, job, is_fixed=is_fixed)
     return cluster, job.with_(priority=command.priority, hold=None, eligible_s=job.eligible_s or command.now_s)
+
+
+@versioned
+def may_replace_hold(cluster: Cluster, job: Job, user_id: int) -> bool:
+    """Return whether the user may replace the job's hold. Replacing an administrator's would let them release it."""
+    return job.hold != "admin" or is_operator(cluster, user_id)
+
+
+def _hold(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
+    """Return the job with a user or administrator hold."""
+    kind = command.hold_kind or ("admin" if is_operator(cluster, command.user_id) else "user")
+    if job.state is not JobState.PENDING:
+        reason = Reason.HELD_ADMIN if kind == "admin" else Reason.HELD_USER
+        return job.with_(priority=0, hold=kind, reason=reason)
+    return job.with_(priority=0, hold=kind, eligible_s=job.spec.begin_s)
+
+
+@versioned
+def prepare_explicit_priority(cluster: Cluster, job: Job, *, is_fixed: bool) -> Job:
+    """Clear the nice value, which an explicit priority replaces, and record whether that priority is fixed."""
+    return job.with_(has_fixed_priority=is_fixed, spec=job.spec.with_(nice=0) if job.spec.nice else job.spec)
 
 
 def _release(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Cluster, Job]:
@@ -386,14 +449,23 @@ def _release(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Cluster, J
     if job.has_fixed_priority and cluster.scheduling.priorities.weights is not None and by_operator:
         job = job.with_(has_fixed_priority=False)
     if job.priority:
-        if job.spec.nice and by_operator and cluster.machine_version >= 2:
-            job = job.with_(spec=job.spec.with_(nice=0), priority=clamp_priority(job.priority + job.spec.nice))
-        return cluster, job
-    if cluster.machine_version >= 2:
-        job = job.with_(exit_status=0) if job.state is JobState.PENDING else job.with_(reason=Reason.NONE)
+        return cluster, without_nice(cluster, job) if job.spec.nice and by_operator else job
+    job = clear_hold_status(cluster, job)
     released = job.spec.with_(requested_priority=None)
     cluster, priority = assign_initial_priority(cluster, released, held=False)
     return cluster, job.with_(
         spec=released, priority=priority, hold=None, eligible_s=max(command.now_s, job.spec.begin_s),
         requeue_held=False, has_fixed_priority=False, flags=job.flags & ~lifecycle.HOLD_FLAGS,
     )  # fmt: skip
+
+
+@versioned
+def without_nice(cluster: Cluster, job: Job) -> Job:
+    """Clear a job's nice value and undo its effect on the priority."""
+    return job.with_(spec=job.spec.with_(nice=0), priority=clamp_priority(job.priority + job.spec.nice))
+
+
+@versioned
+def clear_hold_status(cluster: Cluster, job: Job) -> Job:
+    """Clear a released job's previous exit status if it is pending, or its hold reason if it has started."""
+    return job.with_(exit_status=0) if job.state is JobState.PENDING else job.with_(reason=Reason.NONE)

@@ -5,6 +5,7 @@ a rejection, or None if the submission passes.
 """
 
 from flurm.core.commands import SubmitJob
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected
 from flurm.core.jobs import access_checks, dependencies, invalid_dependencies, preferences
 from flurm.core.jobs.defaults import cannot_meet_time_min, misses_deadline, partition_names
@@ -138,19 +139,18 @@ def _check_partitions(cluster: Cluster, command: SubmitJob) -> Rejected | None:
             return Rejected(Refusal.USER_ID_MISSING)
         if partition.root_only and not is_super_user(cluster, spec.user_id):
             return Rejected(Refusal.ACCESS_DENIED)
-        if partition.max_jobs_per_user is not None and _count_user_jobs(cluster, spec.user_id, name) >= (
+        if partition.max_jobs_per_user is not None and count_user_jobs(cluster, spec.user_id, name) >= (
             partition.max_jobs_per_user
         ):
             return Rejected(Refusal.MAX_JOBS, f"partition {name} takes {partition.max_jobs_per_user} jobs per user")
     return None
 
 
-def _count_user_jobs(cluster: Cluster, user_id: int, partition: str) -> int:
+@versioned
+def count_user_jobs(cluster: Cluster, user_id: int, partition: str) -> int:
     """Count a user's pending and active job records in a partition."""
     ids = (*cluster.pending, *cluster.active)
     user_jobs = (job for job in map(cluster.jobs.__getitem__, ids) if job.spec.user_id == user_id)
-    if cluster.machine_version < 2:
-        return sum(job.partition == partition for job in user_jobs)
     return sum(partition in job.possible_partitions for job in user_jobs)
 
 
@@ -168,7 +168,7 @@ def _check_times(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     too_short = [partition for partition in partitions if partition.max_time_min < spec.time_limit_min]
     request, code = placement.resource_request_of(resolved), Refusal.INVALID_TIME_LIMIT
     is_refused = len(too_short) == len(partitions) or any(
-        _violation_rejects_job(cluster, request, partition, code) for partition in too_short
+        violation_rejects_job(cluster, request, partition, code) for partition in too_short
     )
     return Rejected(code) if is_refused else None
 
@@ -191,28 +191,26 @@ def _check_array(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 def _check_dependency(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """Reject a strict submission that depends on a job that never existed."""
-    is_invalid = any(_never_existed(cluster, dependency.job_id) for dependency in command.dependencies)
+    is_invalid = any(never_existed(cluster, dependency.job_id) for dependency in command.dependencies)
     return Rejected(Refusal.DEPENDENCY) if command.strict and is_invalid else None
 
 
-def _never_existed(cluster: Cluster, job_id: int) -> bool:
+@versioned
+def never_existed(cluster: Cluster, job_id: int) -> bool:
     """Return whether a dependency's job id has never been assigned.
 
     Ids wrap at MaxJobId, so outside a federation an unknown id counts as purged unless it is the new job's own.
     """
     federation, origin = cluster.federation, origin_of(job_id)
-    if federation is None and cluster.machine_version >= 2:
+    if federation is None:
         return job_id == cluster.next_job_id and job_id not in cluster.jobs
-    if federation is None or origin not in federation.members:
+    if origin not in federation.members:
         return job_id >= cluster.next_job_id and job_id not in cluster.jobs
     return origin == federation.own and job_id - (origin << ID_BITS) >= cluster.next_job_id
 
 
 def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
-    """Reject a job that fails the access checks or that no partition could ever run.
-
-    A held job may request an unavailable node configuration, which may appear before it is released.
-    """
+    """Reject a job that fails the access checks or that no partition could ever run."""
     spec = access_checks.resolve_spec(cluster, command.spec)
     if (refusal := access_checks.check_access(cluster, spec, command.task_count)) is not None:
         return refusal
@@ -224,22 +222,24 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         return Rejected(Refusal.INVALID_NODE_NAME)
     if cluster.settings.takes_any_constraint:  # matching nodes may be added later
         spec = spec.with_(features=None, batch_features=None)
+    return _check_fits_a_partition(cluster, command, spec)
+
+
+def _check_fits_a_partition(cluster: Cluster, command: SubmitJob, spec: JobSpec) -> Rejected | None:
+    """Reject a resolved spec that fits none of its partitions, or that violates an enforced partition limit.
+
+    A held job may request an unavailable node configuration, which may appear before it is released.
+    """
     held = command.hold or spec.requested_priority == 0
     request = placement.resource_request_of(spec)
     enforced = cluster.settings.enforce_part_limits
     refusals: list[Rejected | None] = []
     for name in spec.partitions:
-        problem = cached_infeasibility(cluster, request, name)
-        if problem is not None and effective_limits_of(cluster, spec, name).qos.flags:
-            problem = placement.find_infeasibility(
-                cluster, request, _effective_partition(cluster, spec, name), cached_layout(cluster)
-            )
-        if problem is not None and problem.reason is Reason.PARTITION_CONFIG and spec.min_cpus_per_node:
-            problem = _check_mincpus_fit(cluster, spec, name) or problem
+        problem = _infeasibility_in(cluster, spec, request, name)
         if enforced != "NO" and (
             limit := _partition_limit_error(cluster, request, _effective_partition(cluster, spec, name), problem)
         ):
-            if _violation_rejects_job(cluster, request, _effective_partition(cluster, spec, name), limit):
+            if violation_rejects_job(cluster, request, _effective_partition(cluster, spec, name), limit):
                 return Rejected(limit)
             refusals.append(Rejected(limit))
             continue
@@ -251,6 +251,20 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     if any(result is None or (held and result.code in _TOLERATED_WHEN_HELD) for result in refusals):
         return None
     return refusals[0]
+
+
+def _infeasibility_in(
+    cluster: Cluster, spec: JobSpec, request: placement.ResourceRequest, name: str
+) -> placement.Infeasibility | None:
+    """Return why a job could never run in a partition, allowing for the limits that its QOS overrides."""
+    problem = cached_infeasibility(cluster, request, name)
+    if problem is not None and effective_limits_of(cluster, spec, name).qos.flags:
+        problem = placement.find_infeasibility(
+            cluster, request, _effective_partition(cluster, spec, name), cached_layout(cluster)
+        )
+    if problem is not None and problem.reason is Reason.PARTITION_CONFIG and spec.min_cpus_per_node:
+        problem = _check_mincpus_fit(cluster, spec, name) or problem
+    return problem
 
 
 def check_partition_change(cluster: Cluster, spec: JobSpec) -> Rejected | None:
@@ -272,12 +286,13 @@ def check_partition_change(cluster: Cluster, spec: JobSpec) -> Rejected | None:
         violations = [
             (partition, limit)
             for partition, limit in violations
-            if _violation_rejects_job(cluster, request, partition, limit)
+            if violation_rejects_job(cluster, request, partition, limit)
         ]
     return Rejected(violations[0][1]) if violations else None
 
 
-def _violation_rejects_job(
+@versioned
+def violation_rejects_job(
     cluster: Cluster, request: placement.ResourceRequest, partition: Partition, limit: Refusal
 ) -> bool:
     """Return whether a limit violation in one partition rejects the job from all (EnforcePartLimits=ALL).
@@ -286,7 +301,7 @@ def _violation_rejects_job(
     """
     if cluster.settings.enforce_part_limits != "ALL":
         return False
-    if partition.starts_jobs or cluster.machine_version < 2:
+    if partition.starts_jobs:
         return True
     if limit is Refusal.INVALID_NODE_COUNT:
         return not partition.min_nodes <= request.min_nodes <= min(partition.max_nodes, partition.node_mask.bit_count())

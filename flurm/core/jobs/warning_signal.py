@@ -1,5 +1,6 @@
 """The warning signal that a job receives before its time limit (sbatch(1), --signal)."""
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, SignalJob
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
@@ -12,6 +13,7 @@ STARTUP_GRACE_S = 15
 """If the warning period covers the whole time limit, the job gets this long to set its traps and start its steps."""
 
 
+@versioned
 def is_due(cluster: Cluster, job: Job, now_s: int) -> bool:
     """Return whether a job's warning signal is due. A job whose end time was extended is warned again."""
     spec = job.spec
@@ -21,7 +23,7 @@ def is_due(cluster: Cluster, job: Job, now_s: int) -> bool:
         return False  # there is no process to signal yet
     due_s = job.end_s - spec.warn_time_s
     due_s = due_s if due_s > job.start_s else job.start_s + STARTUP_GRACE_S
-    return now_s >= due_s and job.end_s > job.warned_s and cluster.machine_version >= 2
+    return now_s >= due_s and job.end_s > job.warned_s
 
 
 def warn(job: Job) -> tuple[Job, Effect]:

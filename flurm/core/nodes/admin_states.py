@@ -2,6 +2,7 @@
 
 from flurm.core import rejection_texts
 from flurm.core.commands import UpdateNode
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, PingNodes
 from flurm.core.nodes import future, reboots
 from flurm.core.nodes.numbering import put_node_with_features
@@ -14,29 +15,29 @@ from flurm.core.records.tables import put_node
 
 RESUME_AFTER_EXPIRED = "resume_in_time"
 """The internal state request for nodes whose ResumeAfter has expired."""
-_BACK_IN_SERVICE = ("undrain", "resume", "idle", RESUME_AFTER_EXPIRED)
-_RESUMABLE = OUT_OF_SERVICE | NodeFlag.POWERING_DOWN
-_DRAINS = NodeFlag.DRAIN | NodeFlag.POWER_DRAIN
+BACK_IN_SERVICE = ("undrain", "resume", "idle", RESUME_AFTER_EXPIRED)
+RESUMABLE_FLAGS = OUT_OF_SERVICE | NodeFlag.POWERING_DOWN
+DRAIN_FLAGS = NodeFlag.DRAIN | NodeFlag.POWER_DRAIN
 
-_TransitionResult = tuple[Cluster, tuple[Effect, ...]] | Refusal
+TransitionResult = tuple[Cluster, tuple[Effect, ...]] | Refusal
 
 
-def set_state(cluster: Cluster, node: Node, command: UpdateNode) -> _TransitionResult:
+def set_state(cluster: Cluster, node: Node, command: UpdateNode) -> TransitionResult:
     """Apply the requested state to one node. Return (cluster, effects), or an error code if not allowed."""
-    if _has_invalid_registration(cluster, node):
+    if has_invalid_registration(cluster, node):
         is_absent = node.sleep or node.is_powered_off or node.state is NodeState.FUTURE
-        if command.state == "future" or (is_absent and command.state in _BACK_IN_SERVICE):
+        if command.state == "future" or (is_absent and command.state in BACK_IN_SERVICE):
             # An absent node is not asked to register. It is validated again when it returns.
             node = node.with_(flags=node.flags & ~NodeFlag.INVALID_REG, stays_drained=False)
-        elif command.state in _BACK_IN_SERVICE:
+        elif command.state in BACK_IN_SERVICE:
             return _resume_invalid(cluster, node, command)
     match command.state:
         case "drain" | "undrain" | "fail" | "no_respond" as state:
-            return _store_and_ping(cluster, _with_state_flags(cluster, node, state), command)
+            return store_and_ping(cluster, with_state_flags(cluster, node, state), command)
         case "resume" | "idle" | "resume_in_time":
-            return _resume(cluster, node, command)
+            return resume(cluster, node, command)
         case "cancel_reboot" if cancelled := reboots.cancel(cluster, node):
-            return _store_and_ping(cluster, cancelled, command)
+            return store_and_ping(cluster, cancelled, command)
         case "future":
             return _set_future(cluster, node)
         case "down":
@@ -53,7 +54,7 @@ def set_state(cluster: Cluster, node: Node, command: UpdateNode) -> _TransitionR
 
 def explain_rejection(cluster: Cluster, node: Node, state: str) -> str | None:
     """Return an additional message for a rejected state change, or None."""
-    if node.flags & NodeFlag.INVALID_REG and state in _BACK_IN_SERVICE:
+    if node.flags & NodeFlag.INVALID_REG and state in BACK_IN_SERVICE:
         return rejection_texts.INVALID_REGISTRATION.render(cluster, name=node.name)
     return f"{node.name} runs jobs: use State=RESUME" if state == "idle" else None
 
@@ -61,83 +62,86 @@ def explain_rejection(cluster: Cluster, node: Node, state: str) -> str | None:
 def is_in_service(node: Node) -> bool:
     """Return whether the node is in normal service and therefore needs no reason."""
     is_absent = node.state in (NodeState.DOWN, NodeState.FUTURE) or node.sleep or node.reboot is not None
-    return not (is_absent or node.flags & (_RESUMABLE | NodeFlag.POWER_DOWN))
+    return not (is_absent or node.flags & (RESUMABLE_FLAGS | NodeFlag.POWER_DOWN))
 
 
-def _has_invalid_registration(cluster: Cluster, node: Node) -> bool:
-    return bool(node.flags & NodeFlag.INVALID_REG) and cluster.machine_version >= 2
+@versioned
+def has_invalid_registration(cluster: Cluster, node: Node) -> bool:
+    """Return whether the node must register with all its resources before it can return to service."""
+    return bool(node.flags & NodeFlag.INVALID_REG)
 
 
-def _with_state_flags(cluster: Cluster, node: Node, state: str) -> Node:
+@versioned
+def with_state_flags(cluster: Cluster, node: Node, state: str) -> Node:
     """Set and clear a node's flags for "drain", "undrain", "fail" or "no_respond".
 
-    DRAIN and FAIL replace each other, except in machine version 1.
+    DRAIN and FAIL replace each other.
     """
-    fail, drains = (NodeFlag.FAIL, _DRAINS) if cluster.machine_version >= 2 else (NodeFlag.NONE, NodeFlag.NONE)
     cleared, added = {
-        "drain": (NodeFlag.POWER_DRAIN | fail, NodeFlag.DRAIN),
-        "undrain": (_DRAINS | fail, NodeFlag.NONE),
-        "fail": (drains, NodeFlag.FAIL),
+        "drain": (NodeFlag.POWER_DRAIN | NodeFlag.FAIL, NodeFlag.DRAIN),
+        "undrain": (DRAIN_FLAGS | NodeFlag.FAIL, NodeFlag.NONE),
+        "fail": (DRAIN_FLAGS, NodeFlag.FAIL),
         "no_respond": (NodeFlag.NONE, NodeFlag.NO_RESPOND),
     }[state]
-    if state == "drain" and _has_invalid_registration(cluster, node):
+    if state == "drain" and has_invalid_registration(cluster, node):
         node = node.with_(stays_drained=True)
     return node.with_(flags=node.flags & ~cleared | added)
 
 
-def _resume(cluster: Cluster, node: Node, command: UpdateNode) -> _TransitionResult:
+@versioned
+def resume(cluster: Cluster, node: Node, command: UpdateNode) -> TransitionResult:
     """Return a node to service for State=RESUME, State=IDLE or an expired ResumeAfter."""
-    has_new_rules = cluster.machine_version >= 2
-    wants_idle = command.state == "idle" and has_new_rules
-    has_reboot = node.reboot is not None and has_new_rules
-    if node.state is NodeState.IDLE and not node.flags & _RESUMABLE and not has_reboot:
+    wants_idle = command.state == "idle"
+    has_reboot = node.reboot is not None
+    if node.state is NodeState.IDLE and not node.flags & RESUMABLE_FLAGS and not has_reboot:
         return (cluster, ()) if wants_idle else Refusal.INVALID_NODE_STATE
     has_running_jobs = any(cluster.jobs[job_id].state is JobState.RUNNING for job_id in node.jobs)
     if wants_idle and has_running_jobs:
         return Refusal.INVALID_NODE_STATE
     awaits_power_down = node.sleep is SleepState.ASLEEP and node.flags & NodeFlag.POWER_DOWN and not has_running_jobs
     node = reboots.without_reboot(node)
-    node = _clear_out_of_service(node if command.state == "idle" else power.skip_suspend_timeout(node))
-    if awaits_power_down and has_new_rules:  # a new job would block SuspendProgram
+    node = clear_out_of_service(node if command.state == "idle" else power.skip_suspend_timeout(node))
+    if awaits_power_down:  # a new job would block SuspendProgram
         node = power.apply_power_request(node, "power_down_asap")
-    if node.state is NodeState.FUTURE and has_new_rules:
+    if node.state is NodeState.FUTURE:
         node = node.with_(state=NodeState.UNKNOWN)
-    return _store_and_ping(cluster, node, command)
+    return store_and_ping(cluster, node, command)
 
 
-def _resume_invalid(cluster: Cluster, node: Node, command: UpdateNode) -> _TransitionResult:
+def _resume_invalid(cluster: Cluster, node: Node, command: UpdateNode) -> TransitionResult:
     """Resume a node with an invalid registration, which only ResumeAfter may do.
 
     The node stays drained until it registers with all its configured resources.
     """
     if command.state != RESUME_AFTER_EXPIRED:
         return Refusal.INVALID_NODE_STATE
-    node = _clear_out_of_service(reboots.without_reboot(node))
+    node = clear_out_of_service(reboots.without_reboot(node))
     node = node.with_(flags=node.flags | NodeFlag.DRAIN, stays_drained=False)
     return put_node_with_features(cluster, node, command.now_s), (PingNodes((node.name,)),)
 
 
-def _set_future(cluster: Cluster, node: Node) -> _TransitionResult:
+def _set_future(cluster: Cluster, node: Node) -> TransitionResult:
     """Set a node to FUTURE, or return NODES_BUSY if it has jobs."""
     if node.jobs or node.completing_jobs:
         return Refusal.NODES_BUSY
-    node = _clear_out_of_service(reboots.without_reboot(future.unbind_host(node)))
+    node = clear_out_of_service(reboots.without_reboot(future.unbind_host(node)))
     return put_node(cluster, node.with_(state=NodeState.FUTURE, reason=None)), ()
 
 
-def _store_and_ping(cluster: Cluster, node: Node, command: UpdateNode) -> _TransitionResult:
+@versioned
+def store_and_ping(cluster: Cluster, node: Node, command: UpdateNode) -> TransitionResult:
     """Store a changed node and ping it. Jobs that wait for a drained or failed node to boot lose it."""
-    stays_down = node.state is NodeState.DOWN and cluster.machine_version >= 2
-    takes_reason = command.reason is not None and (command.state == "undrain" or cluster.machine_version < 2)
-    if command.state in _BACK_IN_SERVICE and not (takes_reason or stays_down):
+    stays_down = node.state is NodeState.DOWN
+    takes_reason = command.reason is not None and command.state == "undrain"
+    if command.state in BACK_IN_SERVICE and not (takes_reason or stays_down):
         node = node.without_reason()
-    evicts_jobs = node.sleep and command.state in ("drain", "fail") and cluster.machine_version >= 2
+    evicts_jobs = node.sleep and command.state in ("drain", "fail")
     cluster = put_node_with_features(cluster, node, command.now_s)
     cluster, effects = evict_jobs(cluster, node.name, node.jobs if evicts_jobs else (), command.now_s)
     return cluster, (*effects, PingNodes((node.name,)))
 
 
-def _clear_out_of_service(node: Node) -> Node:
+def clear_out_of_service(node: Node) -> Node:
     """Clear a node's out-of-service flags and change DOWN to IDLE."""
     flags = node.flags & ~(OUT_OF_SERVICE | NodeFlag.POWER_DRAIN)
     if node.state is NodeState.DOWN:

@@ -1,5 +1,6 @@
 """Adjust nodes in use when their definition changes or memory becomes a consumable resource."""
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect
 from flurm.core.nodes import reboots, registration
 from flurm.core.records.bits import bit_indexes
@@ -24,13 +25,19 @@ def apply_configured_state(cluster: Cluster, configured: Node, now_s: int) -> tu
     before, state_name = node.configured_state, flags.name if flags else configured.state.name
     if before == state_name:
         return cluster, ()
-    node, reason, user_id = (
-        node.with_(configured_state=state_name),
-        configured.reason or _REASON,
-        cluster.settings.slurm_user_id,
-    )
-    if before is None or cluster.machine_version < 2:
-        return put_node(cluster, node), ()
+    if before is None:
+        return put_node(cluster, node.with_(configured_state=state_name)), ()
+    return enter_configured_state(cluster, configured, state_name, now_s)
+
+
+@versioned
+def enter_configured_state(
+    cluster: Cluster, configured: Node, state_name: str | None, now_s: int
+) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Record a node's changed State= and move the node to that state."""
+    node, flags = cluster.nodes[configured.name], configured.flags & OUT_OF_SERVICE
+    before, node = node.configured_state, node.with_(configured_state=state_name)
+    reason, user_id = configured.reason or _REASON, cluster.settings.slurm_user_id
     if configured.state is NodeState.DOWN:
         return registration.set_down(cluster, reboots.without_reboot(node), reason, user_id, now_s)
     if configured.state is NodeState.FUTURE:
@@ -45,6 +52,7 @@ def apply_configured_state(cluster: Cluster, configured: Node, now_s: int) -> tu
     return put_node(cluster, node), ()
 
 
+@versioned
 def with_cores_renumbered(cluster: Cluster, name: str, threads_before: int) -> Cluster:
     """Remap the core masks of a node's jobs and steps after its threads per core change, keeping their CPUs."""
     node = cluster.nodes[name]
@@ -77,6 +85,7 @@ def with_cores_renumbered(cluster: Cluster, name: str, threads_before: int) -> C
     )
 
 
+@versioned
 def allocate_running_memory(cluster: Cluster) -> Cluster:
     """Allocate the requested memory to jobs that started while memory was not a consumable resource.
 

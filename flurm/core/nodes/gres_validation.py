@@ -6,6 +6,7 @@ get the same device.
 
 from collections import Counter
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
 from flurm.core.records.gres import NO_INDEX, Devices, gres_totals, parse_node_gres, usable_devices
@@ -40,14 +41,13 @@ def is_conflict_resolved(node: Node) -> bool:
     return not any(node.reason.startswith(f"gres/{device.name} ") for device in node.used_gres)
 
 
+@versioned
 def needs_gres_report(cluster: Cluster, node: Node) -> bool:
     """Return whether the node must register again before jobs can use its devices.
 
     That is the case if it last registered with slurmctld, before the state machine stored devices, or while jobs used
     its former devices.
     """
-    if cluster.machine_version < 2:
-        return False
     if node.flags & NodeFlag.INVALID_REG:
         return is_conflict_resolved(node)
     return bool(node.gres and node.facts and node.reported_gres is None)

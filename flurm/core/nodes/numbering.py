@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from immutables import Map
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
@@ -27,17 +28,16 @@ def renumber_nodes(cluster: Cluster, names: list[str]) -> Cluster:
     new_index = {name: i for i, name in enumerate(order)}
     index_map = {old: new_index[name] for old, name in enumerate(cluster.node_order) if name in new_index}
     placed = (job for job in cluster.jobs.values() if job.allocation or job.planned_nodes or job.completing)
-    jobs = cluster.jobs.update(
-        {job.id: _remap_job(job, index_map, keep_removed=cluster.machine_version >= 2) for job in placed}
-    )
+    jobs = cluster.jobs.update({job.id: remap_job(cluster, job, index_map) for job in placed})
     nodes = Map({name: node.with_(index=new_index[name]) for name, node in cluster.nodes.items() if name in new_index})
     rebooting = Map({name: value for name, value in cluster.rebooting.items() if name in new_index})
     planned = Map({job_id: 0 for job_id in cluster.planned if jobs[job_id].planned_nodes})
     return cluster.with_(jobs=jobs, nodes=nodes, node_order=order, rebooting=rebooting, planned=planned)
 
 
-def _remap_job(job: Job, index_map: Mapping[int, int], *, keep_removed: bool) -> Job:
-    """Rewrite a job's node indexes. Shares on removed nodes are dropped, or set aside if `keep_removed`."""
+@versioned
+def remap_job(cluster: Cluster, job: Job, index_map: Mapping[int, int]) -> Job:
+    """Rewrite a job's node indexes. Shares on removed nodes are set aside in `deleted_shares`."""
 
     def remap_mask(mask: int) -> int:
         return sum(1 << index_map[old] for old in bit_indexes(mask) if old in index_map)
@@ -53,7 +53,7 @@ def _remap_job(job: Job, index_map: Mapping[int, int], *, keep_removed: bool) ->
     shares = (share.with_(node=index_map[share.node]) for share in job.allocation.shares if share.node in index_map)
     removed = (
         *job.allocation.deleted_shares,
-        *(share for share in job.allocation.shares if keep_removed and share.node not in index_map),
+        *(share for share in job.allocation.shares if share.node not in index_map),
     )
     ordered = tuple(sorted(shares, key=lambda share: share.node))
     return job.with_(allocation=job.allocation.with_(shares=ordered, deleted_shares=removed))

@@ -1,7 +1,9 @@
 """Create, update and delete partitions."""
 
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected, ScheduleSoon
+from flurm.core.jobs.accounts import invalidate_plans
 from flurm.core.jobs.implicit_time_limit import refresh_pending_jobs
 from flurm.core.jobs.lifecycle import drop_deleted_partitions
 from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic
@@ -10,6 +12,7 @@ from flurm.core.policy.effective_limits import find_qos
 from flurm.core.policy.tres import parse_weights
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import restore_tuples
 from flurm.core.records.tables import put_job
@@ -50,15 +53,20 @@ def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
     if command.state is not None:
         partition = partition.with_(state=command.state)
-    changed = partition.with_(**restore_tuples(command.changes))
-    is_too_long = "default_time_min" in command.changes and (changed.default_time_min or 0) > changed.max_time_min
-    if is_too_long and cluster.machine_version >= 2:  # jobs without --time could never start
-        changed = changed.with_(default_time_min=partition.default_time_min)
-    if changed.nodes.startswith(SIGNS) and cluster.machine_version >= 2:
-        if (edited := _apply_node_edits(cluster, changed.with_(nodes=partition.nodes), changed.nodes)) is None:
-            return rejected(cluster, Refusal.INVALID_NODE_NAME)
-        changed = edited
+    if (changed := with_partition_changes(cluster, partition, command.changes)) is None:
+        return rejected(cluster, Refusal.INVALID_NODE_NAME)
     return _validate_and_store(cluster, changed, command.now_s)
+
+
+@versioned
+def with_partition_changes(cluster: Cluster, partition: Partition, changes: dict[str, object]) -> Partition | None:
+    """Return the partition with an update's fields applied, or None if an edit of its nodes is invalid."""
+    changed = partition.with_(**restore_tuples(changes))
+    if "default_time_min" in changes and (changed.default_time_min or 0) > changed.max_time_min:
+        changed = changed.with_(default_time_min=partition.default_time_min)  # jobs without --time could never start
+    if changed.nodes.startswith(SIGNS):
+        return _apply_node_edits(cluster, changed.with_(nodes=partition.nodes), changed.nodes)
+    return changed
 
 
 def _apply_node_edits(cluster: Cluster, partition: Partition, change: str) -> Partition | None:
@@ -111,8 +119,7 @@ def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
     jobs = map(cluster.jobs.__getitem__, (*cluster.pending, *cluster.active))
     referencing = [job for job in jobs if command.name in job.spec.partitions]
-    is_needed = any(job.state is JobState.PENDING or job.partition == command.name for job in referencing)
-    if is_needed or (referencing and cluster.machine_version < 2):
+    if is_partition_needed(cluster, command.name, referencing):
         return rejected(cluster, Refusal.PARTITION_IN_USE)
     if any(reservation.partition == command.name for reservation in cluster.reservations.values()):
         return rejected(cluster, Refusal.PARTITION_IN_USE)
@@ -122,8 +129,18 @@ def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
     return Outcome(cluster)
 
 
-def _check_qos_and_billing(cluster: Cluster, existing: Partition, new: Partition) -> Rejected | None:
-    """Reject a changed partition QOS that does not exist, or changed billing weights that are invalid."""
+@versioned
+def is_partition_needed(cluster: Cluster, name: str, jobs: list[Job]) -> bool:
+    """Return whether one of the jobs that list a partition is pending or runs in it."""
+    return any(job.state is JobState.PENDING or job.partition == name for job in jobs)
+
+
+@versioned
+def check_partition(cluster: Cluster, existing: Partition, new: Partition) -> Rejected | None:
+    """Reject a partition whose node list, QOS or billing weights have changed to an invalid value."""
+    # An unchanged list may name deleted nodes.
+    if new.nodes != existing.nodes and resolve_nodes(cluster, new.nodes) is None:
+        return Rejected(Refusal.INVALID_NODE_NAME)
     if new.qos not in (None, existing.qos) and cluster.accounting.is_configured and find_qos(cluster, new.qos) is None:
         return Rejected(Refusal.INVALID_QOS)
     try:
@@ -136,10 +153,7 @@ def _check_qos_and_billing(cluster: Cluster, existing: Partition, new: Partition
 def _validate_and_store(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
     """Validate and store a new or changed partition, keeping at most one default partition."""
     existing = cluster.partitions.get(partition.name, Partition(""))
-    same_nodes = partition.nodes == existing.nodes and cluster.machine_version >= 2  # the list may name deleted nodes
-    if not same_nodes and resolve_nodes(cluster, partition.nodes) is None:
-        return rejected(cluster, Refusal.INVALID_NODE_NAME)
-    if cluster.machine_version >= 2 and (refusal := _check_qos_and_billing(cluster, existing, partition)):
+    if refusal := check_partition(cluster, existing, partition):
         return Outcome(cluster, refusal)
     table = cluster.partitions
     if partition.is_default:
@@ -151,6 +165,12 @@ def _validate_and_store(cluster: Cluster, partition: Partition, now_s: int) -> O
         partition.with_(node_mask=compute_partition_mask(cluster, partition, index_dynamic_nodes(cluster))),
     )
     cluster = cluster.with_(partitions=table, partitions_changed_s=now_s)
-    if existing.name and cluster.machine_version >= 2:
-        cluster = refresh_pending_jobs(cluster.with_(limits_version=cluster.limits_version + 1), now_s)
+    if existing.name:
+        cluster = apply_changed_limits(cluster, now_s)
     return Outcome(cluster, effects=(ScheduleSoon(),))
+
+
+@versioned
+def apply_changed_limits(cluster: Cluster, now_s: int) -> Cluster:
+    """Invalidate the plans in flight and recompute implicit time limits after a partition has changed."""
+    return refresh_pending_jobs(invalidate_plans(cluster), now_s)

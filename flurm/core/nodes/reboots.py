@@ -6,11 +6,12 @@
     timed out         the node did not return within ResumeTimeout and stays DOWN
 
 `RebootTick` is proposed when `is_tick_due` is true. An unsent request stays in the state (`Reboot.is_delivered`) across
-leader changes. If the controller runs RebootProgram, it is queued in `flurm.core.scripts.prolog_epilog` instead. Node reasons
-match slurmctld 22.05.
+leader changes. If the controller runs RebootProgram, it is queued in `flurm.core.scripts.prolog_epilog` instead.
+Node reasons match slurmctld 22.05.
 """
 
 from flurm.core.commands import RebootNodes, RebootSent, RebootTick
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, RebootNode, ScheduleSoon
 from flurm.core.failover_grace import is_in_grace_period
 from flurm.core.nodes.drain import is_drained_or_failing
@@ -76,12 +77,13 @@ def without_reboot(node: Node) -> Node:
     return node if node.reboot is None else node.with_(flags=node.flags & ~_FLAGS, reboot=None)
 
 
+@versioned
 def on_set_down(cluster: Cluster, node: Node) -> Node:
     """Adjust the reboot of a node that an administrator sets DOWN.
 
     A requested reboot still happens. An issued one is dropped, so that it does not return the node to service.
     """
-    is_waiting = node.flags & NodeFlag.REBOOT_REQUESTED and cluster.machine_version >= 2
+    is_waiting = node.flags & NodeFlag.REBOOT_REQUESTED
     return node if is_waiting else without_reboot(node)
 
 
@@ -129,10 +131,7 @@ def tick(cluster: Cluster, command: RebootTick) -> Outcome:
 
 def _mark_issued(cluster: Cluster, node: Node, now_s: int, *, is_sent: bool) -> Node:
     """Move a node from REBOOT_REQUESTED to REBOOT_ISSUED and set it DOWN."""
-    if cluster.machine_version >= 2:  # drop the notes of an earlier reboot
-        node = node.with_(reason=(node.reason or "").partition(" : reboot issued")[0])
-    elif node.state is NodeState.DOWN:
-        node = node.with_(reason=None)
+    node = node.with_(reason=reason_before_reboot(cluster, node))
     assert node.reboot is not None
     return node.with_(
         state=NodeState.DOWN,
@@ -141,6 +140,12 @@ def _mark_issued(cluster: Cluster, node: Node, now_s: int, *, is_sent: bool) -> 
         reason=_append_to_reason(node, "reboot issued"),
         reason_s=now_s,
     )
+
+
+@versioned
+def reason_before_reboot(cluster: Cluster, node: Node) -> str | None:
+    """Return the reason that a node keeps through a reboot, without the notes of an earlier reboot."""
+    return (node.reason or "").partition(" : reboot issued")[0]
 
 
 def _mark_timed_out(node: Node, now_s: int) -> Node:

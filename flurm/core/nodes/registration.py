@@ -1,6 +1,7 @@
 """Node registration, unresponsive nodes, and the handling of jobs on failed nodes."""
 
 from flurm.core.commands import NodesMissing, NodesResponded, RegisterNode
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import (
     Effect,
     LaunchBatch,
@@ -69,10 +70,10 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     node = (
         _apply_valid_registration(cluster, node, command)
         if fault is None
-        else _mark_invalid(cluster, node, fault, command.now_s)
+        else mark_invalid(cluster, node, fault, command.now_s)
     )
-    if before is not None and before.facts is None and cluster.machine_version >= 2:
-        node = _clear_configured_reason(node)
+    if before is not None and before.facts is None:
+        node = clear_configured_reason(cluster, node)
     if drain_reason is not None:
         node = lifecycle.with_drain(cluster, node, drain_reason, command.now_s)
     if not node.last_busy_s:
@@ -91,14 +92,14 @@ def _with_reported_facts(node: Node, command: RegisterNode) -> Node:
 
 def _apply_valid_registration(cluster: Cluster, node: Node, command: RegisterNode) -> Node:
     """Update the state of a node that registered with all its configured resources."""
-    if node.flags & NodeFlag.INVALID_REG and cluster.machine_version >= 2:
-        node = _clear_invalid(node)
+    if node.flags & NodeFlag.INVALID_REG:
+        node = clear_invalid(cluster, node)
     if reboots.is_awaiting_boot(node, command.facts.boot_s):
         return node  # it has not rebooted yet
     if node.flags & NodeFlag.REBOOT_ISSUED:
         return reboots.complete_reboot(cluster, node, command.now_s)
     is_clean = node.state is not NodeState.DOWN or set(command.jobs) <= set(node.jobs)
-    return _return_to_service(cluster, node) if is_clean else node
+    return return_to_service(cluster, node) if is_clean else node
 
 
 def _store_and_reconcile(
@@ -181,29 +182,30 @@ def _check_resources(node: Node, command: RegisterNode) -> str | None:
     return None if command.reported_gres is None else gres_validation.validate(node, command.reported_gres)
 
 
-def _mark_invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
+@versioned
+def mark_invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
     """Drain a node with INVALID_REG, remembering whether it was already drained."""
     was_drained = node.flags & NodeFlag.DRAIN and (node.stays_drained or not node.flags & NodeFlag.INVALID_REG)
     return node.with_(
         state=NodeState.IDLE if node.state is NodeState.UNKNOWN else node.state,
         flags=node.flags | NodeFlag.DRAIN | NodeFlag.INVALID_REG,
-        stays_drained=bool(was_drained) and cluster.machine_version >= 2,
+        stays_drained=bool(was_drained),
         reason=fault, reason_s=now_s, reason_uid=cluster.settings.slurm_user_id,
     )  # fmt: skip
 
 
-def _clear_invalid(node: Node) -> Node:
+@versioned
+def clear_invalid(cluster: Cluster, node: Node) -> Node:
     """Clear INVALID_REG and the drain that it caused. A node that stays out of service keeps its reason."""
     cleared = NodeFlag.INVALID_REG | (NodeFlag.NONE if node.stays_drained else NodeFlag.DRAIN)
     node = node.with_(flags=node.flags & ~cleared, stays_drained=False)
     return node if node.is_out_of_service else node.with_(reason=None, reason_s=0)
 
 
-def _return_to_service(cluster: Cluster, node: Node) -> Node:
+@versioned
+def return_to_service(cluster: Cluster, node: Node) -> Node:
     """Make a registered node IDLE if it is UNKNOWN or FUTURE, or DOWN and ReturnToService allows it."""
-    if node.flags & NodeFlag.INVALID_REG:  # machine version 1 only
-        node = node.with_(flags=node.flags & ~(NodeFlag.INVALID_REG | NodeFlag.DRAIN), reason=None, reason_s=0)
-    if node.state is NodeState.UNKNOWN or (node.state is NodeState.FUTURE and cluster.machine_version >= 2):
+    if node.state in (NodeState.UNKNOWN, NodeState.FUTURE):
         return node.with_(state=NodeState.IDLE)
     if node.state is NodeState.DOWN:
         policy = cluster.settings.return_to_service
@@ -217,7 +219,8 @@ def _return_to_service(cluster: Cluster, node: Node) -> Node:
     return node
 
 
-def _clear_configured_reason(node: Node) -> Node:
+@versioned
+def clear_configured_reason(cluster: Cluster, node: Node) -> Node:
     """Clear a node's configured reason on its first registration, unless it stays out of service."""
     return node if node.is_out_of_service or node.reboot is not None else node.with_(reason=None)
 
@@ -283,14 +286,19 @@ def _requeue_or_fail(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_
     )
     if (job.can_requeue or never_launched) and may_requeue:
         cluster = cluster if job.awaits_power_up else mail.notify_run_failed(cluster, job, JobState.NODE_FAIL, now_s)
-        reason = Reason.NODE_DOWN if cluster.machine_version >= 2 else Reason.NONE  # shown while COMPLETING
-        return lifecycle.requeue(cluster, job, now_s, reason=reason, delay=_needs_requeue_delay(cluster, job))
+        return requeue_for_lost_node(cluster, job, now_s)
     return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
+
+
+@versioned
+def requeue_for_lost_node(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """Requeue a job that lost a node. It shows the reason NodeDown while it is COMPLETING."""
+    return lifecycle.requeue(cluster, job, now_s, reason=Reason.NODE_DOWN, delay=_needs_requeue_delay(cluster, job))
 
 
 def _needs_requeue_delay(cluster: Cluster, job: Job) -> bool:
     """Return whether an old slurmd would mistake an immediate rerun for the previous run and skip its Prolog."""
-    if cluster.machine_version < 2 or job.awaits_power_up:
+    if job.awaits_power_up:
         return False
     daemons = filter(None, (cluster.nodes[name].facts for name in job.node_names if name in cluster.nodes))
     return any(
@@ -318,15 +326,22 @@ def handle_not_responding(cluster: Cluster, command: NodesMissing) -> Outcome:
         node = cluster.nodes.get(name)
         if node is None or node.state is NodeState.DOWN or node.sleep or node.is_powered_off:
             continue
-        if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
-            continue
-        node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
-        cluster = put_node(cluster, node)
-        if command.down:
-            keep_reason = is_drained_or_failing(cluster, node) and node.reason and cluster.machine_version >= 2
-            cluster, job_effects = set_down(cluster, node, None if keep_reason else command.reason, 0, command.now_s)
-            effects.extend(job_effects)
+        cluster, job_effects = mark_not_responding(cluster, node, command)
+        effects.extend(job_effects)
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(*effects, ScheduleSoon()))
+
+
+@versioned
+def mark_not_responding(cluster: Cluster, node: Node, command: NodesMissing) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Set NO_RESPOND on one node, and set it DOWN if requested. A FUTURE node is not expected to respond."""
+    if node.state is NodeState.FUTURE:
+        return cluster, ()
+    node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
+    cluster = put_node(cluster, node)
+    if not command.down:
+        return cluster, ()
+    keep_reason = is_drained_or_failing(cluster, node) and node.reason
+    return set_down(cluster, node, None if keep_reason else command.reason, 0, command.now_s)
 
 
 def set_down(

@@ -1,8 +1,7 @@
 """Node updates (`scontrol update NodeName=`). State transitions are in `admin_states`."""
 
-from collections.abc import Iterable
-
 from flurm.core.commands import UpdateNode
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, Effect, Rejected, Reply, ScheduleSoon
 from flurm.core.nodes.admin_states import RESUME_AFTER_EXPIRED, explain_rejection, is_in_service, set_state
 from flurm.core.nodes.numbering import recompute_partitions
@@ -22,26 +21,30 @@ _PER_NODE_FIELDS = ("address", "hostname", "instance_id", "instance_type")
 
 
 def update(cluster: Cluster, command: UpdateNode) -> Outcome:
-    """Change the fields and states of nodes. An invalid transition for one node does not block the others."""
+    """Change the fields and states of nodes. Requires an administrator."""
     if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     names = known_nodes(cluster, command.names)
     if names is None:
         return rejected(cluster, Refusal.INVALID_NODE_NAME)
-    per_node = _expand_per_node_values(command.changes, len(names)) if cluster.machine_version >= 2 else {}
+    return update_nodes(cluster, names, command)
+
+
+@versioned
+def update_nodes(cluster: Cluster, names: list[str], command: UpdateNode) -> Outcome:
+    """Update each named node. An invalid transition for one node does not block the others."""
+    per_node = _expand_per_node_values(command.changes, len(names))
     if per_node is None:
         return rejected(cluster, Refusal.INVALID_NODE_NAME, "expected one address, host name or instance for each node")
-    if command.state == "power_up" and PoweredNodeLimit(cluster).would_exceed(cluster.mask_of(names)):
-        return rejected(
-            cluster, Refusal.MAX_POWERED_NODES, "more nodes would be powered up than max_powered_nodes allows"
-        )
+    if (refusal := check_power_limit(cluster, names, command)) is not None:
+        return Outcome(cluster, refusal)
     effects: list[Effect] = []
     reply: Reply = Done()
-    deduplicate = not per_node and cluster.machine_version >= 2  # sinfo -N lists a node once per partition
+    deduplicate = not per_node  # sinfo -N lists a node once per partition
     for index, name in enumerate(dict.fromkeys(names) if deduplicate else names):
-        if command.state == RESUME_AFTER_EXPIRED and not 0 < cluster.nodes[name].resume_s <= command.now_s:
-            continue  # an administrator has changed the node since
-        node = _with_field_changes(
+        if is_stale_resume(cluster.nodes[name], command):
+            continue
+        node = with_field_changes(
             cluster, cluster.nodes[name], command, {field: values[index] for field, values in per_node.items()}
         )
         cluster = put_node(cluster, node)
@@ -51,14 +54,27 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
         if not isinstance(result, Refusal):
             cluster, new_effects = result
             effects += new_effects
-        elif cluster.machine_version < 2:
-            return rejected(cluster, result)
         else:
             reply = Rejected(result, explain_rejection(cluster, node, command.state))
-    return Outcome(_finish_update(cluster, names, command), reply, (*effects, ScheduleSoon()))
+    if command.reason:
+        for node in filter(is_in_service, [cluster.nodes[name] for name in names]):
+            cluster = put_node(cluster, node.without_reason())
+    return Outcome(finish_update(cluster, command), reply, (*effects, ScheduleSoon()))
 
 
-def _with_field_changes(cluster: Cluster, node: Node, command: UpdateNode, per_node: dict[str, str]) -> Node:
+def check_power_limit(cluster: Cluster, names: list[str], command: UpdateNode) -> Rejected | None:
+    """Reject a request to power up more nodes than max_powered_nodes allows."""
+    if command.state == "power_up" and PoweredNodeLimit(cluster).would_exceed(cluster.mask_of(names)):
+        return Rejected(Refusal.MAX_POWERED_NODES, "more nodes would be powered up than max_powered_nodes allows")
+    return None
+
+
+def is_stale_resume(node: Node, command: UpdateNode) -> bool:
+    """Return whether the command is for an expired ResumeAfter that an administrator has changed since."""
+    return command.state == RESUME_AFTER_EXPIRED and not 0 < node.resume_s <= command.now_s
+
+
+def with_field_changes(cluster: Cluster, node: Node, command: UpdateNode, per_node: dict[str, str]) -> Node:
     """Apply an update's fields and reason to a node. `per_node` has its values from list-valued fields."""
     if command.state is not None:
         node = node.with_(resume_s=0)
@@ -71,11 +87,8 @@ def _with_field_changes(cluster: Cluster, node: Node, command: UpdateNode, per_n
     return node
 
 
-def _finish_update(cluster: Cluster, names: Iterable[str], command: UpdateNode) -> Cluster:
-    """Clear the reasons of nodes in service, recompute partitions and record a trigger event."""
-    if command.reason and cluster.machine_version >= 2:
-        for node in filter(is_in_service, [cluster.nodes[name] for name in names]):
-            cluster = put_node(cluster, node.without_reason())
+def finish_update(cluster: Cluster, command: UpdateNode) -> Cluster:
+    """Recompute the partitions and record a trigger event after nodes were updated."""
     if command.changes:
         cluster = recompute_partitions(cluster, command.now_s)
     if command.state is not None:

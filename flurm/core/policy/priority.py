@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from flurm.core.commands import RecalculatePriorities
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.outcome import Outcome
@@ -80,8 +81,7 @@ def factors_of(cluster: Cluster, job: Job, partition: Partition) -> PriorityFact
         is_raw = f"no_normal_{factor}" in settings.flags or "no_normal_all" in settings.flags
         return value if is_raw else value / max(value, maximum, 1)
 
-    submit_s = job.resubmitted_s if cluster.machine_version >= 2 else job.submit_s
-    since_s = submit_s if "accrue_always" in settings.flags else max(job.eligible_s, job.accrue_s)
+    since_s = queued_since_s(cluster, job) if "accrue_always" in settings.flags else max(job.eligible_s, job.accrue_s)
     return PriorityFactors(
         weights.age * min(1, max(0, ranking.calculated_s - since_s) / max(1, settings.max_age_s)),
         weights.association * normalize("assoc", limits.association_value("priority"), ranking.highest[0]),
@@ -95,6 +95,12 @@ def factors_of(cluster: Cluster, job: Job, partition: Partition) -> PriorityFact
             if (row := cluster.registry.tres.get(name)) is not None
         },
     )
+
+
+@versioned
+def queued_since_s(cluster: Cluster, job: Job) -> int:
+    """Return the time from which a job ages under ACCRUE_ALWAYS: its submission or latest requeue."""
+    return job.resubmitted_s
 
 
 def _size_factor(cluster: Cluster, requested: tres.Amounts, minutes: int) -> float:

@@ -10,13 +10,14 @@ from typing import TypeVar
 from immutables import Map
 
 from flurm.core.commands import DecayUsage, SetUsage
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome
 from flurm.core.policy import tres
 from flurm.core.policy.effective_limits import NO_DECAY, effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import BILLING, Association, Qos, Registry, Row
 
@@ -41,11 +42,7 @@ def charge_job(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     if not seconds or job.allocation is None:
         return cluster
     limits = effective_limits_of(cluster, job.spec, job.partition)
-    amounts: Mapping[int, float] = tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
-    if cluster.machine_version >= 2 and (
-        fraction := tres.billing_fraction(cluster, job.spec, job.partition, job.allocation)
-    ):
-        amounts = {**amounts, tres.FRACTION: fraction}
+    amounts = charged_tres(cluster, job, job.allocation)
     seconds *= limits.qos_value("usage_factor", 1)
 
     def add_usage(table: Map[int, TresSeconds], ids: Iterable[int]) -> Map[int, TresSeconds]:
@@ -59,6 +56,14 @@ def charge_job(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         usage=add_usage(cluster.usage, (item.id for item in limits.lineage[:1])),
         qos_usage=add_usage(cluster.qos_usage, (item.id for item in limits.all_qos)),
     )
+
+
+@versioned
+def charged_tres(cluster: Cluster, job: Job, allocation: Allocation) -> Mapping[int, float]:
+    """Return the TRES that a job is charged per second, including the fractional part of its billing."""
+    amounts = tres.allocated_tres(cluster, job.spec, job.partition, allocation)
+    fraction = tres.billing_fraction(cluster, job.spec, job.partition, allocation)
+    return {**amounts, tres.FRACTION: fraction} if fraction else amounts
 
 
 def charge_and_decay(cluster: Cluster, now_s: int, factor: float = 1.0) -> Cluster:

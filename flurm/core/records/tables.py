@@ -4,7 +4,7 @@ Jobs enter a cluster only through this module: `put_job` stores one, `put_new_jo
 restores all of them after a snapshot is loaded.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable, Sequence
 from itertools import chain, count
 from operator import attrgetter
 from typing import TypeVar
@@ -12,6 +12,7 @@ from typing import TypeVar
 from immutables import Map
 
 from flurm.aliases import install_aliases
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records import singleton_index
 from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, ArrayIndex
 from flurm.core.records.cluster import Cluster
@@ -306,13 +307,21 @@ def allocate_job_id(cluster: Cluster) -> tuple[Cluster, int]:
     first, last = cluster.settings.first_job_id, cluster.settings.max_job_id
     prefix, jobs, arrays = cluster.federation.own << ID_BITS if cluster.federation else 0, cluster.jobs, cluster.arrays
     number = next_id = cluster.next_job_id
-    # Do not reuse an ID that a job depends on: the new job's end would be mistaken for the old one's.
-    awaited = cluster.dependents_by_target if cluster.machine_version >= 2 else ()
+    awaited = awaited_job_ids(cluster) if cluster.dependents_by_target else ()
     if prefix + number in jobs or prefix + number in arrays or prefix + number in awaited:
         # If a reconfiguration has left fewer IDs than jobs, continue above the maximum.
         candidates = chain(range(next_id, max(next_id, last) + 1), range(first, last + 1), count(last + 1))
         number = next(n for n in candidates if not any(prefix + n in table for table in (jobs, arrays, awaited)))
     return cluster.with_(next_job_id=number + 1 if number < last else first), prefix + number
+
+
+@versioned
+def awaited_job_ids(cluster: Cluster) -> Container[object]:
+    """Return the IDs that jobs depend on.
+
+    If one were reused, the new job's end would be mistaken for the old one's.
+    """
+    return cluster.dependents_by_target
 
 
 def put_node(cluster: Cluster, node: Node) -> Cluster:

@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator
 from enum import IntFlag
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
@@ -81,28 +82,32 @@ def notify_begin(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Queue the BEGIN mail, if requested, for a job that was just allocated resources."""
     if not job.spec.mail_type & MailType.BEGIN:
         return cluster
-    if _uses_array_summary(job):
+    if uses_array_summary(job):
         assert job.array is not None
         first = cluster.jobs.get(job.array.job_id, job)
         if any(other.restarts or other.node_names for other in _other_array_records(cluster, job)):
             return cluster  # another task started earlier
         return _queue_mail(cluster, first, MailType.BEGIN, "", (), now_s, state=JobState.PENDING)
-    queued = _format_duration(
-        job.start_s - (job.queued_s if job.queued_s and cluster.machine_version >= 2 else job.submit_s)
-    )
+    queued = _format_duration(queued_time_s(cluster, job))
     return _queue_mail(
         cluster, job, MailType.BEGIN, f", Queued time {queued}", (("SLURM_JOB_QUEUED_TIME", queued),), now_s
     )
+
+
+@versioned
+def queued_time_s(cluster: Cluster, job: Job) -> int:
+    """Return how long a started job waited since its submission or latest requeue."""
+    return job.start_s - (job.queued_s or job.submit_s)
 
 
 def notify_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Queue the END or FAIL mail, if requested, for a job that is stored in its final state."""
     if not job.spec.mail_type & (MailType.END | MailType.FAIL | MailType.REQUEUE):
         return cluster
-    if _uses_array_summary(job):
+    if uses_array_summary(job):
         return _notify_array_end(cluster, job, now_s)
     ended_normally = job.state in (JobState.COMPLETED, JobState.CANCELLED)
-    kind = _end_mail_type(cluster, job, has_failed=not ended_normally)
+    kind = end_mail_type(cluster, job, has_failed=not ended_normally)
     code, signal_number = split_wait_status(job.exit_status)
     text = f", Run time {_format_run_time(job, now_s)}, {job.state.name}"
     text += "" if signal_number else f", ExitCode {code}"
@@ -114,16 +119,18 @@ def notify_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     return _queue_mail(cluster, job, kind, text, variables, now_s)
 
 
+@versioned
 def notify_run_failed(cluster: Cluster, job: Job, state: JobState, now_s: int) -> Cluster:
     """Queue the FAIL mail, if requested, for a run that ended in `state` although the job is requeued."""
-    if not job.spec.mail_type & MailType.FAIL or _uses_array_summary(job) or cluster.machine_version < 2:
+    if not job.spec.mail_type & MailType.FAIL or uses_array_summary(job):
         return cluster
     return notify_end(cluster, job.with_(state=state, end_s=now_s), now_s)
 
 
-def _end_mail_type(cluster: Cluster, job: Job, *, has_failed: bool) -> MailType:
+@versioned
+def end_mail_type(cluster: Cluster, job: Job, *, has_failed: bool) -> MailType:
     """Choose between FAIL and END. A failure is reported as END if the user did not request FAIL."""
-    wants_fail_mail = job.spec.mail_type & MailType.FAIL or cluster.machine_version < 2
+    wants_fail_mail = job.spec.mail_type & MailType.FAIL
     return MailType.FAIL if has_failed and wants_fail_mail else MailType.END
 
 
@@ -135,10 +142,8 @@ def _notify_array_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     tasks = [*_other_array_records(cluster, job), job]
     exits = [split_wait_status(task.exit_status) for task in tasks]
     codes = [code for code, _ in exits]
-    killed_states = _KILLED_STATES if cluster.machine_version >= 2 else (JobState.CANCELLED,)
-    any_killed = any(task.state in killed_states for task in tasks)
-    signal_number = max(9 if any_killed else 0, *(number for _, number in exits))
-    kind = _end_mail_type(cluster, job, has_failed=max(codes) > 0)
+    signal_number = max(9 if has_killed_task(cluster, tasks) else 0, *(number for _, number in exits))
+    kind = end_mail_type(cluster, job, has_failed=max(codes) > 0)
     summary_variables: Variables = (("SLURM_JOB_TERM_SIGNAL_MAX", str(signal_number)),)
     text = f", Mixed, MaxSignal [{signal_number}]"
     if not signal_number:
@@ -147,22 +152,35 @@ def _notify_array_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         summary_variables = (("SLURM_JOB_EXIT_CODE_MAX", str(max(codes))), ("SLURM_JOB_EXIT_CODE_MIN", str(min(codes))))
     head = cluster.jobs.get(job.array.job_id, job)
     variables = (*exit_variables(head), *summary_variables, ("SLURM_JOB_RUN_TIME", _format_run_time(head, now_s)))
-    if cluster.machine_version < 2 or not any(task.restarts for task in tasks):
+    if not has_requeues_to_report(cluster, tasks):
         return _queue_mail(cluster, head, kind, text, variables, now_s)
     cluster = _queue_mail(cluster, head, kind, f"{text}, with requeued tasks", variables, now_s)
     return _queue_mail(cluster, head, MailType.REQUEUE, "", (), now_s)
 
 
+@versioned
+def has_killed_task(cluster: Cluster, tasks: list[Job]) -> bool:
+    """Return whether a task was cancelled, timed out or was preempted, which a summary reports as SIGKILL."""
+    return any(task.state in _KILLED_STATES for task in tasks)
+
+
+@versioned
+def has_requeues_to_report(cluster: Cluster, tasks: list[Job]) -> bool:
+    """Return whether an array's summary must mention requeued tasks."""
+    return any(task.restarts for task in tasks)
+
+
+@versioned
 def notify_requeue(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Queue the REQUEUE mail, if requested. `job` is the record from before the requeue."""
-    if _uses_array_summary(job) and cluster.machine_version >= 2:
+    if uses_array_summary(job):
         return cluster
-    return _queue_with_run_time(cluster, job, MailType.REQUEUE, now_s, state=JobState.PENDING)
+    return queue_with_run_time(cluster, job, MailType.REQUEUE, now_s, state=JobState.PENDING)
 
 
 def notify_timeout(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Queue the TIME_LIMIT mail, if requested. `job` is the record from before the timeout."""
-    return _queue_with_run_time(cluster, job, MailType.TIME_100, now_s)
+    return queue_with_run_time(cluster, job, MailType.TIME_100, now_s)
 
 
 def notify_stage_out(cluster: Cluster, job: Job, now_s: int) -> Cluster:
@@ -192,7 +210,7 @@ def send_reminders(cluster: Cluster, job: Job, now_s: int) -> tuple[Cluster, Job
     due = reminders_due(job, now_s)
     for kind, _ in _TIME_LIMIT_PERCENTAGES:
         if due & kind:
-            cluster = _queue_with_run_time(cluster, job, kind, now_s)
+            cluster = queue_with_run_time(cluster, job, kind, now_s)
     return cluster, job.with_(mails_sent=job.mails_sent | int(due))
 
 
@@ -205,7 +223,7 @@ def notify_invalid_dependency(cluster: Cluster, job: Job, now_s: int) -> tuple[C
     return cluster, job.with_(mails_sent=job.mails_sent | kind)
 
 
-def _queue_with_run_time(
+def queue_with_run_time(
     cluster: Cluster, job: Job, kind: MailType, now_s: int, state: JobState | None = None
 ) -> Cluster:
     """Queue a mail that includes the job's run time in its subject and environment."""
@@ -226,7 +244,7 @@ def _queue_mail(
     if recipient.startswith("-"):
         return cluster  # prevent option injection into a program that runs as SlurmUser
     label = _SUBJECT_LABELS[kind]
-    subject = f"{_subject_prefix(cluster, job, kind)} {label}{text}"
+    subject = f"{subject_prefix(cluster, job, kind)} {label}{text}"
     environment = (
         ("SLURM_JOB_MAIL_TYPE", label),
         ("SLURM_JOB_STATE", (job.state if state is None else state).name),
@@ -238,20 +256,19 @@ def _queue_mail(
     )  # fmt: skip
 
 
-def _subject_prefix(cluster: Cluster, job: Job, kind: MailType) -> str:
+@versioned
+def subject_prefix(cluster: Cluster, job: Job, kind: MailType) -> str:
     """Return the start of the mail subject, which identifies the job, array or task."""
     array = job.array
-    if array is None or (array.task_id is None and not _uses_array_summary(job) and cluster.machine_version >= 2):
+    if array is None or (array.task_id is None and not uses_array_summary(job)):
         return f"Slurm Job_id={job.id} Name={job.script.name}"
-    is_whole_array = array.task_id is None and cluster.machine_version >= 2
-    is_whole_array |= kind is MailType.REQUEUE and cluster.machine_version >= 2
-    if _uses_array_summary(job) and (is_whole_array or kind in (MailType.BEGIN, MailType.END, MailType.FAIL)):
+    is_whole_array = array.task_id is None or kind is MailType.REQUEUE
+    if uses_array_summary(job) and (is_whole_array or kind in (MailType.BEGIN, MailType.END, MailType.FAIL)):
         return f"Slurm Array Summary Job_id={array.job_id}_* ({job.id}) Name={job.script.name}"
-    task = "*" if array.task_id is None else array.task_id
-    return f"Slurm Array Task Job_id={array.job_id}_{task} ({job.id}) Name={job.script.name}"
+    return f"Slurm Array Task Job_id={array.job_id}_{array.task_id} ({job.id}) Name={job.script.name}"
 
 
-def _uses_array_summary(job: Job) -> bool:
+def uses_array_summary(job: Job) -> bool:
     """Return whether the job belongs to an array that gets one summary mail instead of mail per task."""
     return job.array is not None and not job.spec.mail_type & MailType.ARRAY_TASKS
 

@@ -11,6 +11,7 @@ As in slurmctld 22.05, PrologSlurmctld keeps a job CONFIGURING and EpilogSlurmct
 from collections import Counter
 
 from flurm.core import pools
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job, ProgramRun
@@ -37,7 +38,11 @@ def queue_program(cluster: Cluster, kind: str, programs: tuple[str, ...], now_s:
     """Queue a program under the id `cluster.next_program`. Mails and triggers over their limits are dropped."""
     run_id = cluster.next_program
     run = ProgramRun(id=run_id, kind=kind, programs=programs, decided_s=now_s).with_(**fields)
-    if kind in (MAIL, TRIGGER) and len(cluster.programs) >= MAX_QUEUED_PROGRAMS and not _fits_reserve(cluster, run):
+    if (
+        kind in (MAIL, TRIGGER)
+        and len(cluster.programs) >= MAX_QUEUED_PROGRAMS
+        and not fits_program_reserve(cluster, run)
+    ):
         return cluster
     cluster = cluster.with_(next_program=run_id + 1)
     if kind == MAIL and run.job is not None and cluster.mails.get(run.job.spec.user_id, 0) >= MAX_MAILS_PER_USER:
@@ -50,10 +55,9 @@ def owner_of(run: ProgramRun) -> int:
     return run.job.spec.user_id if run.job is not None else run.user_id or 0
 
 
-def _fits_reserve(cluster: Cluster, run: ProgramRun) -> bool:
+@versioned
+def fits_program_reserve(cluster: Cluster, run: ProgramRun) -> bool:
     """Return whether the program's owner may use the reserve of the full program pool."""
-    if cluster.machine_version < 3:
-        return False
     cached = _USAGE.for_state(cluster)
     if None not in cached:
         cached[None] = Counter(map(owner_of, cluster.programs.values()))

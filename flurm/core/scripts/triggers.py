@@ -9,10 +9,10 @@ id or event name as its last argument.
 """
 
 from collections import Counter
-from itertools import groupby
 
 from flurm.core import pools
 from flurm.core.commands import ClearTriggers, ControllerEvent, RunTriggers, SetTrigger
+from flurm.core.compat.dispatch import versioned
 from flurm.core.outcome import Outcome, is_super_user, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeState, Refusal
@@ -56,13 +56,12 @@ def set_trigger(cluster: Cluster, command: SetTrigger) -> Outcome:
     new = command.trigger.with_(user_id=command.user_id)
     if not can_set_trigger(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
-    if len(cluster.triggers) >= MAX_TRIGGERS and not _fits_reserve(cluster, command.user_id):
+    if len(cluster.triggers) >= MAX_TRIGGERS and not fits_trigger_reserve(cluster, command.user_id):
         return rejected(cluster, Refusal.MAX_JOBS)
     refusal = _validate_trigger(cluster, new)
     if refusal is not None:
         return rejected(cluster, refusal)
-    others = armed_triggers(cluster) if cluster.machine_version >= 2 else cluster.triggers.values()
-    if any(_is_duplicate(new, existing) for existing in others):
+    if has_duplicate(cluster, new):
         return rejected(cluster, Refusal.TRIGGER_DUPLICATE)
     trigger_id = cluster.next_trigger
     return Outcome(
@@ -70,10 +69,17 @@ def set_trigger(cluster: Cluster, command: SetTrigger) -> Outcome:
     )
 
 
-def _fits_reserve(cluster: Cluster, uid: int) -> bool:
+@versioned
+def has_duplicate(cluster: Cluster, new: Trigger) -> bool:
+    """Return whether an equal trigger is already armed."""
+    return any(is_duplicate(new, existing) for existing in armed_triggers(cluster))
+
+
+@versioned
+def fits_trigger_reserve(cluster: Cluster, uid: int) -> bool:
     """Return whether the user may use the reserve of the full trigger pool."""
     usage = Counter(trigger.user_id for trigger in cluster.triggers.values())
-    return cluster.machine_version >= 3 and pools.admits(MAX_TRIGGERS, usage, uid)
+    return pools.admits(MAX_TRIGGERS, usage, uid)
 
 
 def _validate_trigger(cluster: Cluster, new: Trigger) -> Refusal | None:
@@ -94,7 +100,7 @@ def _validate_trigger(cluster: Cluster, new: Trigger) -> Refusal | None:
     return None
 
 
-def _is_duplicate(new: Trigger, existing: Trigger) -> bool:
+def is_duplicate(new: Trigger, existing: Trigger) -> bool:
     """Return whether two triggers are equal apart from their id and firing state."""
     return new == existing.with_(id=new.id, due_s=0, argument="", fired_s=0)
 
@@ -198,7 +204,7 @@ def _match_trigger(cluster: Cluster, trigger: Trigger, events: TriggerEvents, no
         if trigger.kind & events.other & kind:
             return event_name
     if trigger.kind & TriggerKind.IDLE and (idle := _newly_idle_nodes(cluster, trigger, now_s)):
-        return _format_hostlist(cluster, idle)
+        return format_hostlist(cluster, idle)
     return _match_node_events(cluster, trigger, events, _watched_nodes(trigger))
 
 
@@ -211,13 +217,13 @@ def _match_node_events(
         for name in (events.nodes if watched is None else watched)
         if events.nodes.get(name, 0) & trigger.kind & _NODE_EVENTS and name in cluster.nodes
     ]
-    return _format_hostlist(cluster, sorted(names, key=lambda name: cluster.nodes[name].index)) if names else None
+    return format_hostlist(cluster, sorted(names, key=lambda name: cluster.nodes[name].index)) if names else None
 
 
-def _format_hostlist(cluster: Cluster, names: list[str]) -> str:
-    """Compress node names to a hostlist. Version 1 starts a new bracket when the name length changes."""
-    runs = [names] if cluster.machine_version >= 2 else [list(run) for _, run in groupby(names, len)]
-    return ",".join(map(compress, runs))
+@versioned
+def format_hostlist(cluster: Cluster, names: list[str]) -> str:
+    """Compress node names to the hostlist that a trigger program receives."""
+    return compress(names)
 
 
 def _parse_trigger_nodes(trigger: Trigger) -> set[str] | None:

@@ -7,6 +7,7 @@ the job uses only one.
 
 import msgspec
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
@@ -152,26 +153,48 @@ def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) 
         cluster, request if specialized is None else request._replace(exclusive=0), partition, memory, gres_requests
     )
     fills = _fills_sockets(options, request)
-    prefers_affinity = bool(gres_requests) and not request.bit_flags & DISABLE_BINDING
+    quota = demand.quota
+    if quota is not None and "cr_cpu" in options and not demand.whole_nodes and demand.padded_cpus <= quota.per_node:
+        quota = quota._replace(by_threads=True)
+    demand = msgspec.structs.replace(
+        demand,
+        quota=quota,
+        specialized_cores=specialized or 0,
+        fills_sockets=fills,
+        is_cyclic=not fills and (request.cpus_per_task or 1) == 1,
+        counts_threads="cr_cpu" in options,
+        whole_sockets="cr_socket" in options,
+        one_task_per_core=request.ntasks_per_core == 1 and not request.overcommit,
+    )
+    return _with_gres(demand, gres_requests, request, partition, options) if gres_requests else demand
+
+
+def _with_gres(
+    demand: Demand,
+    gres_requests: tuple[GresRequest, ...],
+    request: ResourceRequest,
+    partition: Partition,
+    options: tuple[str, ...],
+) -> Demand:
+    """Add GRES to a demand, with their core binding and their limits on nodes and CPUs."""
+    prefers_affinity = not request.bit_flags & DISABLE_BINDING
     enforces_binding = prefers_affinity and bool(
         request.bit_flags & ENFORCE_BINDING or "enforce_binding_gres" in options
     )
     max_nodes = min(
         [demand.max_nodes, *(min(e.per_job, request.num_tasks or e.per_job) for e in gres_requests if e.per_job)]
     )
-    quota = demand.quota
-    if quota is not None and "cr_cpu" in options and not demand.whole_nodes and demand.padded_cpus <= quota.per_node:
-        quota = quota._replace(by_threads=True)
+    has_job_level_cpus = any(gres.is_job_level and gres.cpus_per_gres for gres in gres_requests)
     return msgspec.structs.replace(
-        demand, quota=quota, gres=gres_requests, prefers_affinity=prefers_affinity, needs_affinity=enforces_binding,
+        demand,
+        gres=gres_requests,
+        prefers_affinity=prefers_affinity,
+        needs_affinity=enforces_binding,
         enforces_binding=enforces_binding,
-        specialized_cores=specialized or 0, fills_sockets=fills,
-        is_cyclic=not fills and (request.cpus_per_task or 1) == 1,
-        counts_threads="cr_cpu" in options, whole_sockets="cr_socket" in options,
-        one_task_per_core=request.ntasks_per_core == 1 and not request.overcommit,
-        max_node_cpus=partition.max_cpus_per_node if any(e.is_job_level and e.cpus_per_gres for e in gres_requests) else demand.max_node_cpus,
-        max_nodes=max_nodes, target_nodes=min(demand.target_nodes, max_nodes) if gres_requests else demand.target_nodes,
-    )  # fmt: skip
+        max_node_cpus=partition.max_cpus_per_node if has_job_level_cpus else demand.max_node_cpus,
+        max_nodes=max_nodes,
+        target_nodes=min(demand.target_nodes, max_nodes),
+    )
 
 
 def _gres_with_defaults(settings: Settings, request: ResourceRequest, partition: Partition) -> tuple[GresRequest, ...]:
@@ -246,25 +269,13 @@ def _base_demand(
     tasks = None if request.overcommit else request.num_tasks
     min_cpus = max(1, request.min_cpus_per_node or 1, unit, memory.min_cpus)
     floor = max(1, _cpus_usable_by_tasks(request, gres_requests, min_cpus, memory) // unit) * unit
-    ceiling = UNLIMITED
-    if request.ntasks_per_node and not request.overcommit:
-        ceiling = max(floor, request.ntasks_per_node * unit)
-        floor = ceiling if _has_exact_tasks_per_node(request, request.ntasks_per_node) else floor
-    min_nodes = max(1, request.min_nodes, partition.min_nodes)
-    max_nodes = min(request.max_nodes or UNLIMITED, partition.max_nodes)
-    target = max(min_nodes, request.max_nodes or 0)
-    if request.spreads is not None:
-        target = max(min_nodes, min(tasks or 1, max_nodes)) if request.spreads else min_nodes
-    if tasks and target > min_nodes and not tasks_scale_with_nodes(request):
-        target = max(min_nodes, min(target, tasks))
+    floor, ceiling = _node_cpu_range(request, unit, floor)
+    min_nodes, max_nodes, target = _node_count_range(request, partition, tasks)
     required, excluded = _required_and_excluded(cluster, request)
-    threads = min(request.threads_per_core or UNLIMITED, UNLIMITED)
-    if request.ntasks_per_core and request.ntasks_per_core < 0xFFFF and not request.overcommit:
-        threads = min(threads, max(1, request.ntasks_per_core) * unit)
-    jobs_per_core = oversubscription.max_jobs_per_core(request, partition) if cluster.machine_version >= 2 else 1
     whole_nodes = takes_whole_nodes(request, partition)
+    jobs_per_core, quota = sharing_limits(cluster, request, partition, whole_nodes)
     cpus = max(request.min_cpus, (tasks or 1) * unit, min_nodes * floor, 1)
-    too_large, too_much_memory = _check_node_memory_limit(
+    too_large, too_much_memory = check_node_memory_limit(
         cluster, request, partition, memory, max(floor, min_cpus), cpus
     )
     held = memory if cluster.settings.memory_is_consumed else MemoryDemand()
@@ -286,7 +297,7 @@ def _base_demand(
         node_memory_mib=0 if held is memory else memory.per_cpu_mib or memory.per_node_mib,
         whole_nodes=whole_nodes,
         contiguous=request.contiguous,
-        threads=threads,
+        threads=_usable_threads(request, unit),
         tasks_per_socket=0 if request.overcommit else (request.ntasks_per_socket or 0) * unit,
         tmp_disk_mib=request.tmp_disk_mib,
         sockets=request.sockets_per_node or 0,
@@ -297,10 +308,47 @@ def _base_demand(
         excluded=excluded | too_large,
         jobs_per_core=jobs_per_core,
         shared_in=partition.name if jobs_per_core > 1 else None,
-        quota=None if cluster.machine_version < 2 else quota_of(partition, whole_nodes=whole_nodes),
+        quota=quota,
         least_loaded=partition.least_loaded or cluster.settings.least_loaded,
         too_much_memory=too_much_memory or bool(required & too_large),
     )
+
+
+def _node_cpu_range(request: ResourceRequest, unit: int, floor: int) -> tuple[int, int]:
+    """Return the minimum and maximum CPUs per node under --ntasks-per-node, for tasks of `unit` CPUs."""
+    ceiling = UNLIMITED
+    if request.ntasks_per_node and not request.overcommit:
+        ceiling = max(floor, request.ntasks_per_node * unit)
+        floor = ceiling if _has_exact_tasks_per_node(request, request.ntasks_per_node) else floor
+    return floor, ceiling
+
+
+def _node_count_range(request: ResourceRequest, partition: Partition, tasks: int | None) -> tuple[int, int, int]:
+    """Return the minimum, maximum and preferred number of nodes."""
+    min_nodes = max(1, request.min_nodes, partition.min_nodes)
+    max_nodes = min(request.max_nodes or UNLIMITED, partition.max_nodes)
+    target = max(min_nodes, request.max_nodes or 0)
+    if request.spreads is not None:
+        target = max(min_nodes, min(tasks or 1, max_nodes)) if request.spreads else min_nodes
+    if tasks and target > min_nodes and not tasks_scale_with_nodes(request):
+        target = max(min_nodes, min(target, tasks))
+    return min_nodes, max_nodes, target
+
+
+def _usable_threads(request: ResourceRequest, unit: int) -> int:
+    """Return how many threads of a core the job may use, for tasks of `unit` CPUs."""
+    threads = min(request.threads_per_core or UNLIMITED, UNLIMITED)
+    if request.ntasks_per_core and request.ntasks_per_core < 0xFFFF and not request.overcommit:
+        threads = min(threads, max(1, request.ntasks_per_core) * unit)
+    return threads
+
+
+@versioned
+def sharing_limits(
+    cluster: Cluster, request: ResourceRequest, partition: Partition, whole_nodes: bool
+) -> tuple[int, CpuQuota | None]:
+    """Return how many of the partition's jobs may share a core, and the CPU limits that they have in common."""
+    return oversubscription.max_jobs_per_core(request, partition), quota_of(partition, whole_nodes=whole_nodes)
 
 
 def _cpus_usable_by_tasks(
@@ -325,14 +373,13 @@ def _node_floors(cluster: Cluster, request: ResourceRequest, unit: int, floor: i
     return tuple((cluster.nodes[name].index, tasks * unit) for name, tasks in listed if tasks * unit > floor)
 
 
-def _check_node_memory_limit(
+@versioned
+def check_node_memory_limit(
     cluster: Cluster, request: ResourceRequest, partition: Partition, memory: MemoryDemand, floor: int, cpus: int
 ) -> tuple[int, bool]:
     """Return the mask of nodes on which a job would exceed MaxMemPerNode, and whether it always would."""
     if memory.max_mib is None:
         return 0, False
-    if cluster.machine_version < 2:
-        return 0, memory.all_of_node or memory.exceeds_limit(floor)
     if not (memory.all_of_node or takes_whole_nodes(request, partition)):
         return 0, memory.exceeds_limit(max(floor, -(-cpus // (request.max_nodes or UNLIMITED))))
     nodes = cluster.nodes_in(partition.node_mask)
@@ -352,17 +399,18 @@ def _required_and_excluded(cluster: Cluster, request: ResourceRequest) -> tuple[
     required = node_names.node_mask(cluster, request.required_nodes) if request.required_nodes else 0
     excluded = node_names.existing_node_mask(cluster, request.excluded_nodes) if request.excluded_nodes else 0
     max_nodes = request.max_nodes or UNLIMITED
-    # If more nodes are listed than allowed (-w n[1-8] -N2), any of them will do.
-    if required.bit_count() > max_nodes and cluster.machine_version >= 2:
-        return 0, excluded | (cluster.mask_of(cluster.node_order) ^ required)
-    return _first_nodes(required, max_nodes), excluded
+    if required.bit_count() > max_nodes:
+        return relax_required_nodes(cluster, request, required, excluded)
+    return required, excluded
 
 
-def _first_nodes(mask: int, count: int) -> int:
-    """Return a mask reduced to its lowest `count` nodes."""
-    for _ in range(mask.bit_count() - count):
-        mask ^= 1 << mask.bit_length() - 1
-    return mask
+@versioned
+def relax_required_nodes(cluster: Cluster, request: ResourceRequest, required: int, excluded: int) -> tuple[int, int]:
+    """Return the required and excluded masks if more nodes are listed than allowed (-w n[1-8] -N2).
+
+    Any of the listed nodes will do.
+    """
+    return 0, excluded | (cluster.mask_of(cluster.node_order) ^ required)
 
 
 def features_of(node: Node) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from copy import copy
 from operator import attrgetter
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import Devices, Grants, sum_grants
@@ -20,7 +21,7 @@ from flurm.core.select import gres_select
 from flurm.core.select.gres_request import GresRequest
 from flurm.core.select.oversubscription import SharedCores
 from flurm.core.select.partition_cpu_limits import CpuQuota, held_allocation, quota_of
-from flurm.core.select.topology_tree import find_islands, resolve_switches
+from flurm.core.select.topology_tree import ResolvedSwitch, find_islands, resolve_switches
 
 
 class FreeResources:
@@ -274,8 +275,8 @@ class NodeLayout:
         self.nodes: tuple[Node, ...] = tuple([cluster.nodes[name] for name in cluster.node_order])
         switches = cluster.settings.switches
         self.switches = resolve_switches(switches, cluster.node_order) if switches else ()
-        self.islands = find_islands(self.switches if cluster.machine_version >= 2 else ())
-        members: dict[tuple, list[int]] = {}
+        self.islands = find_islands(confining_switches(cluster, self.switches))
+        members: dict[tuple[object, ...], list[int]] = {}
         for index, node in enumerate(self.nodes):
             members.setdefault(_NODE_TYPE(node), []).append(index)
         self.node_types = tuple([(self.nodes[indexes[0]], mask_of(indexes)) for indexes in members.values()])
@@ -306,6 +307,12 @@ class NodeLayout:
     def names_in(self, mask: int) -> list[str]:
         """Return the names of the nodes in a mask, in index order."""
         return [self.nodes[index].name for index in bit_indexes(mask)]
+
+
+@versioned
+def confining_switches(cluster: Cluster, switches: tuple[ResolvedSwitch, ...]) -> tuple[ResolvedSwitch, ...]:
+    """Return the switches that confine jobs: a job cannot span nodes that none of them connects."""
+    return switches
 
 
 def _free_cores(node: Node, all_cores: int) -> int:

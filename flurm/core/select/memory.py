@@ -9,6 +9,7 @@ the node size.
 
 from typing import Any, NamedTuple
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import JobSpec
@@ -58,7 +59,7 @@ def resolve_memory(cluster: Cluster, request: ResourceRequest, partition: Partit
     """Return a job's memory demand from its request, or else the partition's or cluster's default."""
     settings = cluster.settings
     per_cpu, per_node = _requested_or_default(settings, request, partition)
-    if not _is_memory_checked(cluster, per_cpu or per_node):
+    if not is_memory_checked(cluster, per_cpu or per_node):
         return MemoryDemand()
     max_per_cpu, max_per_node = _limits(settings, partition)
     factor = _cpu_factor(per_cpu, max_per_cpu)
@@ -99,7 +100,7 @@ def default_memory(settings: Settings, partition: Partition) -> dict[str, Any]:
 def max_mem_per_cpu_changes(cluster: Cluster, spec: JobSpec, partition: Partition) -> dict[str, object]:
     """Return the spec changes that MaxMemPerCPU forces, so that clients and scripts see the real values."""
     limit, _ = _limits(cluster.settings, partition)
-    if not limit or not _is_memory_checked(cluster, spec.memory_per_cpu_mib or spec.memory_per_node_mib):
+    if not limit or not is_memory_checked(cluster, spec.memory_per_cpu_mib or spec.memory_per_node_mib):
         return {}
     factor = _cpu_factor(spec.memory_per_cpu_mib or 0, limit)
     if spec.memory_per_cpu_mib and factor > 1:
@@ -112,9 +113,10 @@ def max_mem_per_cpu_changes(cluster: Cluster, spec: JobSpec, partition: Partitio
     return {"min_cpus_per_node": min_cpus} | ({"cpus_per_task": min_cpus} if _is_one_task_per_node(spec) else {})
 
 
-def _is_memory_checked(cluster: Cluster, amount_mib: int | None) -> bool:
+@versioned
+def is_memory_checked(cluster: Cluster, amount_mib: int | None) -> bool:
     """Return whether memory affects selection, because it is consumable or an amount is given."""
-    return cluster.settings.memory_is_consumed or bool(amount_mib and cluster.machine_version >= 2)
+    return cluster.settings.memory_is_consumed or bool(amount_mib)
 
 
 def _cpus_for_memory(
@@ -122,10 +124,16 @@ def _cpus_for_memory(
 ) -> int:
     """Return the CPUs per node that this much memory requires under MaxMemPerCPU."""
     limit, _ = _limits(cluster.settings, partition)
-    # --mem=0 counts as the partition's smallest node, unless the job gets whole nodes anyway.
-    if limit and per_node_mib == 0 and cluster.machine_version >= 2 and not takes_whole_nodes(job, partition):
-        per_node_mib = min((node.job_memory_mib for node in cluster.nodes_in(partition.node_mask)), default=0)
+    # A job with --mem=0 needs no extra CPUs if it gets whole nodes anyway.
+    if limit and per_node_mib == 0 and not takes_whole_nodes(job, partition):
+        per_node_mib = whole_node_memory_mib(cluster, partition)
     return _cpu_factor(per_node_mib or 0, limit)
+
+
+@versioned
+def whole_node_memory_mib(cluster: Cluster, partition: Partition) -> int:
+    """Return the amount that --mem=0 counts as under MaxMemPerCPU: that of the partition's smallest node."""
+    return min((node.job_memory_mib for node in cluster.nodes_in(partition.node_mask)), default=0)
 
 
 def _is_one_task_per_node(spec: JobSpec) -> bool:

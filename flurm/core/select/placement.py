@@ -7,6 +7,7 @@ calls `check_submission`, or `find_infeasibility` to distinguish rejections from
 
 from typing import NamedTuple
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Allocation
@@ -96,11 +97,18 @@ def find_infeasibility(
     except InvalidGresError as error:
         return Infeasibility(error.refusal)
     problem = infeasibility_of(layout or NodeLayout(cluster), request, demand, partition)
-    if problem is not None and problem.reason is Reason.PARTITION_CONFIG and cluster.machine_version >= 2:
-        nodes = cluster.nodes_in(partition.node_mask)
-        if demand.cpus <= sum(min(node.cpus, partition.max_cpus_per_node) for node in nodes):  # Incl. system CPUs.
-            return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
+    if problem is not None and problem.reason is Reason.PARTITION_CONFIG:
+        return check_system_cpus(cluster, partition, demand.cpus) or problem
     return problem
+
+
+@versioned
+def check_system_cpus(cluster: Cluster, partition: Partition, cpus: int) -> Infeasibility | None:
+    """Reject a job that is too large for a partition only because CPUs are reserved for the system."""
+    nodes = cluster.nodes_in(partition.node_mask)
+    if cpus <= sum(min(node.cpus, partition.max_cpus_per_node) for node in nodes):
+        return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
+    return None
 
 
 def infeasibility_of(

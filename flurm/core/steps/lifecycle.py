@@ -6,7 +6,10 @@
 Step ids start at 0 in each run of a job. `flurm.core.steps.select` selects a step's resources.
 """
 
+from collections.abc import Sequence
+
 from flurm.core.commands import CreateStep, KillStep, RegisterNode, StepEnded, StepLaunched, WatchSteps
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, NotifySruns, Rejected, SignalJob, StepCreated
 from flurm.core.jobs import interactive
 from flurm.core.outcome import Outcome, is_operator, rejected
@@ -51,14 +54,16 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
         return rejected(cluster, Refusal.JOB_PENDING if job.state is JobState.PENDING else Refusal.ALREADY_DONE)
+    return _create_in_job(cluster, job, command)
+
+
+def _create_in_job(cluster: Cluster, job: Job, command: CreateStep) -> Outcome:
+    """Assign an id and resources to an authorized step, then start, queue or reject it."""
     steps = cluster.steps.get(job.id, NO_STEPS)
     if (step_id := _assign_step_id(cluster, job, command)) is None:
         return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
     others = steps.find_matching(step_id) if command.step_id is not None or command.spec.interactive else ()
-    if others and (
-        command.component is None
-        or any(other.id in (step_id, make_step_id(step_id, command.component)) for other in others)
-    ):
+    if others and _is_duplicate_step(others, step_id, command.component):
         return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
     shares = _check_job_ready(job) or allocate_step(cluster, job, steps.running, command.spec)
     if others and not isinstance(shares, Refusal) and _overlaps_components(shares, others):
@@ -69,14 +74,7 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
     earlier = _find_waiting(steps, command.spec.srun)
     steps = steps.with_(waiting=tuple(other for other in steps.waiting if other is not earlier))
     if isinstance(shares, Refusal):
-        if shares in _RETRYABLE_ERRORS and not command.spec.immediate:
-            steps = _with_waiting(steps, command.spec, command.now_s if earlier is None else earlier.since_s)
-        after = (
-            _store_steps(cluster, job.id, steps, command.now_s)
-            if steps != cluster.steps.get(job.id, NO_STEPS)
-            else cluster
-        )
-        return Outcome(after, Rejected(shares))
+        return _reject_step(cluster, steps, command, shares, command.now_s if earlier is None else earlier.since_s)
     step = Step(
         make_step_id(step_id, command.component),
         strip_selection_fields(command.spec),
@@ -89,6 +87,20 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
         running=(*steps.running, step),
     )
     return Outcome(_store_steps(cluster, job.id, steps, command.now_s), StepCreated(job.id, step.id))
+
+
+def _is_duplicate_step(others: Sequence[Step], step_id: int, component: int | None) -> bool:
+    """Return whether a new step clashes with `others` of the same id. Different step components may share it."""
+    return any(component is None or other.id in (step_id, make_step_id(step_id, component)) for other in others)
+
+
+def _reject_step(cluster: Cluster, steps: JobSteps, command: CreateStep, error: Refusal, since_s: int) -> Outcome:
+    """Reject a step that cannot start now. If it can be retried, register its srun as waiting since `since_s`."""
+    if error in _RETRYABLE_ERRORS and not command.spec.immediate:
+        steps = _with_waiting(steps, command.spec, since_s)
+    if steps != cluster.steps.get(command.job_id, NO_STEPS):
+        cluster = _store_steps(cluster, command.job_id, steps, command.now_s)
+    return Outcome(cluster, Rejected(error))
 
 
 def _check_job_ready(job: Job) -> Refusal | None:
@@ -206,8 +218,7 @@ def handle_ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False)
         if job.ending_steps:
             job = job.with_(ending_steps=tuple(merge_completion(other, command) for other in job.ending_steps))
             cluster = put_job(cluster, job)
-        statuses = (other.exit_status for other in job.ending_steps if other.id == command.step_id)
-        status = next(statuses, command.exit_status) if cluster.machine_version >= 2 else command.exit_status
+        status = ending_step_status(cluster, job, command)
         cluster = _update_derived_exit_status(cluster, job, status) if may_have_ending_steps(job) else cluster
         return _forward_completion(cluster, command)
     step = merge_completion(step, command)
@@ -219,6 +230,13 @@ def handle_ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False)
     steps, wakeups = completion.wake_waiting(job.id, steps, command.now_s, step.spec.cpus)
     cluster = _update_derived_exit_status(cluster, job, step.exit_status)
     return Outcome(_store_steps(cluster, job.id, steps, command.now_s), effects=(*launch_requests, *wakeups))
+
+
+@versioned
+def ending_step_status(cluster: Cluster, job: Job, command: StepEnded) -> int:
+    """Return the exit status of a step that ends with its job, merged from all reports so far."""
+    statuses = (step.exit_status for step in job.ending_steps if step.id == command.step_id)
+    return next(statuses, command.exit_status)
 
 
 def _forward_completion(cluster: Cluster, command: StepEnded) -> Outcome:

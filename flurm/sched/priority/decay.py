@@ -12,6 +12,7 @@ from heapq import nsmallest
 from itertools import chain, islice
 
 from flurm.core.commands import DecayUsage, ExpireJobs, RecalculatePriorities
+from flurm.core.compat import capabilities
 from flurm.core.failover_grace import job_may_have_ended
 from flurm.core.policy import tres, usage
 from flurm.core.policy.assoc_qos_limits import Measure
@@ -46,7 +47,7 @@ def due_priority_commands(
     is_time = abs(now_s - (last.calculated_s or cluster.configured_s)) >= settings.period_s
     has_usage = cluster.accounting.backend != "nobody" and (cluster.usage or cluster.qos_usage or cluster.active)
     is_due = (is_time or basis != last.basis) if settings.weights else is_time and has_usage
-    if cluster.machine_version < 2 or not (is_due or _is_reset_now(cluster, now_s)):
+    if not capabilities.supports_usage_decay(cluster) or not (is_due or _is_reset_now(cluster, now_s)):
         return []
     decay = _decay_factor(cluster, now_s)
     updated = usage.charge_and_decay(cluster, now_s, decay).with_(priority_state=PriorityState(now_s))

@@ -4,22 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from flurm.bridge.nodes import gres
-from flurm.core import commands as c
-from flurm.core import versions
-from flurm.core.jobs import submission
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
+from tests.support.core.machine_versions import give_jobs_nice_from
 
 SECONDS = 40.0
-
-
-def submit_with_nice(cluster, command):
-    """Apply a submission with nice set to 7, which makes the test's machine version 2 observable."""
-    return submission.submit(cluster, msgspec.structs.replace(command, spec=command.spec.with_(nice=7)))
 
 
 def upgrade_controller(world, name):
@@ -32,7 +24,7 @@ def upgrade_controller(world, name):
 
 @pytest.mark.timeout(120)
 def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Path, monkeypatch):
-    monkeypatch.setitem(versions.VERSIONS, 2, versions.MachineVersion({c.SubmitJob: submit_with_nice}))
+    give_jobs_nice_from(monkeypatch, 2)
     world = ClusterWorld(Plan(11, seconds=SECONDS), tmp_path)
     seen: list[tuple[int, bool]] = []
 

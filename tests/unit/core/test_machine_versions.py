@@ -10,8 +10,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core import snapshot, versions
 from flurm.core.apply import RULES, apply
-from flurm.core.jobs import submission
-from flurm.core.outcome import Outcome
+from tests.support.core.machine_versions import add_version, give_jobs_nice_from
 from tests.support.core.world import World
 
 NEXT_VERSION = versions.supported_range()[1] + 1
@@ -21,18 +20,14 @@ def test_every_command_has_a_rule():
     assert set(RULES) == set(typing.get_args(c.AnyCommand))
 
 
-def submit_with_nice(cluster, command):
-    """Submit a job with nice 7. This is the rule of a fictitious next machine version."""
-    return submission.submit(cluster, msgspec.structs.replace(command, spec=command.spec.with_(nice=7)))
-
-
 def close_queue(cluster):
     return cluster.with_(closed="migrated")
 
 
 @pytest.fixture
 def next_version(monkeypatch):
-    monkeypatch.setitem(versions.VERSIONS, NEXT_VERSION, versions.MachineVersion({c.SubmitJob: submit_with_nice}))
+    add_version(monkeypatch)
+    give_jobs_nice_from(monkeypatch, NEXT_VERSION)
 
 
 def nice_values(world):
@@ -71,10 +66,9 @@ def test_replay_and_snapshot_agree_across_version_switch():
 
 
 def test_rule_is_inherited_by_later_versions(monkeypatch):
-    monkeypatch.setitem(versions.VERSIONS, NEXT_VERSION, versions.MachineVersion({c.SubmitJob: submit_with_nice}))
-    monkeypatch.setitem(
-        versions.VERSIONS, NEXT_VERSION + 1, versions.MachineVersion({c.WakeJobs: lambda cluster, _: Outcome(cluster)})
-    )
+    add_version(monkeypatch)
+    give_jobs_nice_from(monkeypatch, NEXT_VERSION)
+    add_version(monkeypatch)
     world = World()
     world.cluster = versions.switch_version(world.cluster, NEXT_VERSION + 1)
     world.submit()

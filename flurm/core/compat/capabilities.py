@@ -1,0 +1,108 @@
+"""What the leader may propose under the active machine version.
+
+During a rolling upgrade, older controllers cannot decode or execute newer commands and fields. The bridge, the
+scheduler and the actors ask these predicates before they use one. Rules of the state machine never do: they are
+replaced as a whole (`flurm.core.compat.dispatch`).
+"""
+
+from flurm.core.records.cluster import Cluster
+
+
+def supports_exact_end_time(cluster: Cluster) -> bool:
+    """Return whether an update can set a running job's EndTime to the second."""
+    return cluster.machine_version >= 2
+
+
+def supports_suspend(cluster: Cluster) -> bool:
+    """Return whether jobs can be suspended and resumed, on request or by gang scheduling."""
+    return cluster.machine_version >= 2
+
+
+def supports_crontabs(cluster: Cluster) -> bool:
+    """Return whether the state can store crontabs."""
+    return cluster.machine_version >= 2
+
+
+def supports_granted_priority(cluster: Cluster) -> bool:
+    """Return whether a submission can carry a priority that a job_submit plugin has granted."""
+    return cluster.machine_version >= 2
+
+
+def supports_steps(cluster: Cluster) -> bool:
+    """Return whether jobs can have steps."""
+    return cluster.machine_version >= 2
+
+
+def supports_hetjobs(cluster: Cluster) -> bool:
+    """Return whether heterogeneous jobs can be submitted."""
+    return cluster.machine_version >= 2
+
+
+def supports_logins(cluster: Cluster) -> bool:
+    """Return whether jobs can record the login that submitted them, and logins can be revoked."""
+    return cluster.machine_version >= 2
+
+
+def supports_future_node_claims(cluster: Cluster) -> bool:
+    """Return whether a daemon can claim a FUTURE node."""
+    return cluster.machine_version >= 2
+
+
+def supports_node_labels(cluster: Cluster) -> bool:
+    """Return whether a registration can set a node's Extra, InstanceId and InstanceType."""
+    return cluster.machine_version >= 2
+
+
+def supports_reported_gres(cluster: Cluster) -> bool:
+    """Return whether a registration can list the node's devices."""
+    return cluster.machine_version >= 2
+
+
+def supports_memory_tolerance(cluster: Cluster) -> bool:
+    """Return whether a node may register with a percentage of its configured memory."""
+    return cluster.machine_version >= 2
+
+
+def supports_fast_completion(cluster: Cluster) -> bool:
+    """Return whether one command can report both the end of a batch script and the node's cleanup."""
+    return cluster.machine_version >= 2
+
+
+def supports_reservations(cluster: Cluster) -> bool:
+    """Return whether reservations can be created and updated."""
+    return cluster.machine_version >= 2
+
+
+def supports_user_exclusive_nodes(cluster: Cluster) -> bool:
+    """Return whether nodes can be exclusive to one user."""
+    return cluster.machine_version >= 2
+
+
+def supports_deadline_time_limits(cluster: Cluster) -> bool:
+    """Return whether a job's deadline shortens its implicit time limit when it starts."""
+    return cluster.machine_version >= 2
+
+
+def supports_usage_decay(cluster: Cluster) -> bool:
+    """Return whether usage can be decayed and priorities recalculated."""
+    return cluster.machine_version >= 2
+
+
+def supports_pending_signals(cluster: Cluster) -> bool:
+    """Return whether the state can store a job's undelivered signals."""
+    return cluster.machine_version >= 2
+
+
+def supports_definition_digests(cluster: Cluster) -> bool:
+    """Return whether every possible leader understands a fingerprint that includes a digest of the definitions."""
+    return cluster.machine_version >= 3
+
+
+def supports_holds_in_plans(cluster: Cluster) -> bool:
+    """Return whether a plan can hold a job that exceeds the scheduling budget."""
+    return cluster.machine_version >= 3
+
+
+def decodes_all_settings(machine_version: int) -> bool:
+    """Return whether controllers of this version decode every field of `Configure`, such as the MCS settings."""
+    return machine_version >= 3

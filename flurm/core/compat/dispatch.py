@@ -1,0 +1,66 @@
+"""Selection of a rule's implementation by the cluster's machine version.
+
+A function marked `@versioned` contains the newest behavior. If the cluster in its first argument runs an older version,
+the call goes to the implementation that `flurm.core.compat.old_rules` lists for that version. The choice depends only
+on that argument, so threads can work on states of different versions at the same time.
+
+A hot code load replaces a decorated function with a new object. Rules are therefore identified by name, and lookups are
+not cached. For the same reason, call a versioned rule by its name instead of storing it in another module's table.
+"""
+
+from collections.abc import Callable
+from functools import wraps
+from importlib import import_module
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from flurm.core.records.cluster import Cluster
+from flurm.core.versions import NEWEST_VERSION
+
+_Params = ParamSpec("_Params")
+_Result = TypeVar("_Result")
+VersionedRule = Callable[Concatenate[Cluster, _Params], _Result]
+RuleName = tuple[str, str]
+"""The module and the name of a current rule."""
+_TABLES_MODULE = "flurm.core.compat.old_rules"
+"""Resolved at call time, because it imports the current rules, which import this module."""
+
+
+def versioned(rule: VersionedRule[_Params, _Result]) -> VersionedRule[_Params, _Result]:
+    """Mark a module-level function as a rule that older machine versions implement differently."""
+
+    @wraps(rule)
+    def dispatch(cluster: Cluster, /, *args: _Params.args, **kwargs: _Params.kwargs) -> _Result:
+        if cluster.machine_version >= NEWEST_VERSION:
+            return rule(cluster, *args, **kwargs)
+        return as_of(cluster.machine_version, rule)(cluster, *args, **kwargs)
+
+    return dispatch
+
+
+def as_of(version: int, rule: VersionedRule[_Params, _Result]) -> VersionedRule[_Params, _Result]:
+    """Return the implementation that a rule has in a machine version.
+
+    An old implementation uses this to wrap its successor, which stays the same when later versions change the rule.
+    """
+    tables: dict[int, dict[RuleName, VersionedRule[_Params, _Result]]] = import_module(_TABLES_MODULE).OLD_RULES
+    name = _name_of(rule)
+    for number in range(version, NEWEST_VERSION):
+        if name in tables.get(number, ()):
+            return tables[number][name]
+    return getattr(rule, "__wrapped__", rule)
+
+
+def replace(
+    rule: VersionedRule[_Params, _Result], old: VersionedRule[_Params, _Result]
+) -> tuple[RuleName, Callable[..., Any]]:
+    """Return the row of a rule table that replaces `rule` with `old`, which must have the same signature."""
+    return _name_of(rule), old
+
+
+def rule_table(*rows: tuple[RuleName, Callable[..., Any]]) -> dict[RuleName, Callable[..., Any]]:
+    """Return one version's old implementations by rule name."""
+    return dict(rows)
+
+
+def _name_of(rule: Callable[..., object]) -> RuleName:
+    return rule.__module__, rule.__name__
