@@ -233,6 +233,7 @@ MOVED = {
     "flurm.bridge.jobs.programs": "flurm.bridge.jobs.script_environment",
     "flurm.bridge.jobs.sampling": "flurm.bridge.jobs.acctg_freq",
     "flurm.bridge.nodes.answers": "flurm.bridge.nodes.return_codes",
+    "flurm.bridge.nodes.features": "flurm.bridge.administration",
     "flurm.bridge.nodes.for_all_nodes": "flurm.bridge.nodes.shared_job_data",
     "flurm.bridge.nodes.for_srun": "flurm.bridge.nodes.inherited_options",
     "flurm.bridge.nodes.mixed": "flurm.bridge.nodes.mixed_daemons",

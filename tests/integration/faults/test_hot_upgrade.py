@@ -91,7 +91,7 @@ def test_hot_upgrade_and_rollback_under_load(tmp_path):
 @thorough_only
 def test_http_server_follows_upgrade_and_stays_reachable(tmp_path):
     with Daemons(embedded_node=False) as cluster:
-        fix = ("return JSONResponse(status())", "return JSONResponse({**status(), 'is': 'newer'})")
+        fix = ("return JSONResponse(build_status())", "return JSONResponse({**build_status(), 'is': 'newer'})")
         newer = build_release(tmp_path / "newer", cluster, "9.0", {"flurm/web/app.py": (fix,)})
 
         def is_newer():

@@ -19,7 +19,7 @@ def log_output():
 
 
 def test_module_level_can_be_more_verbose_than_global(log_output):
-    LEVELS.set("debug", "flurm.controller")
+    LEVELS.set("debug", "flurm.net")
     structlog.get_logger("flurm.net.server.listener").debug("heard")
     structlog.get_logger("actors.consensus").debug("not heard")
     structlog.get_logger("actors.consensus").info("heard too")
@@ -27,10 +27,10 @@ def test_module_level_can_be_more_verbose_than_global(log_output):
 
 
 def test_module_level_can_be_less_verbose_than_global(log_output):
-    LEVELS.set("error", "flurm.controller")
+    LEVELS.set("error", "flurm.net")
     structlog.get_logger("flurm.net.server.listener").warning("quiet")
-    structlog.get_logger("actors.network").warning("loud")
-    LEVELS.set(None, "flurm.controller")
+    structlog.get_logger("flurm.network").warning("loud")
+    LEVELS.set(None, "flurm.net")
     structlog.get_logger("flurm.net.server.listener").warning("again")
     assert [event in log_output.getvalue() for event in ("quiet", "loud", "again")] == [False, True, True]
 
