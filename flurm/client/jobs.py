@@ -38,7 +38,7 @@ _REASON_IN_PLACE_OF_NODES = {
     JobState.OOM,
     JobState.DEADLINE,
 }
-_REASONS = {int(each): each.text for each in JobReason}
+_REASONS = {int(reason): reason.text for reason in JobReason}
 _OVERSUBSCRIBE_NAMES = {
     int(JobShared.NONE): "NO",
     int(JobShared.OK): "YES",

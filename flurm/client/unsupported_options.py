@@ -29,8 +29,8 @@ UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
 UNSUPPORTED_SHORT_OPTIONS = {"sacct": "t", "sbcast": "FwZ", "sreport": "s", "srun": "TZ"}
 _JOB_ENV_SUFFIXES = ("CONSOLIDATE_SEGMENTS", "CONTAINER_ID", "CONTAINER_TYPE", "SEGMENT_SIZE", "SPREAD_SEGMENTS")
 UNSUPPORTED_ENV_VARS: dict[str, tuple[str, ...]] = {
-    "salloc": tuple(f"SALLOC_{each}" for each in _JOB_ENV_SUFFIXES),
-    "sbatch": tuple(f"SBATCH_{each}" for each in _JOB_ENV_SUFFIXES),
+    "salloc": tuple(f"SALLOC_{suffix}" for suffix in _JOB_ENV_SUFFIXES),
+    "sbatch": tuple(f"SBATCH_{suffix}" for suffix in _JOB_ENV_SUFFIXES),
     "sbcast": ("SBCAST_SEND_LIBS",),
     "srun": ("SLURM_RESV_PORTS", "SLURM_SEND_LIBS", "SRUN_CONTAINER_ID", "SRUN_CONTAINER_TYPE", "SRUN_SEGMENT_SIZE"),
 }

@@ -27,8 +27,8 @@ from flurm.config.values import Parser, port, strings
 from protocol.hostlist import expand, fold, sort_hostnames
 
 _PER_NODE_FIELDS = ("hostname", "address", "bcast_address", "port")
-_NODE_PARSERS = {each.target: each.parse for each in settings.NODE}
-_PARTITION_PARSERS = {each.target: each.parse for each in settings.PARTITION}
+_NODE_PARSERS = {key.target: key.parse for key in settings.NODE}
+_PARTITION_PARSERS = {key.target: key.parse for key in settings.PARTITION}
 
 
 class SiteConfig(msgspec.Struct):

@@ -236,5 +236,5 @@ CLUSTER_TABLES = {
 """The keys that load.py parses itself, mostly tables and lists, and whether changing each needs a restart."""
 
 RESTART_KEYS = frozenset(
-    (*(each.target for each in CLUSTER if each.restart), *(name for name, restart in CLUSTER_TABLES.items() if restart))
+    (*(key.target for key in CLUSTER if key.restart), *(name for name, restart in CLUSTER_TABLES.items() if restart))
 )

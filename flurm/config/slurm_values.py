@@ -24,7 +24,7 @@ __all__ = [
     "slurm_conf_defaults",
 ]
 
-CLUSTER_PARSERS = {each.target: each.parse for each in toml_settings.CLUSTER}
+CLUSTER_PARSERS = {key.target: key.parse for key in toml_settings.CLUSTER}
 """The flurm.toml parser for each setting."""
 
 RESTART_SETTINGS = toml_settings.RESTART_KEYS | {key.setting for key in SLURM_CONF.keys if key.restart}

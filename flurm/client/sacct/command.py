@@ -52,8 +52,8 @@ __all__ = ["OPTIONS", "run"]
 
 _NAME_LISTS = (
     table.help_format_list(COLUMNS),
-    HelpList("helpstate", [format_job_state(each) for each in JobState if each < JOB_STATE_END], 4, 19),
-    HelpList("helpreason", [each.text for each in JobReason], 2, 39),
+    HelpList("helpstate", [format_job_state(state) for state in JobState if state < JOB_STATE_END], 4, 19),
+    HelpList("helpreason", [reason.text for reason in JobReason], 2, 39),
 )
 OPTIONS = (
     *table.LAYOUT_OPTIONS, with_arg("delimiter"), with_arg("format", "o", "format", "fields"), flag("brief", "b"),

@@ -51,7 +51,7 @@ _LIST_FILTERS: dict[str, tuple[str, Callable[[str], object]]] = {
 """Options that list the allowed values of a key, each with that key and a parser."""
 _OTHER_OPTIONS = {
     "completion", "file", "jobs", "nodelist", "starttime", "endtime", "format", "delimiter", "allusers", "allocations",
-    "duplicates", "local", *_FORMATS, *(each.dest for each in table.LAYOUT_OPTIONS),
+    "duplicates", "local", *_FORMATS, *(option.dest for option in table.LAYOUT_OPTIONS),
 }  # fmt: skip
 
 

@@ -198,7 +198,7 @@ QOS_FLAGS = FieldType(_parse_qos_flags, _format_qos_flags)
 PREEMPT_LIST = FieldType(_parse_qos_list, _format_preempt_list)
 PREEMPT_MODE = FieldType(
     _parse_preempt_mode,
-    lambda mode, _: ",".join(name for name, its in _PREEMPT_MODES.items() if mode & its) or "cluster",
+    lambda mode, _: ",".join(name for name, bit in _PREEMPT_MODES.items() if mode & bit) or "cluster",
 )
 SIGNED_TYPES = (QOS_LIST, FEATURES, MEMBERS, QOS_FLAGS, PREEMPT_LIST)
 """The list types that `+=` and `-=` can modify."""

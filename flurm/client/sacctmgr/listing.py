@@ -47,7 +47,7 @@ _CLUSTER_FLAGS = {
     "External": ClusterFlag.EXT,
 }  # fmt: skip
 _FLAGS = TEXT._replace(
-    format=lambda flags, _: ",".join(n for n, its in _CLUSTER_FLAGS.items() if flags & its) or "None"
+    format=lambda flags, _: ",".join(n for n, bit in _CLUSTER_FLAGS.items() if flags & bit) or "None"
 )
 _CLUSTER_FIELDS = (
     FieldSpec("ControlHost", "control_host", width=15),

@@ -19,7 +19,7 @@ _SORT_KEYS: dict[str, Callable[[RpcStats], tuple[int, ...]]] = {
     "ave_time": lambda calls: (calls.mean_us,),
     "total_time": lambda calls: (calls.total_us,),
 }
-_MESSAGE_NAMES = {int(each): each.name for each in DbdMessageType} | {
+_MESSAGE_NAMES = {int(msg_type): msg_type.name for msg_type in DbdMessageType} | {
     MessageType.REQUEST_PERSIST_INIT: "SLURM_PERSIST_INIT"
 }
 

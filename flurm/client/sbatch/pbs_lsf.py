@@ -77,7 +77,7 @@ def _translate_pbs_nodes(text: str) -> ParsedOptions:
 _PBS_CONVERTERS: dict[str, Callable[[str], ParsedOptions]] = {
     "h": lambda _: [("hold", None)],
     "l": _translate_pbs_resources,
-    "m": lambda letters: [("mail_type", ",".join(_MAIL[each] for each in letters if each in _MAIL))],
+    "m": lambda letters: [("mail_type", ",".join(_MAIL[letter] for letter in letters if letter in _MAIL))],
     "r": lambda answer: [("no_requeue" if answer.startswith("n") else "requeue", None)],
     "W": lambda text: [("dependency", text.removeprefix("depend="))] if text.startswith("depend=") else [],
 }

@@ -11,7 +11,7 @@ from protocol.messages import SelectedStep, StepId
 
 __all__ = ["format_step_id", "make_step_id", "parse_selected_step", "parse_step_id"]
 
-_SPECIAL_STEPS = {each.name.lower(): int(each) for each in SpecialStep}
+_SPECIAL_STEPS = {step.name.lower(): int(step) for step in SpecialStep}
 _STEP = rf"(?:\.([0-9]{{1,9}}|{'|'.join(_SPECIAL_STEPS)})(?:\+([0-9]{{1,9}}))?)?"
 
 

@@ -183,9 +183,9 @@ PARAMETERS = (
     *_flags("TaskPluginParam", "Autobind SlurmdOffSpec SlurmdSpecOverride", Support.DIFFERS,
         "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"),
 )  # fmt: skip
-OPTION_LIST_KEYS = frozenset(each.key for each in PARAMETERS)
+OPTION_LIST_KEYS = frozenset(parameter.key for parameter in PARAMETERS)
 """The keys whose values are parsed as option lists."""
-_BY_NAME = {(each.key, each.name.lower()): each for each in PARAMETERS}
+_BY_NAME = {(parameter.key, parameter.name.lower()): parameter for parameter in PARAMETERS}
 
 
 def split_options(key: str, text: str) -> Iterator[tuple[str, Parameter | None, str]]:

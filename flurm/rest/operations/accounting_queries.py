@@ -186,9 +186,9 @@ def _get_operation(route: str, name: str, summary: str, entity: EntityType) -> O
     return Operation(f"GET {route}", f"get_{name}", summary, entity.get, entity.rows, entity.query)
 
 
-_REGISTRY_TYPES = {each.key.lower(): each for each in ENTITY_TYPES if each is not JOBS}
+_REGISTRY_TYPES = {entity.key.lower(): entity for entity in ENTITY_TYPES if entity is not JOBS}
 CONFIG_ROWS = (
-    *(Row(key, ListOf(each.codec)) for key, each in _REGISTRY_TYPES.items()),
+    *(Row(key, ListOf(entity.codec)) for key, entity in _REGISTRY_TYPES.items()),
     Row("instances", EMPTY_LIST, whole_record, until=44),
 )
 _INSTANCE_CODECS = INSTANCES.rows, INSTANCES.query

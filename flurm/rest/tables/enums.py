@@ -90,7 +90,7 @@ SELECT = FlagSet(
         LINEAR""", until=44),
     Flag("NONE", 0, INFINITE16, since=45),
     *(
-        Flag(f"CR_{name}", sum(c.SelectFlag[each] for each in name.split("_")), int(_UNITS), since=45)
+        Flag(f"CR_{name}", sum(c.SelectFlag[unit] for unit in name.split("_")), int(_UNITS), since=45)
         for name in ("CPU_MEMORY", "CPU", "CORE_MEMORY", "CORE", "SOCKET_MEMORY", "SOCKET", "MEMORY")
     ),
     *enum_flags(c.SelectFlag,

@@ -19,7 +19,7 @@ _DEFAULT_MAX_SHARE = 4
 """The number of jobs that may share a core if OverSubscribe has no count."""
 _FLAG_NAMES = "DEFAULT HIDDEN NO_ROOT ROOT_ONLY REQ_RESV LLN PDOI"
 _FLAGS = FlagSet(
-    *enum_flags(PartitionFlag, " ".join(f"{each} {each}_CLEAR:{each}_CLR" for each in _FLAG_NAMES.split()))
+    *enum_flags(PartitionFlag, " ".join(f"{name} {name}_CLEAR:{name}_CLR" for name in _FLAG_NAMES.split()))
 )
 _EXCLUSIVE = {
     "NO": PartitionFlag.EXC_USER_CLR | PartitionFlag.EXC_TOPO_CLR,
@@ -100,7 +100,11 @@ def _to_request_row(row: Row) -> Row:
 
 PARTITION_UPDATE = RecordCodec(
     "partition_change",
-    *(_to_request_row(row) for row in PARTITION.rows if row.key not in {each.key for each in _REQUEST_ROWS}),
+    *(
+        _to_request_row(row)
+        for row in PARTITION.rows
+        if row.key not in {request_row.key for request_row in _REQUEST_ROWS}
+    ),
     *_REQUEST_ROWS,
     factory=PartitionUpdate,
 )

@@ -43,14 +43,14 @@ from supervisors import flurm_metrics_sup, flurm_sup
 
 METRICS_SPEC = msgspec.structs.replace(
     flurm_metrics_sup.SPEC,
-    children=tuple(each for each in flurm_metrics_sup.SPEC.children if each.id != "flurm_prometheus_exporter"),
+    children=tuple(child for child in flurm_metrics_sup.SPEC.children if child.id != "flurm_prometheus_exporter"),
 )
 TREE_SPEC = msgspec.structs.replace(
     flurm_sup.SPEC,
     children=tuple(
-        Child(each.id, METRICS_SPEC) if each.id == "flurm_metrics_sup" else each
-        for each in flurm_sup.SPEC.children
-        if each.id not in ("flurm_accounting_sup", "flurm_federation_sup", "flurm_replica_checker")
+        Child(child.id, METRICS_SPEC) if child.id == "flurm_metrics_sup" else child
+        for child in flurm_sup.SPEC.children
+        if child.id not in ("flurm_accounting_sup", "flurm_federation_sup", "flurm_replica_checker")
     ),
 )
 """The controller's supervision tree without HTTP, accounting and federation, which need sockets or a database.
