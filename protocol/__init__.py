@@ -13,7 +13,7 @@ and `codec`. From the outermost layer inwards:
 
 In addition, `credential` handles job and step credentials and `hostlist` handles hostlist expressions.
 
-This package imports none of FLURM's other packages.
+From the rest of FLURM, this package imports only `flurm.aliases`, which keeps its former names working.
 """
 
 import flurm  # noqa: F401  # makes the former module paths of this package importable

@@ -87,8 +87,9 @@ def _as_owner(directory: Path) -> contextlib.AbstractContextManager[None]:
 
 
 def _add_reported_fault(report: check.CheckReport, config: Config) -> None:
-    """Add accounting problems known only to the running controller, such as a stalled write or an unreachable
-    database.
+    """Add accounting problems known only to the running controller.
+
+    Examples are a stalled write and an unreachable database.
     """
     location = str(Path(config.state_dir, DIRECTORY))
     try:
