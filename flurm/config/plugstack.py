@@ -72,8 +72,9 @@ def _parse_file(path: str, plugin_dir: str | None, stack: Plugstack, depth: int)
                     "path": _resolve_plugin_path(name, plugin_dir),
                     "required": kind == "required",
                     "arguments": arguments,
+                    "place": location,
                 }
-                stack.plugins.append(plugin | {"place": location})
+                stack.plugins.append(plugin)
             case [first, *_]:
                 if first not in ("required", "optional", "include"):
                     stack.warnings.append(f'spank: Invalid option "{first}". Must be required, optional or include')
