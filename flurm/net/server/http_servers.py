@@ -50,7 +50,7 @@ class LimitedHttpConnection(H11Protocol):
         self.connected_s = self.loop.time()
         super().connection_made(transport)
         if len(self.connections) > MAX_CONNECTIONS:
-            oldest: Any = min(self.connections, key=lambda connection: connection.came_s)  # type: ignore[union-attr]
+            oldest: Any = min(self.connections, key=lambda connection: connection.connected_s)  # type: ignore[union-attr]
             self.connections.discard(oldest)
             oldest.transport.abort()
 
