@@ -1,4 +1,4 @@
-"""Helpers that `simulation/cluster/test_suspect_nodes.py` shares with other test modules."""
+"""A harness that runs the node manager against a scripted node daemon."""
 
 import re
 

@@ -2,6 +2,7 @@
 
 import dataclasses
 import inspect
+import os
 import pickle
 import re
 import signal
@@ -282,7 +283,9 @@ def test_output_file_is_found_by_host_or_node_name(name, tmp_path, monkeypatch):
     monkeypatch.setattr(
         "flurm.client.steps.node_client.fetch_node", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org")
     )
-    job = wire.JobInfo(job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log")
+    job = wire.JobInfo(
+        job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log", user_id=os.geteuid()
+    )
     assert list(OutputReader(None).read_new(job, "stdout", must_exist=True)) == [b"here"]
 
 

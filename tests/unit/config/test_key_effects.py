@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from types import SimpleNamespace
 
 import msgspec
@@ -73,7 +74,7 @@ def test_tasks_are_bound_only_if_host_has_declared_cpus(monkeypatch, lines, decl
 
 @pytest.mark.keys("SlurmdUser")
 def test_node_requests_can_be_decoded_by_slurmd_user():
-    assert _candidate_daemon_uids(load_config("SlurmUser=root", "SlurmdUser=daemon")) == [DAEMON_UID, 0]
+    assert _candidate_daemon_uids(load_config("SlurmUser=root", "SlurmdUser=daemon")) == [DAEMON_UID, os.geteuid()]
 
 
 @pytest.mark.keys("AuthInfo.socket", "AuthInfo.ttl")

@@ -25,7 +25,7 @@ def test_heap_is_trimmed_when_job_count_drops_by_thousands_and_by_half(monkeypat
     assert trimmed == [20_000, 100]
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc keeps what is freed, and can be told not to")
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
 def test_trim_releases_memory_freed_between_live_blocks():
     def resident_bytes():
         return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()

@@ -73,4 +73,4 @@ def test_job_is_not_acknowledged_when_submit_plugin_is_overloaded(fed):
     connection = SimpleNamespace(server=SimpleNamespace(version=fed.version), identity=None, peer=None)
     for _ in range(2):
         with pytest.raises(NotCommittedError):
-            list(process._in_parts(messages, connection))
+            list(process._batches(messages, connection))

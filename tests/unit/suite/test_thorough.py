@@ -23,7 +23,7 @@ def collect(directory, file, source):
     for name in ("__init__.py", "conftest.py", "thorough.py"):
         shutil.copy(TESTS / name, directory / "tests")
     (directory / "tests" / file).write_text(source)
-    return run_module("pytest", "--collect-only", "-q", "-p", "no:cacheprovider", "tests", cwd=directory)
+    return run_module("pytest", "--collect-only", "--verbosity=-1", "-p", "no:cacheprovider", "tests", cwd=directory)
 
 
 def test_slow_tests_and_inapplicable_parameters_are_deselected(tmp_path, monkeypatch):
