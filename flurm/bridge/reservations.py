@@ -120,7 +120,7 @@ def _parse_lists(record: wire.ReservationUpdate) -> dict[str, tuple[str, ...]]:
     return lists | {field: tuple(map(ascii_lower, lists[field])) for field in ("accounts", "qos") if field in lists}
 
 
-def _parse_plain_fields(record: wire.ReservationUpdate) -> dict[str, object]:
+def _parse_plain_fields(record: wire.ReservationUpdate) -> dict[str, str | int | None]:
     """Return the texts and durations that a request sets. An empty text clears its field."""
     texts = {name: text or None for name in _STRING_FIELDS if (text := getattr(record, name)) is not None}
     durations = {

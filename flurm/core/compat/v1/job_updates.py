@@ -33,7 +33,7 @@ def undo_split(cluster: Cluster, after_split: Cluster, outcome: Outcome) -> Outc
 def reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: list[Job]) -> Cluster:
     """Give all promoted jobs the highest priority of their peers, ignoring the given order.
 
-    Another job may end up with the same priority, and a COMPLETING job may be lowered.
+    Another job may end up with the same priority, and a promoted COMPLETING job may be lowered.
     """
     chosen = {job.id for job in promoted}
     others = [job for job in peers if job.id not in chosen]
