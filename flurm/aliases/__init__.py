@@ -3,8 +3,9 @@
 The tables are in `names` (symbols and keyword arguments) and `modules` (module paths). A module that is listed in
 `names` ends with `install_aliases(__name__)`. `importer` serves old module paths once the normal import has failed.
 
-Aliases are created at run time, so type checkers do not see them and FLURM's own code cannot use them. They add no work
-to uses of the current names. Every layer may import this package, and it imports only `flurm.nesting`.
+Aliases are created at run time, so type checkers do not see them and FLURM's own code cannot use them. Apart from the
+constructors in `records`, they add no work to uses of the current names. Every layer may import this package, and it
+imports only `flurm.nesting`.
 """
 
 import sys

@@ -10,6 +10,7 @@ import contextlib
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import AcceptsOldFields
 from flurm.core import legacy_format, versions
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, Target
@@ -242,7 +243,7 @@ class StartDecision(Record, frozen=True):
     """Whether the nodes satisfy the job's --prefer."""
 
 
-class Preemption(Record, frozen=True):
+class Preemption(Record, frozen=True, metaclass=AcceptsOldFields):
     """A scheduler decision to preempt a running job for a pending one.
 
     `mode` is a preemption mode from `flurm.core.policy.preempt_rules`.
@@ -256,7 +257,7 @@ class Preemption(Record, frozen=True):
     has_borrowed: bool = False
 
 
-class PendingUpdate(Record, frozen=True):
+class PendingUpdate(Record, frozen=True, metaclass=AcceptsOldFields):
     """The scheduler's update of a pending job's reason, expected start time and planned nodes."""
 
     job_id: int

@@ -78,11 +78,11 @@ class ForwardStepCompletion(msgspec.Struct, frozen=True):
 class SrunEvent(enum.Enum):
     """The kind of notification sent to an srun or salloc."""
 
-    OVER = "what it runs or waits for is over"
-    TIME_UP = "the same, for its time limit"
-    NODE_LOST = "the node that the text names has failed"
-    DRAINED = "the job has no step any more"
-    MESSAGE = "somebody has a text for its user"
+    OVER = "job or step ended"
+    TIME_UP = "time limit reached"
+    NODE_LOST = "node failed"
+    DRAINED = "no steps left"
+    MESSAGE = "message for the user"
 
 
 class NotifySruns(msgspec.Struct, frozen=True):

@@ -20,6 +20,7 @@ from typing import Annotated, Literal, Protocol
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import AcceptsOldFields
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import (
     ANY,
@@ -79,7 +80,7 @@ class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     """Gids by group name, sent when nss_slurm needs the names."""
 
 
-class Identity(msgspec.Struct, frozen=True):
+class Identity(msgspec.Struct, frozen=True, metaclass=AcceptsOldFields):
     """The authenticated sender of a frame."""
 
     uid: int

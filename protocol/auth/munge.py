@@ -27,6 +27,7 @@ from struct import error as StructError
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import AcceptsOldFields
 from protocol.auth.munge_algorithms import (
     CIPHERS,
     MACS,
@@ -133,7 +134,7 @@ class MungeKey:
         return "MungeKey(...)"
 
 
-class Credential(msgspec.Struct, frozen=True):
+class Credential(msgspec.Struct, frozen=True, metaclass=AcceptsOldFields):
     """The contents of a decoded MUNGE credential.
 
     `mac` identifies it uniquely. `algorithms` is (cipher, MAC type, compression).

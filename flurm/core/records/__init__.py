@@ -3,7 +3,7 @@
 Start with `cluster` (the whole state), then `jobs` and `nodes`. `tables` updates the state and keeps its indexes
 consistent.
 
-May import only `flurm.core` and `flurm.util`.
+May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
 """
 
 from flurm.aliases import install_aliases

@@ -13,6 +13,7 @@ import msgspec
 from immutables import Map
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import AcceptsOldFields
 from flurm.core.effects import Reply
 from flurm.core.records.array_index import ArrayIndex
 from flurm.core.records.bits import bit_indexes
@@ -34,7 +35,7 @@ from flurm.core.records.steps import JobSteps
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
 
-class Settings(Record, frozen=True):
+class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """The configuration settings that affect how commands are applied."""
 
     cluster_name: str = "cluster"
@@ -113,7 +114,7 @@ class Settings(Record, frozen=True):
     """None without an MCSPlugin, and before machine version 3."""
 
 
-class AccountingSettings(Record, frozen=True):
+class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
     """The accounting configuration."""
 
     backend: str = msgspec.field(default="nobody", name="keeper")
@@ -146,7 +147,7 @@ class JoinToken(Record, frozen=True):
     """The nodes that have joined with it."""
 
 
-class RevokedLogins(Record, frozen=True):
+class RevokedLogins(Record, frozen=True, metaclass=AcceptsOldFields):
     """A user's revoked login tokens.
 
     `tokens` lists single tokens by creation and expiry time. All tokens created up to `made_until_s` are also revoked.
@@ -156,7 +157,7 @@ class RevokedLogins(Record, frozen=True):
     issued_until_s: int = msgspec.field(default=-1, name="made_until_s")
 
 
-class Cluster(Record, frozen=True):
+class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """The complete cluster state. `version` increases by one with each applied command.
 
     To add a table, add a field here. Snapshots contain all fields except those marked `Index`, which

@@ -5,6 +5,7 @@ from bisect import bisect_left
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
@@ -64,7 +65,7 @@ class OriginalCpuMemory(Record, frozen=True):
     memory_is_default: bool = False
 
 
-class JobSpec(Record, frozen=True, cache_hash=True):
+class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     """A job's request with defaults applied. Only a job update changes it.
 
     Jobs with equal requests share one instance (`flurm.core.records.interning`). Per-job values are in `Script`.
@@ -217,7 +218,7 @@ class JobSpec(Record, frozen=True, cache_hash=True):
         return max(self.min_cpus, (self.num_tasks or 1) * (self.cpus_per_task or 1), self.min_nodes, 1)
 
 
-class ArrayTask(Record, frozen=True):
+class ArrayTask(Record, frozen=True, metaclass=AcceptsOldFields):
     """A job record's membership in a job array.
 
     Pending tasks share one meta record, in which `task_id` is None and `waiting` is a mask of their IDs. As in Slurm, a
@@ -275,7 +276,7 @@ class NodeShare(Record, frozen=True):
             coerce_mask_field(self, "cores")
 
 
-class Allocation(Record, frozen=True):
+class Allocation(Record, frozen=True, metaclass=AcceptsOldFields):
     """A job's allocated resources: one share per node, in node order. The first node runs the script."""
 
     shares: tuple[NodeShare, ...]
@@ -330,7 +331,7 @@ class Allocation(Record, frozen=True):
         return tuple([grant for share in self.shares for grant in share.gres])
 
 
-class SuspendState(Record, frozen=True):
+class SuspendState(Record, frozen=True, metaclass=AcceptsOldFields):
     """The suspend and SIGSTOP state of a job's run (`flurm.core.jobs.suspend_gang`)."""
 
     since_s: int = 0
@@ -360,7 +361,7 @@ class UndeliveredSignal(Record, frozen=True):
     step_id: int | None = None
 
 
-class Job(Record, frozen=True):
+class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     """A job, or the meta record for the pending tasks of a job array."""
 
     id: int

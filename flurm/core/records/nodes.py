@@ -5,6 +5,7 @@ from typing import Self
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, SleepState
 from flurm.core.records.gres import Devices, Grants, parse_node_gres, usable_devices
@@ -45,7 +46,7 @@ class NodeFacts(Record, frozen=True):
     """The resources that flurmd constrains with cgroups: "devices", "memory"."""
 
 
-class Reboot(Record, frozen=True):
+class Reboot(Record, frozen=True, metaclass=AcceptsOldFields):
     """A node reboot requested with `scontrol reboot`."""
 
     asap: bool = False
@@ -58,7 +59,7 @@ class Reboot(Record, frozen=True):
     """Whether the node has received the request."""
 
 
-class Node(Record, frozen=True):
+class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     """A compute node: its configuration, reported hardware, state and allocated resources."""
 
     name: str

@@ -5,6 +5,7 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import Record
 
@@ -49,7 +50,7 @@ class PreemptSettings(Record, frozen=True):
     slice_s: int = 30
 
 
-class BackfillSettings(Record, frozen=True):
+class BackfillSettings(Record, frozen=True, metaclass=AcceptsOldFields):
     """Limits on the work of one scheduling cycle; 0 means no limit."""
 
     depth: int | None = None
@@ -66,7 +67,7 @@ class BackfillSettings(Record, frozen=True):
     assoc_limit_stop: bool = msgspec.field(default=False, name="limits_block")
 
 
-class SchedulingSettings(Record, frozen=True):
+class SchedulingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
     """The configuration of priorities, preemption, backfill and reservations."""
 
     priorities: PrioritySettings = PrioritySettings()

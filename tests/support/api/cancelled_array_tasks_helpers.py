@@ -1,4 +1,4 @@
-"""Helpers that `unit/api/test_cancelled_array_tasks.py` shares with other test modules."""
+"""A fake controller for array tasks that are cancelled while pending."""
 
 from flurm.api.handle import submit_description
 from flurm.bridge.context import Context

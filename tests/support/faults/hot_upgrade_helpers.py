@@ -1,4 +1,4 @@
-"""Helpers that `integration/faults/test_hot_upgrade.py` shares with other test modules."""
+"""Edited copies of the source tree, built as releases for hot upgrade tests."""
 
 from __future__ import annotations
 

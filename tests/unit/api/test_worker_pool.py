@@ -146,7 +146,7 @@ def test_signal_handler_can_abort_during_submit():
             cluster.pool.queue._waiting.append(call)
 
     cluster, call = FakeCluster(max_jobs=1), RemoteCall(b"", b"")
-    cluster.pool._manager = SimpleNamespace(join=lambda: pytest.fail("the foreman needs the lock that this thread has"))
+    cluster.pool._manager = SimpleNamespace(join=lambda: pytest.fail("the manager thread needs the lock held here"))
     cluster.pool.queue._waiting = AbortingQueue()
     cluster.pool.add(call)
     assert call.future.done()

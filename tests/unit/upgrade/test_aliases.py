@@ -105,6 +105,13 @@ def test_record_is_read_and_copied_by_old_field_names():
         cluster.terms_version = 8
 
 
+def test_public_record_is_constructed_with_old_field_names():
+    assert Cluster(terms_version=3) == Cluster(limits_version=3)
+    for fields in ({"unknown": 1}, {"terms_version": 3, "limits_version": 4}):
+        with pytest.raises(TypeError, match="Unexpected keyword argument"):
+            Cluster(**fields)
+
+
 def test_alias_of_a_constant_follows_a_hot_load_and_its_undo():
     changes = load_edited(policies, "0x7FFFFFFD", "5")
     try:
