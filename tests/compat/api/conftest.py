@@ -1,1 +1,0 @@
-from tests.support.api.fixtures import cluster, flurm_cluster_options  # noqa: F401
