@@ -73,7 +73,10 @@ class HandlerContext(msgspec.Struct):
 
 
 class State(msgspec.Struct):
-    """A handler's context, whether it is a spare, and the request that is waiting for a manager."""
+    """A connection handler's context and the client request that is waiting for a manager actor.
+
+    `spare` marks an extra handler, which was started under load and exits when idle.
+    """
 
     context: HandlerContext
     spare: bool
@@ -95,6 +98,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start taking client connections. With `args["spare"]`, this handler exits when it is idle."""
         state = State(HandlerContext(self.system.env.listener, self.system.env.service), spare=bool(args.get("spare")))
         if state.spare:
             state.context.service.pool.register_spare(self.pid)
@@ -102,6 +106,10 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         return Ok(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply | Stop:
+        """Resume the request that waits for a manager actor, then serve a few more ready connections.
+
+        An idle timeout sends the buffered trace spans or, if there are none, stops a spare handler.
+        """
         if state.work is not None:
             self._handle_manager_response(message, state.work, state)
         elif isinstance(message, Timeout) and state.context.spans:
@@ -126,6 +134,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Unregister from the listener and abort the client request in progress, if any."""
         state.context.listener.remove_handler(self._process)
         if state.work is not None:
             state.work.close()
@@ -148,7 +157,10 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         return None if self.told_to_exit() else state.context.listener.take(self._process)
 
     def _handle_manager_response(self, message: Any, work: ManagerCoroutine[None], state: State) -> None:
-        """Resume the suspended request if `message` is the reply, failure or timeout of its manager call."""
+        """Resume the client request `work` if `message` ends its call to a manager actor.
+
+        The message is then the call's reply, failure or timeout. Other messages are ignored.
+        """
         assert state.pending_call is not None
         if isinstance(message, Timeout):
             self._advance_request(work.throw, CallTimeout(state.pending_call.manager, CALL_TIMEOUT_S), state)
@@ -159,13 +171,19 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             self._advance_request(work.throw, self._call_error(state.pending_call.manager, message.reason), state)
 
     def _call_error(self, manager: str, reason: Any) -> OtpError:
-        """Convert the reason of a ResponseDown to the exception that a synchronous call would raise."""
+        """Return the exception that a synchronous call to the actor `manager` would raise for `reason`.
+
+        `reason` comes from the ResponseDown message of a failed asynchronous call.
+        """
         if reason == "overloaded":
             return Overloaded(manager, getattr(self.system.find(manager), "mailbox", 0))
         return NoProcess(manager) if reason == "noproc" else ProcessDown(manager, reason)
 
     def _advance_request(self, step: Callable[[Any], ManagerCall], value: Any, state: State) -> None:
-        """Run the request generator until it finishes or yields a manager call, and send that call."""
+        """Run a client request's generator until it ends or yields a call to an actor, and send that call.
+
+        `step` is the generator's `send` or `throw` method, and `value` is its argument.
+        """
         set_blocking_hook(lambda: state.context.service.pool.blocking(self.system))
         try:
             state.pending_call = call = step(value)
@@ -242,7 +260,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             self._send_quietly(arrival.connection, refusal.reply)
 
     def _finish(self, arrival: IncomingRequest, exchange: RpcRequest | None, context: HandlerContext) -> None:
-        """Close a served connection, and pass its admission slot to a queued request."""
+        """Close a served connection, and let a queued request take its place among the admitted ones."""
         if exchange is not None and exchange.holds_share and (granted := context.service.shares.leave(exchange)):
             context.listener.enqueue(granted)
             context.listener.set_queued(context.service.shares.queued.total)
@@ -270,12 +288,16 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             self._flush_spans(context)
 
     def _flush_spans(self, context: HandlerContext) -> None:
+        """Send the buffered trace spans of served requests to the tracer actor."""
         if context.spans:
             self.cast(TRACER, SpanBatch(tuple(context.spans)))
             context.spans.clear()
 
     def _build_reply(self, exchange: RpcRequest, context: HandlerContext) -> ManagerCoroutine[ReplyFrame | None]:
-        """Return the encoded reply. A dead manager or full disk gives an error reply instead of a crash."""
+        """Handle a client's RPC and return the encoded reply, if it has one.
+
+        A dead or overloaded manager actor, or a full disk, gives an error reply instead of a crash.
+        """
         try:
             return (yield from context.service.handle_request(exchange, self.system))
         except Overloaded as error:
@@ -307,4 +329,5 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         return float(self.system.env.config.message_timeout)
 
     def format_status(self, state: State) -> Any:
+        """Return the number of connections served, and whether this handler exits when idle."""
         return {"served": state.context.served, "spare": state.spare}

@@ -82,7 +82,7 @@ class State(msgspec.Struct):
 
 
 class RecoveryTimeout(msgspec.Struct, frozen=True):
-    """Timer message: reply to this `Recover` call without waiting longer for the log to be committed."""
+    """Timer message: answer the state manager's `Recover` call without waiting for more Raft commits."""
 
     sender: Sender
 
@@ -98,6 +98,7 @@ class Consensus(GenServer[ControllerEnvironment]):
     dispatched = urgent = True
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Reopen the Raft storage, start the log writer and restore the Raft server from disk."""
         store = self.system.env.store
         self.system.env.published.is_active_leader, self.system.env.published.leader = False, None
         with store.writer_lock:
@@ -117,6 +118,10 @@ class Consensus(GenServer[ControllerEnvironment]):
         return Ok(state)
 
     def _start_writer(self, store: Store, refused_epoch: int = -1) -> LogWriter:
+        """Start and publish a Raft log writer that casts its results to this actor.
+
+        `refused_epoch` is the append epoch in which the previous writer failed. Appends up to that epoch are ignored.
+        """
         target, system = self.pid, self.system
         writer = store.writer(lambda event: system.cast(target, event), refused_epoch)
         writer.counters = self.system.env.published.written
@@ -135,6 +140,10 @@ class Consensus(GenServer[ControllerEnvironment]):
             self.system.env.published.log_writer = None
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
+        """Handle a request for recovery, the Raft status, a membership change or a leadership transfer.
+
+        All but the status are answered when the operation ends.
+        """
         match request:
             case m.Recover():
                 state.recovery_waiter = sender
@@ -150,6 +159,10 @@ class Consensus(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(request))
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Pass a proposal or another event to the Raft server, or record a peer's view of the membership.
+
+        Raises StoragePoisonedError if the log must be reopened, which the actor's restart does.
+        """
         match message:
             case m.Propose(data, token):
                 self._step_raft(state, v.Propose(data, token))
@@ -169,6 +182,7 @@ class Consensus(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle the timers for the Raft tick and for the timeout of the state manager's recovery."""
         match message:
             case v.Tick(due_ms):
                 if due_ms == state.next_tick_ms:
@@ -332,7 +346,7 @@ class Consensus(GenServer[ControllerEnvironment]):
             state.peers.set_members(addresses)
 
     def _finish_recovery_if_ready(self, state: State) -> None:
-        """Reply to a pending `Recover` call once the entries found at startup are committed.
+        """Answer the state manager's `Recover` call once the Raft entries found at startup are committed.
 
         Before the term's first commit, readers would see a state that lacks those entries.
         """
@@ -359,11 +373,13 @@ class Consensus(GenServer[ControllerEnvironment]):
         self.reply(sender, m.Recovered(content, index, entries, configuration, leading_term, term))
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Stop the Raft log writer, unless a restarted consensus actor has already replaced it."""
         with state.store.writer_lock:
             if self.system.env.published.log_writer is state.writer:
                 self._stop_writer()
 
     def format_status(self, state: State) -> Any:
+        """Return the Raft server's role and status as a dict."""
         return {"role": state.server.role.value, **msgspec.structs.asdict(state.server.status())}
 
 
@@ -379,6 +395,10 @@ def _initial_configuration(config: Config) -> Configuration:
 
 
 def _create_raft_server(config: Config, initial: Configuration, seed: int | None) -> RaftServer:
+    """Create this controller's Raft server with the configured timing and the `initial` membership.
+
+    If `seed` is None, the random seed is taken from the clock.
+    """
     timing = Timing(
         election_ms=config.raft_election_timeout,
         heartbeat_ms=config.raft_heartbeat_interval,
@@ -389,4 +409,5 @@ def _create_raft_server(config: Config, initial: Configuration, seed: int | None
 
 
 def _is_only_member(state: State) -> bool:
+    """Return whether this controller is the only member of its Raft cluster."""
     return state.server.configuration.members == {state.server.member}

@@ -49,14 +49,17 @@ class HealthChecker(GenServer[ControllerEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Schedule the first health check. The status is "starting" until then."""
         self.send_after(FIRST_CHECK_DELAY_S if self.epoch == 1 else INTERVAL_S, "check")
         return Ok({"status": "starting"})
 
     def handle_call(self, request: Any, sender: Sender, state: dict[str, Any]) -> Reply:
+        """Answer any request with a newly computed health report of the controller."""
         state = self._check(state)
         return Reply(state, state)
 
     def handle_info(self, message: Any, state: dict[str, Any]) -> NoReply:
+        """Refresh the controller's health report when the "check" timer fires, and restart the timer."""
         if message == "check":
             state = self._check(state)
             self.send_after(INTERVAL_S, "check")
@@ -84,7 +87,10 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         return state
 
     def _can_serve(self, role: str) -> bool:
-        """Return whether this controller votes, has not diverged and, if it is the leader, has become active."""
+        """Return whether this controller, in the Raft role `role`, is fit to serve clients.
+
+        It must be a voter whose state has not diverged from its peers'. A leader must also have finished taking over.
+        """
         published = self.system.env.published
         return (
             published.has_vote(self.system.env.config.member_name)
@@ -93,7 +99,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         )
 
     def _problems(self) -> dict[str, object]:
-        """Return the current problems that the report lists besides its status, by JSON key."""
+        """Return the current problems that the health report lists besides its status, by JSON key."""
         published = self.system.env.published
         cycles, failing = published.cycles, self.system.env.failures.current_problems()
         problems = {
@@ -123,6 +129,10 @@ def count_nodes_and_jobs(
 
 
 def _count_nodes(cluster: Cluster, hidden_nodes: int) -> dict[str, int]:
+    """Count the total, up and down nodes, except FUTURE nodes and those in the mask `hidden_nodes`.
+
+    Only nodes that are unexpectedly down count as down.
+    """
     present = (node for node in cluster.nodes.values() if node.state is not NodeState.FUTURE)
     nodes = [node for node in present if not (hidden_nodes and hidden_nodes >> node.index & 1)]
     total, down = len(nodes), sum(1 for node in nodes if node.is_unexpectedly_down)

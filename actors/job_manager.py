@@ -71,6 +71,7 @@ class JobManager(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start the periodic timer and the hook program runner, and take over a predecessor's counters."""
         self.send_after(TICK_INTERVAL_S, "clock")
         self._reset_programs()
         state, previous = State(collected_s=self.monotonic_s()), self.system.env.published.job_counters
@@ -83,6 +84,10 @@ class JobManager(GenServer[ControllerEnvironment]):
         return Ok(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
+        """Validate and submit a client's command, or ask Raft to confirm this controller's leadership.
+
+        Only a rejection is answered here. Other actors send the remaining replies.
+        """
         match request:
             case m.Request(command):
                 refusal = self._handle_command(command, sender, state)
@@ -95,7 +100,10 @@ class JobManager(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def _handle_command(self, command: c.AnyCommand, sender: Sender, state: State) -> Rejected | None:
-        """Validate a command and propose or forward it. Return the rejection, or None if it was accepted."""
+        """Validate a command and propose it to Raft, or forward it to the node manager.
+
+        Return the rejection, or None if the command was accepted and `sender` will be answered later.
+        """
         self._configure_if_version_changed(state)
         try:
             if (refusal := budget.check_command(self._cluster(), command)) is not None:
@@ -119,6 +127,7 @@ class JobManager(GenServer[ControllerEnvironment]):
         return None
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Handle the effects of committed commands, a command that needs no reply, or becoming leader."""
         match message:
             case m.ExecuteEffects(effects):
                 for effect in effects:
@@ -152,6 +161,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             self._check_deadlines(int(self.now_s()), state)
 
     def _count_ended_job(self, job_state: str, state: State) -> None:
+        """Add a job that ended in `job_state` to the per-state counts and the controller's counters."""
         state.ended[job_state] = state.ended.get(job_state, 0) + 1
         counters = self.system.env.counters
         if job_state == "COMPLETED":
@@ -162,6 +172,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             counters.jobs_failed += 1
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle the periodic timer, the exit of a hook program or its runner, or a node request retry."""
         match message:
             case "clock":
                 self._run_periodic_tasks(state)
@@ -201,6 +212,7 @@ class JobManager(GenServer[ControllerEnvironment]):
 
     @property
     def _failures(self) -> FailureTracker:
+        """The tracker that reports and skips controller tasks that keep raising exceptions."""
         return self.system.env.failures
 
     def _reset_programs(self) -> None:
@@ -221,6 +233,7 @@ class JobManager(GenServer[ControllerEnvironment]):
 
     @property
     def _programs(self) -> ProgramRunner:
+        """The runner of the controller's hook programs, such as PrologSlurmctld."""
         assert self.system.env.programs is not None
         return self.system.env.programs
 
@@ -250,10 +263,11 @@ class JobManager(GenServer[ControllerEnvironment]):
             self._propose(c.ControllerEvent(now_s=int(self.now_s()), kinds=int(kinds)))
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Stop the controller's running hook programs."""
         self._programs.stop()
 
     def _configure_if_version_changed(self, state: State) -> None:
-        """Propose the settings that had to be left out until a newer machine version became active."""
+        """Propose the settings that were left out until a newer state machine version became active."""
         if (
             self.system.env.published.is_active_leader
             and 0 < state.configured_version < self._cluster().machine_version
@@ -311,6 +325,7 @@ class JobManager(GenServer[ControllerEnvironment]):
         self.cast(CONSENSUS, m.propose(command, sender))
 
     def _cluster(self) -> Cluster:
+        """Return the latest published cluster state."""
         return self.system.env.published.cluster
 
 

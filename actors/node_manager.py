@@ -78,14 +78,14 @@ log = structlog.get_logger(__name__)
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """Timer message: retry a failed RPC task."""
+    """Timer message: retry a failed RPC from the controller to a node or an srun."""
 
     task: node_rpcs.AgentTask
     attempt: int
 
 
 class LaunchGraceExpired(msgspec.Struct, frozen=True):
-    """Timer message: an accepted launch should by now be recorded in the cluster state."""
+    """Timer message: a job launch that a node accepted should by now be in the cluster state."""
 
     task: node_rpcs.AgentTask
 
@@ -140,18 +140,20 @@ class NodeManager(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Create the pool of RPC agents, start the heartbeat and health check timers, and queue recovery."""
         state = State(self.system.env.agents(self.system.env))
         self._start_timer("heartbeat", self._heartbeat_interval_s(), state)
         self._start_timer("health", HEALTH_TICK_S, state)
         return Ok(state, continue_="recover")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
+        """Resume the outstanding node RPCs after this actor starts, if this is the active leader."""
         if self.system.env.published.is_active_leader:
             self._recover(state)
         return NoReply(state)
 
     def _recover(self, state: State) -> None:
-        """Resume the outstanding work recorded in the cluster state, and poll all nodes and submitters."""
+        """Resume the outstanding RPCs recorded in the cluster state, and poll nodes, sruns and sallocs."""
         cluster = self._cluster()
         state.nodes = {}  # Another controller has monitored the nodes until now.
         state.peer_check.survey = None
@@ -170,15 +172,18 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     @property
     def _failures(self) -> FailureTracker:
+        """The tracker that reports and skips controller tasks that keep raising exceptions."""
         return self.system.env.failures
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
+        """Answer "status" with the RPC counts and the unresponsive nodes."""
         match request:
             case "status":
                 return Reply(self.format_status(state), state)
         raise NotImplementedError(repr(request))
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Handle committed effects, node commands, probe requests, reconfiguration and becoming leader."""
         match message:
             case m.ExecuteEffects(effects):
                 self._execute_effects(effects, state)
@@ -205,6 +210,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle the result of an RPC or of another controller's node probe, or an expired timer."""
         match message:
             case node_rpcs.TaskResult():
                 with self._failures.guard("processing node replies"):
@@ -253,6 +259,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         )
 
     def _start_timer(self, timer: str, after_s: float, state: State) -> None:
+        """Send the message `timer` to this actor after `after_s`, and keep the handle in `state.timers`."""
         state.timers[timer] = self.send_after(after_s, timer)
 
     def _shorten_timer(self, timer: str, within_s: float, state: State) -> None:
@@ -267,6 +274,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.RECONFIGURE, name), state)
 
     def _context(self) -> liveness.Context:
+        """Return the cluster state, time and missed-heartbeat limit for deciding whether nodes are alive."""
         env = self.system.env
         return liveness.Context(env.published.cluster, int(self.now_s()), env.config.max_missed_heartbeats)
 
@@ -290,6 +298,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _execute_liveness_effect(
         self, name: str, effect: liveness_effects.Effect, reply_to: Sender | None, state: State
     ) -> None:
+        """Execute one effect of node `name`'s liveness state machine, such as a ping or a Raft proposal.
+
+        `reply_to` is the sender of the node registration that caused the effect, if any.
+        """
         match effect:
             case liveness_effects.SendPing():
                 kind = node_rpcs.TaskKind.REGISTER if effect.register else node_rpcs.TaskKind.PING
@@ -340,7 +352,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self._feed(name, events.RegistrationProposed(command), self._context(), state)
 
     def _reply_to_deferred(self, deferred: liveness_effects.DeferRegistration, reply_to: Sender, state: State) -> None:
-        """Acknowledge a deferred registration, or hold one reply per node for up to REGISTRATION_HOLD_S."""
+        """Acknowledge a node registration that must be verified first, or delay the reply.
+
+        At most one reply per node is held, for up to REGISTRATION_HOLD_S.
+        """
         name = deferred.command.name
         if deferred.hold_reply and name not in state.held:
             held = state.held[name] = HeldRegistration(deferred.command, reply_to)
@@ -375,7 +390,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 )
 
     def _execute_effects(self, effects: tuple[Effect, ...], state: State) -> None:
-        """Turn committed effects into RPC tasks and timers."""
+        """Start the RPCs to nodes and sruns, and the timers, that the state machine's effects ask for."""
         for effect in effects:
             if isinstance(effect, RequestRegistrationLater) and effect.node not in state.recheck_nodes:
                 state.recheck_nodes.add(effect.node)
@@ -395,7 +410,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                         self._start_task(task, state)
 
     def _enqueue_signal(self, task: node_rpcs.AgentTask, state: State) -> None:
-        """Queue a signal for in-order delivery, and send it if it is first."""
+        """Queue a job signal for in-order delivery to a node, and send it if it is first in its queue."""
         job = self._cluster().jobs.get(task.job_id)
         if job is not None and any(undelivered.node == task.node for undelivered in job.pending_signals):
             state.signals.mark_blocked(task)  # So that their delivery is recorded in the state.
@@ -403,7 +418,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self._send_signal(task, state)
 
     def _send_signal(self, task: node_rpcs.AgentTask, state: State, attempt: int = 0) -> None:
-        """Send a signal if it is first in its queue. If it is obsolete, send the next one instead."""
+        """Send a job signal to its node if it is first in its queue. If it is obsolete, send the next one."""
         next_task = task if state.signals.is_first(task) and task not in state.in_flight else None
         while next_task is not None:
             self._start_task(next_task, state, attempt)
@@ -439,7 +454,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self.cast(CONSENSUS, m.propose(c.WakeWaitingSteps(debounce.job_id, now_s=int(self.now_s()))))
 
     def _start_task(self, task: node_rpcs.AgentTask, state: State, attempt: int = 0) -> None:
-        """Give a task to an agent, unless it is in flight or obsolete, or this is not the active leader."""
+        """Send an RPC to a node or an srun through the agent pool. The result arrives as a message.
+
+        Nothing is sent if the task is in flight or obsolete, or if this is not the active leader.
+        """
         cluster = self._cluster()
         if not self.system.env.published.is_active_leader:
             return
@@ -521,7 +539,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
         )
 
     def _prune_deleted_nodes(self) -> None:
-        """Remove the entries of deleted nodes, which would accumulate because cloud node names never repeat."""
+        """Forget the loads, registration records and UIDs of deleted nodes.
+
+        They would accumulate, because cloud node names never repeat.
+        """
         env, nodes = self.system.env, self._cluster().nodes
         for table in (env.published.loads, env.published.registered_s, env.published.registered_under, env.node_uids):
             for name in [name for name in list(table) if name not in nodes]:
@@ -581,12 +602,15 @@ class NodeManager(GenServer[ControllerEnvironment]):
         return interval_ms / 1000
 
     def _cluster(self) -> Cluster:
+        """Return the latest published cluster state."""
         return self.system.env.published.cluster
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Close the pool of agents that send RPCs to nodes."""
         state.agents.close()
 
     def format_status(self, state: State) -> Any:
+        """Return the numbers of RPCs in flight and started so far, and the unresponsive nodes."""
         failures = liveness.unresponsive_nodes(state.nodes)
         return {"under_way": len(state.in_flight), "failures": failures, "requests": state.requests}
 

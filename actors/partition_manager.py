@@ -33,9 +33,11 @@ class PartitionManager(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start with a count of zero proposed partition changes, which is the actor's only state."""
         return Ok({"changes": 0})
 
     def handle_call(self, request: Any, sender: Sender, state: Any) -> Reply | NoReply:
+        """Reject an invalid partition command, or propose it to Raft so that the reply follows the commit."""
         match request:
             case m.Request(c.CreatePartition() | c.UpdatePartition() | c.DeletePartition() as command):
                 refusal = self._handle_command(command, sender)
@@ -64,7 +66,10 @@ class PartitionManager(GenServer[ControllerEnvironment]):
 
 
 def _node_list(command: c.AnyCommand) -> str | None:
-    """Return the node list that a command assigns, or None if it has none or only adds or removes nodes."""
+    """Return the node list that a command assigns to a partition.
+
+    Return None if it has no list, or only adds or removes nodes.
+    """
     match command:
         case c.CreatePartition(partition=partition):
             return partition.nodes

@@ -52,7 +52,7 @@ log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """The HTTP servers and their listening addresses."""
+    """The controller's HTTP servers for metrics, the web UI and the console, and their addresses."""
 
     server: HttpServerGroup | None
     addresses: tuple[str, ...]
@@ -70,6 +70,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
     vsn = 2
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Stop a predecessor's HTTP servers and open the sockets. The new servers start afterwards."""
         published = self.system.env.published
         if published.http_servers is not None:
             published.http_servers.stop()
@@ -78,6 +79,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         return Ok(State(None, tuple(map(_format_address, sockets)), sockets), continue_="serve")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
+        """Start the HTTP servers on the sockets that `init` opened."""
         return NoReply(State(self._start_servers(state.pending_sockets), state.addresses))
 
     def _open_sockets(self, config: Config) -> Iterator[socket.socket]:
@@ -111,12 +113,15 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         return running
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        """Answer any request with the listening addresses of the HTTP servers."""
         return Reply(self.format_status(state), state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Raise NotImplementedError, because this actor accepts no casts."""
         raise NotImplementedError(repr(message))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """On RestartServers, start new HTTP servers on the same sockets and drain the old ones."""
         if not isinstance(message, RestartServers) or state.server is None:
             return NoReply(state)
         old_servers = state.server
@@ -125,6 +130,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         return NoReply(State(new_servers, state.addresses))
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Stop the HTTP servers and close the sockets that have no server yet."""
         for sock in state.pending_sockets:
             sock.close()
         if state.server is not None:
@@ -132,14 +138,16 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         self.system.env.published.http_servers = None
 
     def code_change(self, old_vsn: Any, state: Any, extra: Any) -> Any:
-        """Restart the servers after the upgrade. The old ones keep serving until then."""
+        """Restart the HTTP servers after a hot upgrade. The old ones keep serving until then."""
         self.info(self.pid, RestartServers())
         return state
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
+        """Return the web application modules, whose hot upgrade requires new HTTP servers."""
         return APP_MODULES
 
     def format_status(self, state: State) -> Any:
+        """Return the listening addresses of the HTTP servers."""
         return {"addresses": state.addresses}
 
 
@@ -154,7 +162,7 @@ def _try_listen(address: str, listen: Callable[[], _Opened]) -> _Opened | str:
 
 
 def _listen_unix(path: Path) -> socket.socket:
-    """Listen on a Unix socket with its mode from SOCKET_MODES.
+    """Listen on a Unix socket for HTTP, with the permissions that SOCKET_MODES gives its file name.
 
     An existing file is stale and is replaced, because this controller holds the state directory.
     """
@@ -168,5 +176,6 @@ def _listen_unix(path: Path) -> socket.socket:
 
 
 def _format_address(sock: socket.socket) -> str:
+    """Return a socket's local address as "host:port", or as a path for a Unix socket."""
     name = sock.getsockname()
     return name if isinstance(name, str) else f"{name[0]}:{name[1]}"

@@ -34,7 +34,7 @@ log = structlog.get_logger(__name__)
 
 
 class CodecCrashed(msgspec.Struct, frozen=True):
-    """A report that a codec raised an exception other than DecodeError, which indicates a bug."""
+    """A report of a bug: a Slurm message decoder raised an exception other than DecodeError."""
 
     msg_type: int
     version: int
@@ -42,14 +42,21 @@ class CodecCrashed(msgspec.Struct, frozen=True):
 
 
 class Decoder:
-    """An immutable, thread-safe decoder of request bodies that reports codec crashes."""
+    """An immutable, thread-safe decoder of Slurm RPC bodies that reports codec crashes."""
 
     def __init__(self, report: Any, quarantined: frozenset[tuple[int, int]] = frozenset()) -> None:
+        """Set up a Slurm RPC decoder that refuses the (message type, version) pairs in `quarantined`.
+
+        `report` is called with a CodecCrashed whenever decoding raises an unexpected exception.
+        """
         self._report = report
         self.quarantined = quarantined
 
     def decode(self, msg_type: int, body: bytes, version: int) -> Record | None:
-        """Decode a request body. Raises DecodeError if it is invalid or its codec is quarantined."""
+        """Decode the body of a Slurm RPC.
+
+        Raises DecodeError if the body is invalid, or if its codec crashes or was disabled after repeated crashes.
+        """
         if (msg_type, version) in self.quarantined:
             raise DecodeError(
                 message_name(msg_type),
@@ -69,22 +76,24 @@ class Decoder:
 
 
 class State(msgspec.Struct):
-    """The crash counts and the quarantined codecs, by message type and protocol version."""
+    """The crash counts of Slurm message codecs and those disabled, by message type and version."""
 
     crashes: dict[tuple[int, int], int] = msgspec.field(default_factory=dict)
     quarantined: frozenset[tuple[int, int]] = frozenset()
 
 
 class ProtocolDecoder(GenServer[ControllerEnvironment]):
-    """An actor that precompiles common codecs and quarantines those that crash repeatedly."""
+    """An actor that precompiles common Slurm message codecs and disables those that keep crashing."""
 
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Publish a decoder that accepts all Slurm message types, and queue the precompilation of codecs."""
         self._publish(frozenset())
         return Ok(State(), continue_="compile")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
+        """Precompile the codecs of the most common Slurm messages for protocol version 22.05."""
         for msg_type in PRECOMPILED_MESSAGES:
             body = body_class(msg_type)
             if body is not None:
@@ -92,9 +101,11 @@ class ProtocolDecoder(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        """Answer any request with the codec crash counts and the disabled message types."""
         return Reply(self.format_status(state), state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Count and log a reported codec crash, and disable the codec if it has crashed too often."""
         if not isinstance(message, CodecCrashed):
             raise NotImplementedError(repr(message))
         key = (message.msg_type, message.version)
@@ -111,12 +122,13 @@ class ProtocolDecoder(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def _publish(self, quarantined: frozenset[tuple[int, int]]) -> None:
-        """Publish a new Decoder that refuses the quarantined message types."""
+        """Publish a new Decoder that refuses the (message type, protocol version) pairs in `quarantined`."""
         system, name = self.system, self.name
         assert name is not None
         self.system.env.published.decoder = Decoder(lambda report: system.cast(name, report), quarantined)
 
     def format_status(self, state: State) -> Any:
+        """Return the codec crash counts and the disabled codecs, by Slurm message name."""
         return {
             "crashes": {message_name(t): n for (t, _), n in state.crashes.items()},
             "quarantined": [message_name(t) for t, _ in state.quarantined],

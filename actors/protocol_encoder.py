@@ -20,25 +20,32 @@ MIN_PURGED_JOBS_FOR_TRIM = 2000
 
 
 class ProtocolEncoder(GenServer[ControllerEnvironment]):
-    """An actor that publishes and prunes the cache of encoded records, valid until a record changes."""
+    """An actor that publishes and prunes the cache of records encoded for Slurm's info replies.
+
+    An encoding is valid until its record changes.
+    """
 
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Publish an empty response cache, schedule its pruning and queue the connection handlers' start."""
         cache = ResponseCache()
         self.system.env.published.response_cache = cache
         self.send_after(SWEEP_INTERVAL_S, "sweep")
         return Ok(cache, continue_="populate")
 
     def handle_continue(self, what: Any, state: ResponseCache) -> NoReply:
+        """Start the minimum number of connection handlers, now that the decoder and the cache exist."""
         for _ in range(self.system.env.service.pool.min_size):
             self.system.start_child("flurm_acceptor_pool", {})
         return NoReply(state)
 
     def handle_call(self, request: Any, sender: Sender, state: ResponseCache) -> Reply:
+        """Answer any request with the size of the response cache."""
         return Reply(self.format_status(state), state)
 
     def handle_info(self, message: Any, state: ResponseCache) -> NoReply:
+        """On the "sweep" timer, prune the response cache and release memory after a large job purge."""
         if message == "sweep":
             cluster = self.system.env.published.known_cluster
             if cluster is not None:
@@ -49,6 +56,7 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def format_status(self, state: ResponseCache) -> Any:
+        """Return the size of the response cache."""
         return {"forms": state.size}
 
 

@@ -20,7 +20,7 @@ from flurm.sched.queue import PendingQueue
 
 
 class State(msgspec.Struct):
-    """The last queue order and the cluster state that it is for, kept for incremental updates."""
+    """The last order of the pending jobs and the cluster state it is for, for incremental updates."""
 
     cluster: Cluster | None = None
     now_s: int = 0
@@ -37,9 +37,11 @@ class QueueManager(GenServer[ControllerEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start without a cached order of the pending jobs."""
         return Ok(State())
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        """Answer QueueOrder with the pending job IDs in scheduling order, updating the cached order."""
         match request:
             case m.QueueOrder(cluster, now_s):
                 if state.cluster is not cluster or state.now_s != now_s:
@@ -53,11 +55,13 @@ class QueueManager(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(request))
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
+        """Return the pending queue's module, whose hot upgrade invalidates the cached job order."""
         return (PendingQueue.__module__,)
 
     def code_change(self, old_vsn: Any, state: State, extra: Any) -> State:
-        """Discard the cached order, which may be wrong for the new code."""
+        """Discard the cached order of pending jobs after a hot upgrade, as the new code may sort otherwise."""
         return State()
 
     def format_status(self, state: State) -> Any:
+        """Return the length of the pending job queue and its first ten job IDs."""
         return {"length": len(state.order), "first": state.order[:10]}

@@ -19,7 +19,7 @@ INTERVAL_S = 2.0
 
 
 class RoundEnded(msgspec.Struct, frozen=True):
-    """The helper thread has finished a round, with this exception if it failed."""
+    """A message that one comparison of state with the other controllers ended, with its error if any."""
 
     error: Exception | None = None
 
@@ -30,11 +30,13 @@ class ReplicaChecker(GenServer[ControllerEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Schedule the first state comparison with the other controllers, unless this one is standalone."""
         if self.system.env.verifier is not None:
             self.send_after(INTERVAL_S, CHECK)
         return Ok(None)
 
     def handle_info(self, message: Any, state: None) -> NoReply:
+        """Start a state comparison on a helper thread, or handle the end of one and schedule the next."""
         if message == CHECK:
             self.system.beside(self._run_round, "compares state checksums with other controllers")
         elif isinstance(message, RoundEnded):
@@ -45,6 +47,10 @@ class ReplicaChecker(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def _run_round(self) -> None:
+        """Compare state checksums with the other controllers once, then send RoundEnded to this actor.
+
+        Runs on a helper thread.
+        """
         assert self.system.env.verifier is not None
         try:
             self.system.env.verifier.run_round()

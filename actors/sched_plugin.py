@@ -46,12 +46,15 @@ def installed_plugins() -> dict[str, str]:
 
 
 def create_policies(names: Iterable[str], site_plugins: Mapping[str, str]) -> list[Policy]:
-    """Create new instances of the named policies for a trial run. Raises KeyError for an unknown name."""
+    """Create new instances of the named scheduling policies for a trial run.
+
+    `site_plugins` maps the names of the site's policies to "module:Class". Raises KeyError for an unknown name.
+    """
     return [resolve_name({**BUILTIN_PLUGINS, **site_plugins}[name])() for name in names]
 
 
 class State(msgspec.Struct):
-    """The policy instance, which may cache results from earlier cycles, and its count of plans."""
+    """A scheduling policy, which may cache results from earlier cycles, and its count of plans."""
 
     policy: Policy
     plans: int = 0
@@ -63,9 +66,11 @@ class SchedulerPlugin(GenServer[object]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Instantiate the scheduling policy that `args["policy"]` names as "module:Class"."""
         return Ok(State(resolve_name(args["policy"])()))
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        """Answer MakePlan with the policy's plan. If the policy raises, recreate it and reply PlanFailed."""
         match request:
             case m.MakePlan(cluster, order, now_s):
                 try:
@@ -77,6 +82,7 @@ class SchedulerPlugin(GenServer[object]):
         raise NotImplementedError(repr(request))
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
+        """Return the modules whose hot upgrade requires a new instance of the scheduling policy."""
         policy_modules = (cls.__module__ for cls in type(state.policy).__mro__ if issubclass(cls, Policy))
         return (*policy_modules, *[name for name in sys.modules.copy() if name.startswith(CACHING_PACKAGES)])
 
@@ -85,7 +91,9 @@ class SchedulerPlugin(GenServer[object]):
         return self._reset_policy(state)
 
     def _reset_policy(self, state: State) -> State:
+        """Return a state with a new instance of the scheduling policy, which discards its caches."""
         return State(type(state.policy)(), state.plans)
 
     def format_status(self, state: State) -> Any:
+        """Return the scheduling policy's class name and the number of plans that it has made."""
         return {"policy": type(state.policy).__name__, "plans": state.plans}

@@ -95,7 +95,7 @@ class CycleStatistics(msgspec.Struct):
 
 
 class State(msgspec.Struct):
-    """The engine's plugin selection, cycle timing, in-flight proposals and statistics."""
+    """The scheduler engine's plugin selection, cycle timing, in-flight proposals and statistics."""
 
     plugin: str
     interval_s: float
@@ -130,6 +130,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
     coalesced = (m.StateChanged,)
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Set up the scheduler plugin order and statistics, start the timer and request a first cycle."""
         config = self.system.env.config
         state = State(config.scheduler_plugin, config.schedule_interval / 1000, PluginChain(config.scheduler_plugins))
         previous = self.system.env.published.cycles
@@ -141,6 +142,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         return Ok(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        """Run a scheduling cycle now for RunCycle, or return the scheduler's statistics for "status"."""
         match request:
             case m.RunCycle():
                 return Reply(self._run_cycle(state, force=True), state)
@@ -149,6 +151,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(request))
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Request a scheduling cycle after a change of state or leader, or adopt a new configuration."""
         if isinstance(message, m.Reconfigured):
             self._sync_configuration(state)
             if state.timer is not None and (remaining_s := self.cancel_timer(state.timer)) is not None:
@@ -166,6 +169,10 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(message))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Run a scheduling cycle when a timer fires, or handle the reply to an asynchronous request.
+
+        The replies are for proposed plans and priority updates, or from a scheduler plugin that had timed out.
+        """
         match message:
             case "cycle":
                 state.cycle_scheduled, state.batch_timer, state.rerun = False, None, state.proposing
@@ -231,14 +238,20 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             self.info(self.pid, "cycle")
 
     def _run_cycle(self, state: State, force: bool = False) -> m.CycleReport:
-        """Run a cycle under the failure tracker. A suppressed failure returns an empty report."""
+        """Run a scheduling cycle, even on an unchanged cluster if `force` is set.
+
+        An exception that keeps recurring is suppressed and gives an empty report.
+        """
         with self.system.env.failures.guard("scheduling cycles"):
             return self._plan(state, force)
         self._record_failed_cycle(state)
         return m.CycleReport()
 
     def _plan(self, state: State, force: bool) -> m.CycleReport:
-        """Compute a plan for the latest state and propose it. Skip an unchanged state unless `force` is set."""
+        """Decide which jobs to start or preempt in the latest cluster state, and propose that to Raft.
+
+        An unchanged state is skipped unless `force` is set.
+        """
         if not self.system.env.published.is_active_leader or self.system.env.published.is_starting:
             return m.CycleReport()
         cluster: Cluster = self.system.env.published.cluster
@@ -275,12 +288,15 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         return m.CycleReport(len(order), len(plan.starts), duration_us, state.proposing)
 
     def _propose_next_chunk(self, state: State, plan: ApplyPlan) -> None:
-        """Propose the first chunk of a plan, and keep the remainder until that is committed."""
+        """Propose the first chunk of a scheduling plan, and keep the remainder until that is committed."""
         chunk, state.remaining_plan = split_plan(self.system.env.published.cluster, plan)
         self.send_request(STATE_MANAGER, m.Request(chunk), "plan")
 
     def _plan_with_fallback(self, state: State, request: m.MakePlan) -> tuple[str, Plan]:
-        """Try the plugins in order, and return the first plan with its plugin's name. Raises PolicyError."""
+        """Try the scheduler plugins in order, and return the name and plan of the first that gives one.
+
+        Raises PolicyError if none does.
+        """
         selection = state.selection
         for name in selection.available(self.monotonic_s()):
             try:
@@ -337,7 +353,11 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             self.send_request(CONSENSUS, TransferLeadership(), "transfer leadership")
 
     def _ensure_plugins(self, required: str) -> None:
-        """Start the built-in plugins and `required`, on first use or after their supervisor restarted."""
+        """Start the actors of the built-in scheduler plugins and of `required`, unless they are running.
+
+        This happens on first use or after their supervisor restarted. Raises PluginNotInstalledError if `required` is
+        unknown.
+        """
         known = {**BUILTIN_PLUGINS, **self.system.env.scheduler_plugins}
         if required not in known:
             raise PluginNotInstalledError(f"scheduler plugin {required} is not installed")
@@ -350,7 +370,11 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                         raise
 
     def _record_cycle(self, state: State, plugin: str, start_s: float, depth: int, started: int) -> int:
-        """Update statistics and cooldowns after a successful cycle. Return its duration in microseconds."""
+        """Update the statistics and the earliest next start after a successful scheduling cycle.
+
+        `depth` is the queue length and `started` the number of jobs started. Return the cycle's duration in
+        microseconds.
+        """
         end_s, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
         duration_us = int((end_s - start_s) * 1e6)
         state.failure_streak.record_success()
@@ -373,14 +397,15 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         return duration_us
 
     def format_status(self, state: State) -> Any:
+        """Return the configured scheduler plugin, the scheduling interval and the cycle statistics."""
         return {"plugin": state.plugin, "interval_s": state.interval_s, **msgspec.structs.asdict(state.statistics)}
 
 
 def next_cycle_time_s(allowed_s: float, start_s: float, end_s: float, *, has_started: bool) -> float:
-    """Return the earliest start of the next cycle after the cooldown. It may be in the past.
+    """Return the earliest start of the next scheduling cycle, which may be in the past.
 
-    `allowed_s` is the earliest time at which the finished cycle could have started, and `has_started` is whether it
-    started any job.
+    The pause is proportional to the duration of the finished cycle. `allowed_s` is the earliest time at which that
+    cycle could have started, and `has_started` is whether it started any job.
     """
     duration_s = end_s - start_s
     cooldown_s = min(COOLDOWN_FACTOR * duration_s, MAX_COOLDOWN_S)
@@ -391,5 +416,8 @@ def next_cycle_time_s(allowed_s: float, start_s: float, end_s: float, *, has_sta
 
 
 def _planning_timeout_s(cluster: Cluster) -> float:
-    """Return the timeout for sorting the queue or running a built-in plugin, scaled by queue length."""
+    """Return the timeout for sorting the job queue or running a built-in scheduler plugin.
+
+    It grows with the number of pending jobs.
+    """
     return PLUGIN_TIMEOUT_S * max(1, len(cluster.pending) / JOBS_PER_TIMEOUT)

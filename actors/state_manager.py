@@ -85,7 +85,7 @@ class State(msgspec.Struct):
 
     @property
     def applied(self) -> PublishedState:
-        """An immutable view of the fields that a snapshot stores."""
+        """The cluster state with its Raft index, term and membership, as a snapshot stores them."""
         return PublishedState(self.cluster, self.index, self.term, self.configuration)
 
 
@@ -100,6 +100,7 @@ class StateManager(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Restore the cluster state from the snapshot and the Raft log, and start periodic checkpoints."""
         state = State(Cluster())
         self._load(state)
         self._poll_checkpoints()
@@ -126,7 +127,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self._sync_configuration(state)
 
     def _replay(self, state: State, entries: Sequence[Entry]) -> None:
-        """Apply recovered entries without executing their effects.
+        """Apply recovered Raft log entries to the cluster state without executing their effects.
 
         The effects ran originally, and any that did not are still recorded in the state.
         """
@@ -163,7 +164,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         return change.outcome
 
     def _skip_accounting_to_snapshot(self, state: State) -> None:
-        """Notify the accounting outboxes that no events will be generated for entries in the loaded snapshot.
+        """Tell the accounting event queues that the entries in the loaded snapshot will produce no events.
 
         Nothing is missing if the cluster had no accounting.
         """
@@ -171,16 +172,19 @@ class StateManager(GenServer[ControllerEnvironment]):
             outbox.skip_to(state.index)
 
     def _switch_machine_version(self, cluster: Cluster, entry: Entry) -> Cluster:
-        """Return the cluster after an entry that changes the machine version. Raises if it is unsupported."""
+        """Return the cluster state after a Raft entry that changes the state machine version.
+
+        Stop the controller and raise if this release does not support that version.
+        """
         return self._require_supported_version(
             lambda: versions.switch_version(cluster, log_machine.decode(entry.payload))
         )
 
     def _require_supported_version(self, build: Callable[[], Cluster]) -> Cluster:
-        """Return `build()`. Stop the controller and raise if its machine version is unsupported."""
+        """Return `build()`. Stop the controller and raise if its state machine version is unsupported."""
 
         def build_and_check() -> Cluster:
-            """Build the cluster state and check that this release supports its machine version."""
+            """Build the cluster state and check that this release supports its state machine version."""
             cluster = build()
             versions.check_supported(cluster.machine_version, self.system.env.machine_versions())
             return cluster
@@ -200,6 +204,7 @@ class StateManager(GenServer[ControllerEnvironment]):
             raise
 
     def _decode_command(self, entry: Entry) -> commands.AnyCommand:
+        """Decode the command in a Raft entry. Stop the controller and raise if it needs a newer release."""
         return self._read_or_stop(lambda: commands.decode(entry.payload))
 
     def _store_blobs(self, command: commands.AnyCommand) -> None:
@@ -257,16 +262,21 @@ class StateManager(GenServer[ControllerEnvironment]):
             env.primary_programs.set_role(is_leader=state.is_active_leader)
 
     def _publish(self, state: State) -> None:
-        """Publish the state. A killed process or a replay never overwrites a newer published state."""
+        """Make the applied cluster state visible to readers on other threads.
+
+        A killed actor or a log replay never overwrites a newer published state.
+        """
         self.ensure_alive()
         if state.index >= self._published_index():
             self.system.env.published.cluster, self.system.env.published.cluster_index = state.cluster, state.index
             self.system.env.published.applied = state.applied
 
     def _published_index(self) -> int:
+        """Return the Raft log index of the cluster state that readers currently see."""
         return self.system.env.published.cluster_index
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Handle Raft commits, rejected proposals, snapshots, and changes of leadership or divergence."""
         match message:
             case m.Committed(entries, tokens):
                 self._apply_batch(state, entries, tokens)
@@ -293,6 +303,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Any:
+        """Propose a Request's command to Raft, or for Reload, reload the cluster state from storage."""
         if isinstance(request, m.Request):
             self.cast(CONSENSUS, m.propose(request.command, sender))
             return NoReply(state)
@@ -426,7 +437,10 @@ class StateManager(GenServer[ControllerEnvironment]):
             self._start_snapshot(state)
 
     def _start_snapshot(self, state: State) -> None:
-        """Start a background snapshot, unless one is in progress or the state has diverged."""
+        """Start writing a snapshot of the cluster state in the background.
+
+        Do nothing if one is in progress or the state has diverged from that of the other controllers.
+        """
         if state.snapshot_in_progress or self.system.env.published.is_diverged:
             return
         state.snapshot_in_progress = True
@@ -453,6 +467,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self.system.info(self.pid, m.SnapshotFinished(applied.index, applied.term, error, duration_s, lost))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle a finished snapshot, or the timer for a snapshot retry, cooldown or checkpoint."""
         if isinstance(message, m.SnapshotFinished):
             stats = self.system.env.published.snapshots
             if message.error is None:
@@ -494,4 +509,5 @@ class StateManager(GenServer[ControllerEnvironment]):
         self.send_after(SNAPSHOT_RETRY_DELAY_S, SNAPSHOT_RETRY)
 
     def format_status(self, state: State) -> Any:
+        """Return the applied Raft index, the number of jobs and the index of the last snapshot."""
         return {"index": state.index, "jobs": len(state.cluster.jobs), "snapshot_index": state.snapshot_index}

@@ -31,14 +31,14 @@ class SpanBatch(msgspec.Struct, frozen=True):
 
 
 class GetRecentSpans(msgspec.Struct, frozen=True):
-    """A call that returns up to `limit` of the newest spans, optionally filtered by name."""
+    """A call that returns up to `limit` of the newest trace spans, optionally filtered by name."""
 
     limit: int = 100
     name: str | None = None
 
 
 class State(msgspec.Struct):
-    """The ring buffer of recent spans, and the total number received."""
+    """The tracer's ring buffer of recent spans, and the total number received."""
 
     spans: deque[Span]
     total: int = 0
@@ -52,9 +52,11 @@ class Tracer(GenServer[object]):
     coalesced = (SpanBatch,)
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start with an empty ring buffer of trace spans."""
         return Ok(State(deque(maxlen=MAX_SPANS)))
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        """Answer GetRecentSpans with the matching spans, newest first, or "status" with the span counts."""
         match request:
             case GetRecentSpans(limit, name):
                 newest = (span for span in reversed(state.spans) if name is None or span.name == name)
@@ -70,6 +72,7 @@ class Tracer(GenServer[object]):
         return SpanBatch(spans[surplus:], waiting.dropped + arrived.dropped + surplus)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Buffer the spans of a SpanBatch, and pass them to the trace exporter if there is one."""
         if not isinstance(message, SpanBatch):
             raise NotImplementedError(repr(message))
         state.spans.extend(message.spans)
@@ -79,6 +82,7 @@ class Tracer(GenServer[object]):
         return NoReply(state)
 
     def format_status(self, state: State) -> Any:
+        """Return the numbers of spans that are buffered and that were received in total."""
         return {"spans": len(state.spans), "total": state.total}
 
 

@@ -59,6 +59,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _run_wire_benchmark(arguments: argparse.Namespace) -> int:
+    """Time the encoding and decoding of Slurm messages, output a table or JSON, and return 0."""
     rows = wire.measure(_make_progress_printer(), **({"repeats": 3, "jobs": 500} if arguments.quick else {}))
     text = json.dumps(report.rows_to_dicts(rows, wire.BASELINE_LABEL), indent=2)
     print(text if arguments.json == "-" else wire.format_table(rows))
@@ -68,6 +69,7 @@ def _run_wire_benchmark(arguments: argparse.Namespace) -> int:
 
 
 def _make_progress_printer() -> Callable[[str], None]:
+    """Return a function that prints a message to stderr with the seconds elapsed since this call."""
     start_s = time.monotonic()
 
     def print_progress(text: str) -> None:
@@ -111,6 +113,7 @@ def _output_report(results: report.BenchReport | RegressionReport, json_path: st
 
 
 def _build_parser() -> argparse.ArgumentParser:
+    """Build the command-line parser of `python -m bench`."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__.split("\n")[0].split(". Run")[0])
     parser.add_argument("--quick", action="store_true", help="run a short smoke test without checking budgets")
     parser.add_argument(

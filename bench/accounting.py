@@ -55,10 +55,12 @@ class DiskBackedCluster(AccountingSandbox):
     """An accounting test cluster that keeps its databases and queued records on the host's disk."""
 
     def __init__(self, setup: Deployment, directory: str) -> None:
+        """Set up the accounting test cluster `setup`, with its databases in `directory` on the host."""
         self._directory = directory
         super().__init__(setup)
 
     def start_database(self) -> None:
+        """Bind-mount host directories over the sandbox's accounting storage, then start the database."""
         for name, mount_point in (("db", "/mnt/db"), ("own", "/mnt/cluster/own-dbd")):
             self.check_output(
                 f"mkdir -p {self._directory}/{name} {mount_point}; mount --bind {self._directory}/{name} {mount_point}"
@@ -129,7 +131,7 @@ def measure_ingest_rate(first_id: int, count: int) -> float:
 
 
 def main(jobs: int = 1_000_000) -> None:
-    """Benchmark both daemons and print a comparison table."""
+    """Benchmark slurmdbd and flurmdbd with `jobs` stored jobs, and print a comparison table."""
     if reason := accounting_skip_reason("22.05"):
         sys.exit(f"bench: {reason}")
     (expected, slurm_results), (actual, flurm_results) = (

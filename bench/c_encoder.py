@@ -121,9 +121,10 @@ def is_available() -> bool:
 
 
 def measure_pack_ms(records: list[Record], version: int, expected: bytes, rounds: int, directory: Path) -> list[float]:
-    """Pack `records` in C and return the CPU milliseconds of each round.
+    """Pack `records` with Slurm's C library and return the CPU milliseconds of each round.
 
-    Raises `BenchError` if the program fails or its output differs from `expected`.
+    A program for this is generated and compiled in `directory`. Raises `BenchError` if it fails or its output differs
+    from `expected`.
     """
     flat_records = [flatten_record(record, version) for record in records]
     shapes = list(dict.fromkeys(kinds for kinds, _ in flat_records))
@@ -186,11 +187,15 @@ class _FieldNamespace(dict[str, Any]):
     """A record's fields as a namespace for evaluating schema conditions."""
 
     def __init__(self, record: Record) -> None:
+        """Map each field name of a Slurm protocol record to its value."""
         super().__init__((name, getattr(record, name)) for name in record.__struct_fields__)
 
 
 def _serialize_record(record: FlatRecord, shape_index: int) -> bytes:
-    """Serialize a flattened record for the C program's input file."""
+    """Serialize a record's field values as input for the C program that times Slurm's packers.
+
+    `shape_index` selects the generated C function for the record's sequence of field types.
+    """
     parts = [_U32.pack(shape_index)]
     for kind, value in zip(*record, strict=True):
         if kind == string.name:
@@ -207,7 +212,10 @@ _NULL_STRING_LENGTH = 0xFFFFFFFF
 
 
 def _generate_source(shapes: list[tuple[str, ...]]) -> str:
-    """Generate the C program, with one packing function for each sequence of field types."""
+    """Generate the C program that times libslurmfull's packers.
+
+    It has one packing function for each sequence of field types in `shapes`.
+    """
     functions = []
     for number, kinds in enumerate(shapes):
         calls = "\n".join("    " + _PACK_CALLS[kind].format(index) for index, kind in enumerate(kinds))
@@ -221,6 +229,7 @@ def _generate_source(shapes: list[tuple[str, ...]]) -> str:
 
 
 def _compile(source: str, program: Path) -> None:
+    """Compile the C `source` to `program`, linked with libslurmfull. Raises `BenchError`."""
     file = program.with_suffix(".c")
     file.write_text(source)
     command = ["cc", "-O2", "-o", str(program), str(file), str(LIBRARY), f"-Wl,-rpath,{LIBRARY.parent}"]

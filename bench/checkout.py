@@ -16,7 +16,10 @@ from bench.load import BenchError
 
 @dataclass(frozen=True)
 class Checkout:
-    """A directory that has the packages `flurm`, `protocol`, `actors`, `supervisors` and `bench`."""
+    """A FLURM source checkout whose code a benchmark runs.
+
+    Its directory has the packages `flurm`, `protocol`, `actors`, `supervisors` and `bench`.
+    """
 
     directory: Path
 

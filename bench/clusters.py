@@ -72,6 +72,10 @@ class BenchCluster:
     program = ""
 
     def __init__(self, directory: Path, load_program: Path) -> None:
+        """Start the cluster in a new sandbox and wait until it is ready.
+
+        `directory` holds its state and logs. `load_program` is the compiled libslurm load generator.
+        """
         self.directory = directory
         self._load_program = load_program
         directory.chmod(0o755)
@@ -89,9 +93,11 @@ class BenchCluster:
         raise NotImplementedError
 
     def __enter__(self) -> Self:
+        """Return the cluster, which has been running since its construction."""
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Stop the cluster by closing its sandbox."""
         self.sandbox.close()
 
     def run(self, command: str, timeout_s: int = 60) -> CommandResult:
@@ -99,7 +105,11 @@ class BenchCluster:
         return self.sandbox.run(command, timeout_s=timeout_s)
 
     def run_load(self, verb: str, *args: int, timeout_s: int = 900) -> LoadResult:
-        """Run the load generator against the controller and return its results, or raise `BenchError`."""
+        """Run the load generator against the controller and return its results, or raise `BenchError`.
+
+        `verb` is the workload: "submit", "ping", "jobs" or "short". `args` are the number of requests and, optionally,
+        of threads.
+        """
         argv = [str(self._load_program), verb, *map(str, args)]
         result = self.sandbox.run(argv, timeout_s=timeout_s)
         try:
@@ -131,7 +141,10 @@ class BenchCluster:
             time.sleep(0.1)
 
     def _find_controller_pid(self) -> int:
-        """Return the PID of the first process under the sandbox wrappers whose command names `program`."""
+        """Return the controller's own PID, searching down from the sandbox process that wraps it.
+
+        It is the first process whose command line names `self.program`. Raises `BenchError` if there is none.
+        """
         queue = [self._controller.pid]
         while queue:
             pid = queue.pop(0)
@@ -181,6 +194,10 @@ class FlurmCluster(BenchCluster):
     program = "flurm.cli.main"
 
     def __init__(self, directory: Path, load_program: Path, checkout: Checkout = THIS_CHECKOUT) -> None:
+        """Start a sandboxed FLURM cluster from the code in `checkout`, and wait until it is ready.
+
+        `directory` holds its state and logs. `load_program` is the compiled libslurm load generator.
+        """
         self._flurm_argv = checkout.flurm_argv
         super().__init__(directory, load_program)
 

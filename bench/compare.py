@@ -41,11 +41,15 @@ STOCK_STARTS = 3
 
 
 class Comparison:
-    """One run of the comparison benchmark, which adds its results to `report`."""
+    """One benchmark run of FLURM against slurmctld, which collects its results in `report`."""
 
     def __init__(
         self, cluster_types: list[type[BenchCluster]], sizes: WorkloadSizes, directory: Path, progress: Progress
     ) -> None:
+        """Prepare an empty report for benchmarking `cluster_types`, without starting any cluster.
+
+        `directory` will hold their state, and `progress` receives status lines.
+        """
         self.cluster_types = cluster_types
         self.sizes = sizes
         self.directory = directory
@@ -54,7 +58,7 @@ class Comparison:
         self.report = BenchReport(describe_host())
 
     def run(self) -> None:
-        """Take every measurement."""
+        """Run all the benchmarks of FLURM against slurmctld, adding their results to the report."""
         self._run_on_new_clusters(
             self._measure_start_latency, self._measure_short_jobs, self._measure_pings, self._measure_steps
         )
@@ -76,6 +80,7 @@ class Comparison:
                     self.report.failures.append(str(error))
 
     def _measure_start_latency(self) -> None:
+        """Report each idle cluster's median time from starting sbatch until the job runs."""
         self.progress("sbatch to running, idle cluster")
         results: dict[str, list[measures.StartLatency]] = {cluster.name: [] for cluster in self.clusters}
         for _ in range(self.sizes.starts):
@@ -89,6 +94,7 @@ class Comparison:
         self._add_row("  time spent in sbatch itself", "ms", sbatch)
 
     def _measure_short_jobs(self) -> None:
+        """Report how long each cluster takes to run many `true` jobs on a two-CPU node."""
         jobs = self.sizes.short_jobs
         self.progress(f"{jobs} x true")
         measure = functools.partial(measures.time_short_jobs, jobs=jobs)
@@ -96,18 +102,21 @@ class Comparison:
         self._add_row(f"{jobs} x true on a 2-CPU node", "s", results, at_most(1.5, "s"))
 
     def _measure_pings(self) -> None:
+        """Report how many pings per second each controller answers for concurrent clients."""
         self.progress("pings")
         measure = functools.partial(measures.ping_rate, count=self.sizes.pings)
         results = measures.interleaved_medians(self.clusters, self.sizes.repeats, measure)
         self._add_row(f"ping, {measures.PING_THREADS} clients", "/s", results, at_least_times(1.5))
 
     def _measure_steps(self) -> None:
+        """Run the job step benchmarks on each cluster and report their medians."""
         self.progress("steps")
         for label, unit, measure in steps.build_benchmarks(self.sizes):
             results = measures.interleaved_medians(self.clusters, self.sizes.repeats, measure)
             self._add_row(label, unit, results, ABOVE_SLURM if unit.endswith("/s") else AT_MOST_SLURM)
 
     def _measure_submissions(self) -> None:
+        """Report each controller's submission rate for one and several clients, and memory per job."""
         jobs, repeats = self.sizes.jobs, self.sizes.repeats
         self.progress(f"submitting {self.sizes.warmup_jobs} held jobs to warm up, then measuring {jobs} more")
         measures.warm_up(self.clusters, self.sizes.warmup_jobs)
@@ -125,6 +134,7 @@ class Comparison:
         self._add_row("memory per pending job", "KiB", memory_kib, at_most(1.5, "KiB"))
 
     def _measure_listings(self) -> None:
+        """Report how long fresh clusters take to list a long job queue, first and then repeatedly."""
         jobs = self.sizes.jobs
         listing = functools.partial(measures.time_listing_ms, min_records=jobs)
         first_ms: dict[str, list[float]] = defaultdict(list)
@@ -162,6 +172,7 @@ class Comparison:
             self._add_row(label, "ms", {FLURM_LABEL: statistics.median(latencies_ms)}, at_most(50, "ms"))
 
     def _measure_scheduling_pass(self) -> None:
+        """Report the time of one FLURM backfill pass at two cluster sizes, except in a quick run."""
         if not self.sizes.check_budgets or FlurmCluster not in self.cluster_types:
             return
         self.progress("scheduling pass")
@@ -211,7 +222,10 @@ def run_comparison(
     progress: Progress,
     stock: bool = False,
 ) -> BenchReport:
-    """Run all measurements and return the report. Raises `BenchError` if a cluster fails to start."""
+    """Benchmark the given FLURM and Slurm cluster types under the same load; return the report.
+
+    `stock` also measures slurmctld with default scheduler settings. Raises `BenchError` if a cluster fails to start.
+    """
     comparison = Comparison(cluster_types, sizes, directory, progress)
     comparison.run()
     if stock:

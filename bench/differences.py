@@ -50,7 +50,7 @@ class MetricComparison:
 
     @property
     def verdict(self) -> str:
-        """The result of the comparison: `slower`, `faster` or `same`."""
+        """Whether the new version is `slower`, `faster` or, within measurement noise, the `same`."""
         if self.noise is None or abs(self.change) <= max(NOISE_FACTOR * self.noise, MIN_CHANGE):
             return "same"
         return "faster" if (self.change > 0) == (self.unit == "/s") else "slower"
@@ -58,7 +58,7 @@ class MetricComparison:
 
 @dataclass
 class RegressionReport:
-    """The compared metrics of one run, with the host description and any failed measurements."""
+    """Benchmark results of an old and a new FLURM version, with the host and failed measurements."""
 
     host: str
     syncs_per_second: list[float] = field(default_factory=list)
@@ -96,6 +96,7 @@ class RegressionReport:
 
 
 def _format_cells(row: MetricComparison) -> tuple[str, ...]:
+    """Format a metric's label, old and new medians, change, noise and conclusion as table cells."""
     medians = [format_value(statistics.median(values), row.unit) for values in (row.before, row.now)]
     noise = "?" if row.noise is None else f"{row.noise:.0%}"
     return (row.what, *medians, f"{row.change:+.0%}", noise, row.verdict)

@@ -38,7 +38,7 @@ def register_nodes(names: list[str], signer: Signer) -> None:
 
 
 async def serve(port: int, names: list[str], signer: Signer) -> None:
-    """Register the nodes and answer every request with success, forever."""
+    """Impersonate the named node daemons: register them, then answer every RPC with success forever."""
 
     async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Read one request, reply with success and close the connection."""
@@ -58,7 +58,7 @@ async def serve(port: int, names: list[str], signer: Signer) -> None:
 
 
 def main(key_path: str, port: str, names: str) -> None:
-    """Serve the nodes in the hostlist `names`, signing with the MUNGE key at `key_path`."""
+    """Impersonate the node daemons in the hostlist `names`, using the MUNGE key at `key_path`."""
     asyncio.run(serve(int(port), expand(names), Signer(MungeKey(Path(key_path).read_bytes()), 0, 0)))
 
 

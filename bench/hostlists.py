@@ -17,7 +17,7 @@ RUNS = 20
 
 
 def build_cases() -> dict[str, Callable[[], object]]:
-    """Return the operations to measure, keyed by label."""
+    """Return the hostlist operations to time, keyed by label."""
     names = [f"n{number}" for number in range(1, HOSTS + 1)]
     shuffled = random.Random(1).sample(names, HOSTS)
     folded, padded, plain, scattered = f"n[1-{HOSTS}]", f"n[00001-{HOSTS}]", ",".join(names), fold(names[::2])

@@ -59,7 +59,7 @@ class Timing(NamedTuple):
 
 
 def main(tasks: int = TASKS, rounds: int = ROUNDS) -> int:
-    """Print the comparison table and return 0, or return 1 if the measurement fails."""
+    """Time trivial tasks under HyperQueue and FLURM and print a table. Return 0, or 1 on failure."""
     if os.geteuid() != 0 or importlib.util.find_spec("hyperqueue") is None:
         print(
             f"this benchmark needs root and HyperQueue: {sys.executable} -m pip install -e '.[bench]'", file=sys.stderr
@@ -76,7 +76,10 @@ def main(tasks: int = TASKS, rounds: int = ROUNDS) -> int:
 
 
 def measure(tasks: int, rounds: int) -> dict[str, list[Timing]]:
-    """Run the benchmark in a sandbox and return each case's timings, or raise `BenchError`."""
+    """Time runs of /bin/true under HyperQueue and FLURM in a sandbox, or raise `BenchError`.
+
+    Return the timing of each round, keyed by the way in which the tasks were run.
+    """
     directory = Path(tempfile.mkdtemp(prefix="flurm-bench-", dir="/var/tmp"))
     try:
         with _LargeArrayCluster(directory, Path()) as cluster:
@@ -108,7 +111,10 @@ def format_table(rows: dict[str, list[Timing]], tasks: int) -> str:
 
 
 def drive(directory: str, tasks: int, rounds: int) -> None:
-    """Run every case inside the sandbox, and print the timings as JSON for `measure`."""
+    """Time runs of /bin/true with HyperQueue, `flurm.map`, a job array and a plain loop.
+
+    This runs inside the sandbox, and prints the timings as JSON for `measure`.
+    """
     from hyperqueue import Client
 
     os.chdir(directory)
@@ -136,6 +142,7 @@ def drive(directory: str, tasks: int, rounds: int) -> None:
 
 
 def _time_hyperqueue(client: Any, tasks: int) -> Timing:
+    """Time `tasks` runs of /bin/true as one HyperQueue job, from building it to its completion."""
     from hyperqueue import Job
 
     start, job = _read_clocks(), Job()
@@ -164,6 +171,7 @@ def _time_map(cluster: flurm.Cluster, tasks: int) -> Timing:
 
 
 def _time_job_array(cluster: flurm.Cluster, tasks: int) -> Timing:
+    """Time `tasks` runs of /bin/true as a FLURM job array, from submission to completion."""
     start = _read_clocks()
     array = cluster.submit(_TRUE_COMMAND, array=range(tasks), output=os.devnull)
     final_job = cluster.submit(_SIGNAL_DONE_COMMAND, after=array, output=os.devnull)
@@ -188,10 +196,10 @@ def _time_plain_loop(tasks: int) -> Timing:
 
 
 def _time_until_done(start: Timing, check: Callable[[], object]) -> Timing:
-    """Wait for the final task to write to the FIFO, call `check`, and return the time until the write.
+    """Wait for a workload's end signal, call `check`, and return the time from `start` to the signal.
 
-    Both systems poll for completion about once a second, which is too coarse. A final task that depends on all the
-    others signals the end instead.
+    HyperQueue and FLURM poll for completion about once a second, which is too coarse. A final task that depends on all
+    the others writes to a FIFO instead.
     """
     fifo = os.open(_DONE_FIFO, os.O_RDONLY | os.O_NONBLOCK)
     try:
@@ -211,6 +219,7 @@ def _read_clocks() -> Timing:
 
 
 def _elapsed_since(start: Timing) -> Timing:
+    """Return the wall-clock time and whole-host CPU time used since the reading `start`."""
     return Timing(*(now_s - start_s for now_s, start_s in zip(_read_clocks(), start, strict=True)))
 
 

@@ -59,6 +59,10 @@ class LargeCluster(FlurmCluster):
         nodes: int = NODES,
         checkout: Checkout = THIS_CHECKOUT,
     ) -> None:
+        """Start a FLURM cluster with one real node and `nodes` fake ones, and wait until they register.
+
+        Packets to `unreachable` of the fake nodes are dropped. `load_program` is the compiled load generator.
+        """
         self.name = f"flurm, {unreachable} of {nodes} nodes unreachable"
         self._reachable, self._unreachable = nodes - unreachable, unreachable
         super().__init__(directory, load_program, checkout)
@@ -78,7 +82,10 @@ class LargeCluster(FlurmCluster):
         )
 
     def start(self) -> subprocess.Popen[bytes]:
-        """Create the packet-dropping device and start the controller. The fake nodes start later."""
+        """Create a network device that drops packets to the unreachable nodes; start the controller.
+
+        The fake nodes start later.
+        """
         self.run(_BLACKHOLE_COMMAND)
         return super().start()
 

@@ -49,7 +49,7 @@ def missing_requirements() -> list[str]:
 
 
 def build_load_generator(directory: Path) -> Path:
-    """Compile the generator into `directory` and return its path. Raises BenchError."""
+    """Compile the libslurm client `load.c` into `directory` and return its path, or raise BenchError."""
     program = directory / "load"
     command = ["cc", "-O2", "-o", str(program), str(SOURCE), "-lslurm", "-lpthread"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -59,7 +59,7 @@ def build_load_generator(directory: Path) -> Path:
 
 
 def parse_load_result(stdout: str, stderr: str) -> LoadResult:
-    """Parse the generator's JSON output.
+    """Parse the JSON output of the benchmarks' load generator.
 
     Raises `BenchError` if the output is malformed or any request failed, which makes the result meaningless.
     """

@@ -48,7 +48,10 @@ echo "$begun $returned $(cat start.out)"
 
 @dataclass(frozen=True)
 class WorkloadSizes:
-    """The size of each workload. `check_budgets` is false for runs too small to compare with budgets."""
+    """The sizes of the workloads with which FLURM and slurmctld are compared.
+
+    `check_budgets` is false for runs too small to compare with the performance targets.
+    """
 
     repeats: int = 5
     starts: int = 7

@@ -109,6 +109,11 @@ class ControllerCluster(BenchCluster):
         spares: int = 0,
         checkout: Checkout = THIS_CHECKOUT,
     ) -> None:
+        """Start `count` FLURM controllers from `checkout` in a sandbox, and wait until they serve.
+
+        The first starts with `initial_jobs` pending jobs. `spares` more controllers are configured, but neither started
+        nor added. `load_program` is the compiled load generator.
+        """
         self._checkout = checkout
         self.names = [f"c{number + 1}" for number in range(count)]
         self.spares = [f"c{number + 1}" for number in range(count, count + spares)]
@@ -214,6 +219,7 @@ class ControllerCluster(BenchCluster):
         return all(log.exists() and any(text in log.read_text() for text in messages) for log in logs)
 
     def _all_answer_ping(self) -> bool:
+        """Return whether `scontrol ping` shows all the initial controllers as UP."""
         return self.run("scontrol ping").stdout.count("UP") == len(self.names)
 
     def wait_until(self, description: str, condition: Callable[[], bool]) -> None:
@@ -227,9 +233,11 @@ class ControllerCluster(BenchCluster):
             time.sleep(0.02)
 
     def _config_path(self, name: str) -> str:
+        """Return the path of the named controller's TOML configuration file."""
         return f"{self.directory}/{name}.toml"
 
     def _render_config(self, name: str) -> str:
+        """Return the named controller's flurm.toml, which lists it and the initial Raft members."""
         controllers = "".join(
             f'  {{ name = "{member}", host = "{_loopback_address(member)}", port = 6817, raft_port = 6816 }},\n'
             for member in dict.fromkeys((*self.names, name))
@@ -244,6 +252,7 @@ class ControllerCluster(BenchCluster):
 
 
 def _loopback_address(name: str) -> str:
+    """Return the address of a benchmark controller, such as 127.0.0.2 for "c2"."""
     return f"127.0.0.{name[1:]}"
 
 
@@ -268,7 +277,10 @@ def with_jobs(config: Config, count: int) -> Cluster:
 def measure_commits(
     directory: Path, load_program: Path, rounds: int, scale: float, progress: Callable[[str], None]
 ) -> list[str]:
-    """Measure commit rate and latency, and return table lines of medians by target and client count."""
+    """Measure the Raft commit rate and latency of job submissions to one and to three controllers.
+
+    Return table lines of medians by target and client count. `scale` multiplies the number of submissions.
+    """
     samples: dict[tuple[str, int], list[tuple[float, ...]]] = {}
     syncs: list[float] = []
     with (
@@ -341,6 +353,7 @@ def _make_subdirectory(directory: Path, name: str) -> Path:
 
 
 def _create_backup(cluster: ControllerCluster) -> None:
+    """Run `flurm backup create` on the first controller, writing a new file."""
     cluster.run_flurm_on(f"backup create {cluster.directory}/backup-{time.monotonic_ns()}")
 
 
@@ -359,6 +372,9 @@ def _time_s(operation: Callable[[], object]) -> float:
 
 
 def measure(directory: Path, load_program: Path, quick: bool, progress: Callable[[str], None]) -> str:
-    """Run the commit and many-jobs benchmarks and return a text report, or raise `BenchError`."""
+    """Benchmark Raft replication and a controller with a long queue, and return a text report.
+
+    Raises `BenchError`.
+    """
     lines = measure_commits(directory, load_program, 1 if quick else 3, 0.05 if quick else 1.0, progress)
     return "\n".join([*lines, "", *measure_many_jobs(directory, load_program, 500 if quick else MANY_JOBS, progress)])

@@ -55,7 +55,10 @@ CONSENSUS, JOB_MANAGER = "flurm_consensus", "flurm_job_manager"
 
 
 class PhaseResult(NamedTuple):
-    """The CPU time of one phase and the growth of resident memory since startup, both per job."""
+    """The cost per job of one benchmark phase, such as submitting or purging all jobs.
+
+    It holds the phase's CPU time and the growth of resident memory since startup.
+    """
 
     phase: str
     cpu_us: float
@@ -72,6 +75,7 @@ class _CommandSender(GenServer[ControllerEnvironment]):
     _in_flight = 0
 
     def handle_info(self, message: Any, state: Any) -> NoReply:
+        """Take the job manager's response and send more commands. Raises `BenchError` if it is an error."""
         if not isinstance(message, Response) or isinstance(message.value, Rejected | m.Unavailable):
             raise BenchError(f"the controller rejected a benchmark command: {message}")
         self._in_flight -= 1
@@ -93,10 +97,12 @@ class Clients(_CommandSender):
     """An actor that submits `args["jobs"]` jobs to the job manager."""
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start submitting `args["jobs"]` jobs. The actor's state iterates over the unsent job numbers."""
         self._specs = [JobSpec(user_id=1000 + user, group_id=100, time_limit_min=60) for user in range(USERS)]
         return Ok(self._send_pending(iter(range(args["jobs"]))).state)
 
     def _next_command(self, state: Iterator[int], now_s: int) -> c.AnyCommand | None:
+        """Return the submission for the next job number in `state`, or None if all were sent."""
         if (number := next(state, None)) is None:
             return None
         script = Script(name=f"job-{number}", work_dir="/tmp", std_out=f"/tmp/out-{number}")
@@ -110,14 +116,17 @@ class Nodes(_CommandSender):
     """
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start the fake node manager with an empty queue of node reports as its state."""
         return Ok(deque())
 
     def handle_cast(self, message: Any, state: deque[c.AnyCommand]) -> NoReply:
+        """Answer job launch and terminate requests at once with the reports that nodes would send."""
         for effect in message.effects if isinstance(message, m.ExecuteEffects) else ():
             state.extend(self._node_reports(effect, int(self.now_s())))
         return self._send_pending(state)
 
     def _next_command(self, state: deque[c.AnyCommand], now_s: int) -> c.AnyCommand | None:
+        """Remove and return the oldest queued node report, or None if there is none."""
         return state.popleft() if state else None
 
     def _node_reports(self, effect: object, now_s: int) -> Iterator[c.AnyCommand]:
@@ -134,6 +143,10 @@ class ScaleBenchmark:
     """One controller that takes a given number of jobs from submission to purging."""
 
     def __init__(self, directory: Path, jobs: int, has_history: bool) -> None:
+        """Configure an in-process controller in `directory` for `jobs` jobs, without starting it.
+
+        `has_history` enables accounting storage.
+        """
         self.jobs = jobs
         path = write_config(directory, max_job_count=jobs, min_job_age=MIN_JOB_AGE_S, http_port=0)
         nodes = (f'[[flurm.nodes]]\nname = "n{i}"\ncpus = {CPUS}\nmemory = {MEMORY_MIB}\n' for i in range(NODES))
@@ -142,7 +155,10 @@ class ScaleBenchmark:
         self._application = Application(self._config, read_config=lambda: self._config)
 
     def run_phases(self) -> Iterator[PhaseResult]:
-        """Start the controller, run each phase and yield its result. Raises `BenchError` on failure."""
+        """Start the controller, then submit, list, run, list and purge all jobs, yielding each cost.
+
+        Raises `BenchError` on failure.
+        """
         with mock.patch("actors.node_manager.NodeManager", Nodes):
             self._application.start()
         assert self._application.system is not None
@@ -165,10 +181,12 @@ class ScaleBenchmark:
             self._application.stop()
 
     def _submit_jobs(self) -> None:
+        """Submit all the benchmark's jobs and wait until the controller has accepted them."""
         self._system.spawn(Clients, {"jobs": self.jobs})
         self._wait_for_zero("jobs to be accepted", lambda: self.jobs - len(self._published.cluster.jobs))
 
     def _list_jobs(self) -> None:
+        """Build the response to REQUEST_JOB_INFO, raising `BenchError` unless it has every job."""
         context = Context(
             self._published.cluster, NEWEST, 0, 0, int(time.time()), response_cache=self._published.response_cache
         )
@@ -187,6 +205,7 @@ class ScaleBenchmark:
             raise BenchError("some jobs ended in a state other than COMPLETED")
 
     def _purge_jobs(self) -> None:
+        """Lower MinJobAge to one second and wait until the controller has purged all jobs."""
         self._config = replace(self._config, min_job_age=1)
         self._application.reconfigure()
         self._wait_for_zero("jobs to be purged", lambda: len(self._published.cluster.jobs))
@@ -203,9 +222,9 @@ class ScaleBenchmark:
 
 
 def measure(jobs: int, has_history: bool, parent_dir: str) -> None:
-    """Run the benchmark for one size and print a line per phase, or raise `BenchError`.
+    """Submit, list, run and purge `jobs` jobs on one controller, printing the cost of each phase.
 
-    Call this in a fresh process.
+    `has_history` enables accounting storage. Call this in a fresh process. Raises `BenchError`.
     """
     tune_gc()
     untrack_map_nodes()
@@ -216,7 +235,7 @@ def measure(jobs: int, has_history: bool, parent_dir: str) -> None:
 
 
 def main(argv: list[str] | None = None) -> None:
-    """Run each requested size in its own process and print the results."""
+    """Print the controller's CPU time and memory per job at each queue size, one process per size."""
     parser = argparse.ArgumentParser(prog="python -m bench.million", description=__doc__.partition(". Run")[0])
     parser.add_argument("jobs", type=int, nargs="*", default=SIZES, help="sizes (default: %(default)s)")
     parser.add_argument("--history", action="store_true", help="also record the jobs in the accounting history")

@@ -39,7 +39,7 @@ DEFAULT_SWITCH_INTERVAL_S = 0.005
 
 @dataclass(frozen=True)
 class WorkloadSizes:
-    """The number of repetitions and the size of each workload."""
+    """The number of repetitions and the workload sizes of the actor runtime benchmark."""
 
     repeats: int = 5
     casts: int = 100_000
@@ -56,7 +56,7 @@ QUICK = WorkloadSizes(repeats=1, casts=2_000, calls=200, spawns=20, hops=500, co
 
 @dataclass(frozen=True)
 class BenchResult:
-    """One metric, labelled `what`, for both runtimes.
+    """One metric, labelled `what`, for plain pykka and for FLURM's actor runtime.
 
     `better` is FLURM's speedup, which is above 1 if FLURM is faster. The field names are keys of the JSON output.
     """
@@ -74,10 +74,16 @@ class PykkaActor(pykka.ThreadingActor):
     use_daemon_thread = True
 
     def __init__(self) -> None:
+        """Create the actor with no successor in the benchmark's ring of actors."""
         super().__init__()
         self.next: Any = None
 
     def on_receive(self, message: Any) -> Any:
+        """Handle a benchmark message according to its type.
+
+        An event is set, and a lock is waited on. A list names the next actor in the ring. A (hops, event) token is
+        passed to that actor, or its event is set at 0 hops. Anything else is echoed.
+        """
         if type(message) is threading.Event:
             message.set()
             return None
@@ -103,23 +109,31 @@ class PykkaBusy(pykka.ThreadingActor):
     use_daemon_thread = True
 
     def on_receive(self, message: Any) -> Any:
+        """Spin in a busy loop until the flag `message[0]` is false."""
         spin(message)
 
 
 class Server(GenServer):
-    """The FLURM equivalent of `PykkaActor`.
+    """The FLURM actor with which message passing is benchmarked against pykka.
 
     A call is echoed. A cast sets an event, forwards a ring token, sets the ring successor or waits on a lock, depending
     on its type.
     """
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start with the state None, meaning no successor in the benchmark's ring of actors."""
         return Ok(None)
 
     def handle_call(self, request: Any, sender: Any, state: Any) -> Reply:
+        """Echo the request."""
         return Reply(request, state)
 
     def handle_cast(self, message: Any, state: Any) -> NoReply:
+        """Handle a one-way benchmark message according to its type.
+
+        An event is set, and a lock is waited on. A list names the next actor in the ring, which becomes the state. A
+        (hops, event) token is passed to that actor, or its event is set at 0 hops.
+        """
         if type(message) is threading.Event:
             message.set()
         elif type(message) is tuple:
@@ -139,6 +153,7 @@ class Busy(GenServer):
     """A FLURM actor that spins until the flag that it receives in a cast is cleared."""
 
     def handle_cast(self, message: Any, state: Any) -> NoReply:
+        """Spin in a busy loop until the flag `message[0]` is false."""
         spin(message)
         return NoReply(state)
 
@@ -156,9 +171,11 @@ class PykkaRuntime:
     name = "pykka"
 
     def setup(self) -> None:
+        """Restore Python's default thread switch interval, which FLURM's runtime lowers."""
         sys.setswitchinterval(DEFAULT_SWITCH_INTERVAL_S)
 
     def start_actor(self) -> Any:
+        """Start a pykka actor that echoes requests, and return its reference."""
         return PykkaActor.start()
 
     def make_sender(self, target: Any) -> Callable[[Any], None]:
@@ -166,6 +183,7 @@ class PykkaRuntime:
         return target.tell
 
     def call(self, target: Any, message: Any) -> Any:
+        """Send `message` to the actor `target` and wait for its reply."""
         return target.ask(message)
 
     def stop_actor(self, target: Any) -> None:
@@ -179,11 +197,13 @@ class PykkaRuntime:
         return refs[0]
 
     def start_busy_actor(self, keep_running: list[bool]) -> Any:
+        """Start and return an actor that spins until `keep_running[0]` is false."""
         ref = PykkaBusy.start()
         ref.tell(keep_running)
         return ref
 
     def teardown(self) -> None:
+        """Stop all pykka actors in this process."""
         pykka.ActorRegistry.stop_all()
 
 
@@ -193,9 +213,11 @@ class FlurmRuntime:
     name = "flurm"
 
     def setup(self) -> None:
+        """Create a new actor system for one measurement."""
         self.system = System()
 
     def start_actor(self) -> Any:
+        """Start a FLURM actor that echoes calls, and return its process ID."""
         return self.system.spawn(Server)
 
     def make_sender(self, target: Any) -> Callable[[Any], None]:
@@ -203,6 +225,7 @@ class FlurmRuntime:
         return functools.partial(self.system.cast, target)
 
     def call(self, target: Any, message: Any) -> Any:
+        """Send `message` to the actor `target` and wait for its reply."""
         return self.system.call(target, message)
 
     def stop_actor(self, target: Any) -> None:
@@ -217,11 +240,13 @@ class FlurmRuntime:
         return pids[0]
 
     def start_busy_actor(self, keep_running: list[bool]) -> Any:
+        """Start an actor that spins until `keep_running[0]` is false, and return its process ID."""
         pid = self.system.spawn(Busy)
         self.system.cast(pid, keep_running)
         return pid
 
     def teardown(self) -> None:
+        """Stop the actor system and all its actors."""
         self.system.stop()
 
 
@@ -311,7 +336,10 @@ BENCHMARKS: dict[str, tuple[str, Callable[[Runtime, WorkloadSizes], float], bool
 
 
 def measure_children(count: int) -> dict[str, float]:
-    """Return the CPU and wall-clock ms per child to start children, and to stop their supervisor."""
+    """Time starting `count` actors under one supervisor, and stopping that supervisor.
+
+    Return the CPU and wall-clock ms per actor, under keys such as "start_cpu_ms" and "stop_wall_ms".
+    """
     system = System()
     template = Child("child", Server, restart=TEMPORARY)
     system.start(Supervisor(SIMPLE_ONE_FOR_ONE, children=(template,)), "pool")
@@ -338,7 +366,7 @@ def read_clocks() -> dict[str, float]:
 
 
 def measure(sizes: WorkloadSizes) -> list[BenchResult]:
-    """Run every benchmark on both runtimes and return the medians."""
+    """Run every actor benchmark on plain pykka and on FLURM's runtime, and return the medians."""
     results = []
     for label, (unit, function, more_is_better) in BENCHMARKS.items():
         samples: dict[str, list[float]] = {"pykka": [], "flurm": []}
@@ -364,7 +392,7 @@ def measure(sizes: WorkloadSizes) -> list[BenchResult]:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the benchmarks, print the results and return the exit status."""
+    """Benchmark FLURM's actor runtime against pykka, print the results and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m bench.otp", description=(__doc__ or "").split(". Run")[0])
     parser.add_argument("--quick", action="store_true", help="run a short smoke test")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")

@@ -61,16 +61,19 @@ def profile_workload(
 
 
 def _run_workload(workload: str, cluster: BenchCluster) -> LoadResult:
+    """Run the load generator's "submit", "ping", "jobs" or "short" workload at its profiling size."""
     counts = {"submit": (8_000, SUBMIT_THREADS), "ping": (20_000, PING_THREADS), "jobs": (60, 1), "short": (400, 8)}
     return cluster.run_load(workload, *counts[workload])
 
 
 def _format_result(workload: str, result: LoadResult) -> str:
+    """Format a load run's request count, threads, throughput and median latency as one line."""
     rate = f"{result.per_second:.0f}/s" if workload != "short" else f"all jobs ended after {result.last_end_s:.2f} s"
     return f"{workload}: {result.count} requests, {result.threads} threads, {rate}, p50 {result.p50_ms:.2f} ms"
 
 
 def _start_profiler(py_spy: str, pid: int, samples_path: Path) -> subprocess.Popen[bytes]:
+    """Start py-spy sampling the GIL-holding thread of `pid`, with its stacks going to `samples_path`."""
     command = [
         py_spy,
         "record",
@@ -88,6 +91,7 @@ def _start_profiler(py_spy: str, pid: int, samples_path: Path) -> subprocess.Pop
 
 
 def _stop_profiler(profiler: subprocess.Popen[bytes]) -> None:
+    """Interrupt py-spy so that it writes its samples, and wait for it to exit."""
     profiler.send_signal(2)
     profiler.wait(60)
 
@@ -128,6 +132,7 @@ def _strip_line_number(frame: str) -> str:
 
 
 def _format_section(title: str, counter: collections.Counter[str], total: int, rows: int) -> Iterable[str]:
+    """Yield a profile table of the `rows` most sampled entries, as percentages of `total` samples."""
     yield ""
     yield f"{title}:"
     for label, count in counter.most_common(rows):
@@ -145,6 +150,7 @@ class _ProcessUsage:
 
     @staticmethod
     def from_pid(pid: int) -> _ProcessUsage:
+        """Read a process's cumulative CPU times and per-thread context switches from /proc."""
         ticks = os.sysconf("SC_CLK_TCK")
         stat = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         user_s, system_s, *children_s = (int(field) / ticks for field in stat[11:15])
@@ -169,6 +175,7 @@ class _ProcessUsage:
 
 
 def _count_context_switches(task_dir: Path) -> int:
+    """Return a thread's voluntary plus involuntary context switches from /proc/PID/task/TID."""
     lines = (task_dir / "status").read_text().splitlines()
     return sum(int(line.split()[1]) for line in lines if "ctxt_switches" in line)
 
@@ -188,5 +195,6 @@ def _process_tree(pid: int) -> list[int]:
 
 
 def _short_command_line(pid: int) -> str:
+    """Return the base names of the first four words of a process's command line."""
     argv = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
     return " ".join(Path(arg).name for arg in argv[:4] if arg)

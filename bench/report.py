@@ -23,12 +23,12 @@ class Budget:
 
 
 def at_most(limit: float, unit: str) -> Budget:
-    """Return a budget that requires FLURM's value to be below an absolute limit."""
+    """Return a performance target that requires FLURM's value to be below an absolute limit."""
     return Budget(f"< {limit:g} {unit}", lambda flurm, slurm: flurm < limit, relative=False)
 
 
 def at_least_times(factor: float) -> Budget:
-    """Return a budget that requires FLURM's value to be at least `factor` times Slurm's."""
+    """Return a performance target that requires FLURM's value to be at least `factor` times Slurm's."""
     return Budget(f"{factor:g} x", lambda flurm, slurm: slurm is not None and flurm >= factor * slurm)
 
 
@@ -54,7 +54,7 @@ class ReportRow:
 
     @property
     def verdict(self) -> str:
-        """The budget result: `met`, `missed`, or "" if the budget or a required value is missing."""
+        """Whether the performance target was `met` or `missed`, or "" if it or a needed value is absent."""
         if self.budget is None or self.flurm is None or (self.slurm is None and self.budget.relative):
             return ""
         return "met" if self.budget.is_met(self.flurm, self.slurm) else "missed"
@@ -62,7 +62,7 @@ class ReportRow:
 
 @dataclass
 class BenchReport:
-    """The rows of one run, with the host description and any failed measurements."""
+    """The results of one benchmark run of FLURM and slurmctld, with the host and any failures."""
 
     host: str
     versions: list[str] = field(default_factory=list)
@@ -107,6 +107,7 @@ def rows_to_dicts(
 
 
 def _format_cells(row: ReportRow) -> tuple[str, ...]:
+    """Format a metric's label, Slurm and FLURM values, ratio, target and outcome as table cells."""
     ratio = "" if row.ratio is None else f"{row.ratio:.2f}"
     budget = row.budget.text if row.budget else ""
     return (row.label, format_value(row.slurm, row.unit), format_value(row.flurm, row.unit), ratio, budget, row.verdict)
@@ -126,6 +127,7 @@ def align_columns(lines: list[tuple[str, ...]], left_aligned: tuple[int, ...]) -
 
 
 def _pad_cells(line: tuple[str, ...], widths: list[int], left_aligned: tuple[int, ...]) -> list[str]:
+    """Pad each cell to its column's width, right-aligned unless its index is in `left_aligned`."""
     return [
         cell.ljust(width) if column in left_aligned else cell.rjust(width)
         for column, (cell, width) in enumerate(zip(line, widths, strict=True))

@@ -82,10 +82,12 @@ def build_cluster(busy: bool, seed: int = 1, scale: int = 1) -> Cluster:
 
 
 def _make_job(job_id: int, spec: JobSpec, **overrides: object) -> Job:
+    """Build a job record in the spec's first partition, with the fields in `overrides` replaced."""
     return intern_job(Job(job_id, spec, partition=spec.partitions[0]).with_(**overrides))
 
 
 def _random_job_spec(rng: random.Random) -> JobSpec:
+    """Return a job request with a random task count, partition, time limit and memory per CPU."""
     tasks = rng.choice((1, 1, 1, 1, 2, 4, 8, 16, 64, 256))
     spec = JobSpec(
         partitions=(rng.choice(("debug", "debug", "half")),),
@@ -155,6 +157,7 @@ class SchedulerHarness(WhatIfSimulation):
     """A cluster with a queue and a scheduler, whose nodes execute every request immediately."""
 
     def __init__(self, state: Cluster, depth: int) -> None:
+        """Simulate `state` from time 0 under the backfill scheduler, with the given backfill `depth`."""
         super().__init__(state, 0)
         self._queue, self._policy = PendingQueue(self.cluster, 0), Backfill(depth)
         self._sample_specs = [job.spec for _, job in sorted(state.jobs.items())[-100:] if job.spec.qos != "high"]
@@ -212,9 +215,10 @@ def _with_cold_caches(state: Cluster) -> Cluster:
 
 
 def measure(state: Cluster, depth: int) -> str:
-    """Time every kind of pass at one backfill depth, and return the formatted table row."""
+    """Time cold, full and incremental scheduling passes at one backfill depth; return a table row."""
 
     def run_full_pass() -> Plan:
+        """Order the whole queue and plan one scheduling pass, without applying the plan."""
         return plan(state, queue_order(state, 0), 0, depth=depth)
 
     cold_ms, full_ms = [], []
@@ -239,7 +243,7 @@ def measure(state: Cluster, depth: int) -> str:
 
 
 def longest_stall_ms(state: Cluster, depth: int) -> float:
-    """Return the longest delay that a pass causes to another thread, such as the heartbeat sender."""
+    """Return the longest delay that a scheduling pass causes to another thread, such as a heartbeat."""
     ticks_s = [time.perf_counter()]
     with ThreadPoolExecutor() as pool:
         future = pool.submit(lambda: plan(state, queue_order(state, 0), 0, depth=depth))
@@ -250,7 +254,10 @@ def longest_stall_ms(state: Cluster, depth: int) -> float:
 
 
 def main(scale: int = 1) -> None:
-    """Print a table row for each cluster and backfill depth."""
+    """Print the times of scheduling passes on busy and idle clusters at two backfill depths.
+
+    `scale` multiplies the 1,000 nodes and 10,000 pending jobs.
+    """
     titles = "cold", "full", "config", "job end", "submit", "burst", "held", "stall"
     print(f"{'ms':33}{''.join(f'{item:>10}' for item in titles)}  result of the cold pass")
     for busy in (True, False):

@@ -15,7 +15,7 @@ _WAIT_FOR_IDLE = 'while [ -n "$(squeue -h)" ]; do sleep 0.05; done'
 
 
 class StepBenchmark(NamedTuple):
-    """The label, unit and measuring function of one report row."""
+    """A job step benchmark: its report label, its unit and the function that measures it."""
 
     label: str
     unit: str

@@ -28,6 +28,7 @@ class SubmitterThreads:
     """Threads that submit held jobs until the context exits, and time each submission."""
 
     def __init__(self, cluster: Daemons) -> None:
+        """Create the threads that will submit held jobs to `cluster`, without starting them."""
         self._cluster = cluster
         self._stop = threading.Event()
         self._threads = [threading.Thread(target=self._submit_until_stopped) for _ in range(CLIENTS)]
@@ -35,16 +36,19 @@ class SubmitterThreads:
         self.failures: list[str] = []
 
     def __enter__(self) -> SubmitterThreads:
+        """Start submitting held jobs from all threads."""
         for thread in self._threads:
             thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Stop submitting, and wait for the submissions in progress."""
         self._stop.set()
         for thread in self._threads:
             thread.join()
 
     def _submit_until_stopped(self) -> None:
+        """Submit held jobs back to back, recording each call's start and end times and any error."""
         while not self._stop.is_set():
             start_s = time.monotonic()
             try:
@@ -55,7 +59,10 @@ class SubmitterThreads:
 
 
 def main() -> int:
-    """Run the benchmark and print the results. Return 1 if any submission failed, else 0."""
+    """Print job submission latency during a live upgrade and rollback of the controller.
+
+    Return 1 if any submission failed, else 0.
+    """
     with tempfile.TemporaryDirectory() as directory, Daemons(max_job_count=1_000_000) as cluster:
         cluster.wait_for_node()
         new_release = build_release(Path(directory) / "newer", cluster, "9.0", UPGRADE_EDITS)

@@ -67,7 +67,10 @@ _BUDGETS = {"submit request, decode": at_most(60, "us")}
 
 
 def measure(progress: Callable[[str], None], *, repeats: int = 15, jobs: int = JOBS) -> list[ReportRow]:
-    """Run all wire benchmarks and return their rows, omitting the C baseline if it is unavailable."""
+    """Time the encoding and decoding of frequent Slurm messages, and return the report rows.
+
+    The comparison with Slurm's C library is omitted if that is unavailable.
+    """
     rows: list[ReportRow] = []
     for version in VERSIONS:
         progress(f"messages of {versions.name(version)}")
@@ -82,7 +85,7 @@ def measure(progress: Callable[[str], None], *, repeats: int = 15, jobs: int = J
 
 
 def format_table(rows: list[ReportRow]) -> str:
-    """Return the rows as a text table with explanatory notes."""
+    """Format the message encoding and decoding times as a text table with explanatory notes."""
     notes = (
         "Figures are median CPU times. The libslurmfull column encodes the same values with Slurm's field encoders.",
         "It is a lower bound for slurmctld, which also has to look the values up.",
@@ -94,9 +97,13 @@ def format_table(rows: list[ReportRow]) -> str:
 def _measure_native_and_python(
     label: str, count: int, operation: Callable[[], object], repeats: int, budget: Budget | None
 ) -> Iterator[ReportRow]:
-    """Yield a timing row for an operation, and another without the native core if it is loaded."""
+    """Yield a report row with the CPU time per record of `operation`, which handles `count` records.
+
+    If FLURM's compiled extension is loaded, yield another row for pure Python.
+    """
 
     def time_per_record_us() -> float:
+        """Warm up the codec operation, then return its median CPU microseconds per record."""
         operation()
         return cpu_ms(operation, repeats, times=max(1, 200 // count)) * 1000 / count
 
@@ -232,6 +239,7 @@ class ListingHarness:
     """The parts of a controller that turn a job listing request into a response frame."""
 
     def __init__(self, cluster: Cluster, version: Version) -> None:
+        """Build an RPC service over `cluster` and root's REQUEST_JOB_INFO, without sockets or storage."""
         published = Published()
         published.cluster, published.response_cache = cluster, ResponseCache()
         stub: Any = _StubStore()

@@ -104,7 +104,10 @@ def run_workload(jobs: list[TraceJob], cluster: AccountingSandbox) -> list[Compl
 
 
 def main(count: int = 500) -> None:
-    """Run each workload on both controllers, and print their slowdown and utilisation."""
+    """Run three synthetic workloads on slurmctld and FLURM; print their slowdown and utilisation.
+
+    Each workload has `count` jobs.
+    """
     if reason := accounting_skip_reason("22.05"):
         sys.exit(reason)
     with ExitStack() as stack:

@@ -39,6 +39,7 @@ else:
         raise AttributeError(f"module 'flurm' has no attribute {name!r}")
 
     def __dir__() -> list[str]:
+        """List the attributes of the `flurm` package, including those that are imported on first use."""
         return sorted({*globals(), *_NAMES, *_MODULES})
 
     class _MovedModuleFinder:

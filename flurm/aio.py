@@ -35,10 +35,11 @@ _LINE_BATCH_SIZE = 10_000
 def _async_method(
     method: Callable[Concatenate[Any, _P], _T],
 ) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _T]]:
-    """Wrap a method of `self.blocking` as a coroutine that runs it in a thread."""
+    """Wrap a synchronous API method as a coroutine method that runs it on `self.blocking` in a thread."""
 
     @wraps(method)
     async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        """Run the synchronous method in a thread, on the object in `self.blocking`, and return its result."""
         return await asyncio.to_thread(method, self.blocking, *args, **kwargs)
 
     return call
@@ -51,6 +52,7 @@ def _async_submit(
 
     @wraps(method)
     async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> Job:
+        """Submit a job from a thread and return its asyncio handle; if cancelled, cancel the job too."""
         future: Future[api.Job] = Future()
         try:
             await asyncio.to_thread(_run_into_future, future, lambda: method(self.blocking, *args, **kwargs))
@@ -91,6 +93,7 @@ class Job:
     """
 
     def __init__(self, blocking: api.Job) -> None:
+        """Wrap a synchronous `flurm.Job` for use with asyncio, without contacting the cluster."""
         self.blocking, self.id, self.task_id = blocking, blocking.id, blocking.task_id
 
     def __str__(self) -> str:
@@ -100,6 +103,7 @@ class Job:
         return repr(self.blocking)
 
     def __eq__(self, other: object) -> bool:
+        """Return whether `other` is an asyncio handle for the same job or array task."""
         return isinstance(other, Job) and self.blocking == other.blocking
 
     def __hash__(self) -> int:
@@ -185,6 +189,7 @@ class Cluster:
     """
 
     def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
+        """Refer to the cluster whose flurm.toml or slurm.conf is at `config`, or to the default cluster."""
         self.blocking = api.Cluster(config)
 
     submit = _async_submit(api.Cluster.submit)

@@ -39,7 +39,7 @@ _SOURCE_PATTERNS = (
 
 
 def is_nested(directory: Path) -> bool:
-    """Return whether the code in a directory has the nested (installed) layout."""
+    """Return whether the FLURM code in a directory has all packages inside `flurm`, as when installed."""
     return (directory / "flurm" / SIBLING_PACKAGES[0] / "__init__.py").exists()
 
 
@@ -48,17 +48,17 @@ IS_NESTED = is_nested(Path(__file__).parents[1])
 
 
 def packages(nested: bool) -> tuple[str, ...]:
-    """Return FLURM's top-level package names in the given layout."""
+    """Return FLURM's top-level package names as installed (`nested`) or as in a checkout."""
     return ("flurm",) if nested else ("flurm", *SIBLING_PACKAGES)
 
 
 def convert_module_name(module: str, nested: bool) -> str:
-    """Convert a module name from either layout to the given one."""
+    """Convert a module name to its installed form (`flurm.actors.x`) if `nested`, or else `actors.x`."""
     return _MODULE_NAME_RE.sub(r"flurm.\1" if nested else r"\1", module)
 
 
 def runtime_module_name(module: str) -> str:
-    """Return the name of a FLURM module in the layout of the running code."""
+    """Return a FLURM module's name in the running code: `actors.x`, or `flurm.actors.x` if installed."""
     return convert_module_name(module, IS_NESTED)
 
 
@@ -71,14 +71,21 @@ def resolve_module_name(module: str) -> str:
 
 
 def convert_source(source: str, nested: bool) -> str:
-    """Rewrite a module's source from either layout to the given one, preserving line numbers."""
+    """Rewrite the module names in Python source to `flurm.actors.x` if `nested`, or else `actors.x`.
+
+    The same applies to `protocol` and `supervisors`. Line numbers are preserved.
+    """
     for pattern in _SOURCE_PATTERNS:
         source = pattern.sub(r"\1flurm.\2" if nested else r"\1\2", source)
     return source
 
 
 def copy(directory: Path, to: Path, nested: bool, others: Iterable[str] = ()) -> None:
-    """Copy FLURM's packages into the given layout, and `others` unchanged. Raises OSError."""
+    """Copy FLURM's packages from `directory` to `to`, and the packages in `others` unchanged.
+
+    `protocol`, `actors` and `supervisors` go inside `flurm` if `nested`, or else beside it, and imports are rewritten
+    to match. Raises OSError.
+    """
     was_nested = is_nested(directory)
     for package in packages(nested=False):
         origin = directory.joinpath(*convert_module_name(package, was_nested).split("."))

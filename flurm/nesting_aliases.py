@@ -25,6 +25,7 @@ class _AliasFinder:
     """
 
     def __init__(self, *, is_for_packages: bool) -> None:
+        """Create the import finder for aliased packages such as `protocol`, or else for their submodules."""
         self._is_for_packages = is_for_packages
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
@@ -42,7 +43,8 @@ class _AliasFinder:
         return spec_from_loader(name, self, origin=nested.origin, is_package=is_package)  # type: ignore[arg-type]
 
     def create_module(self, spec: object) -> None:
-        return None
+        """Let Python create a default placeholder module, which `exec_module` replaces."""
+        return
 
     def exec_module(self, module: "ModuleType") -> None:
         """Replace the placeholder in `sys.modules` with the real module, and install the submodule finder."""
@@ -57,6 +59,9 @@ _PACKAGE_FINDER, _SUBMODULE_FINDER = _AliasFinder(is_for_packages=True), _AliasF
 
 
 def install() -> None:
-    """Add the alias finder to `sys.meta_path`, unless it is already there."""
+    """Make `protocol`, `actors` and `supervisors` importable as aliases of the packages in `flurm`.
+
+    This adds a finder to `sys.meta_path`, unless it is already there.
+    """
     if _PACKAGE_FINDER not in sys.meta_path:
         sys.meta_path.append(_PACKAGE_FINDER)

@@ -57,6 +57,11 @@ class CodecWriter:
     function_name = ""
 
     def __init__(self, record: type[Record], version: int, get_codec: Callable[..., Any], **helpers: Any) -> None:
+        """Start generating Python source that encodes or decodes `record` in one Slurm protocol version.
+
+        `get_codec(record, version)` supplies the compiled codecs of nested records. `helpers` are extra globals for the
+        generated code.
+        """
         self.record, self.version, self.get_codec = record, version, get_codec
         self.lines: list[str] = []
         self.line_labels: list[Any] = []
@@ -114,7 +119,7 @@ class CodecWriter:
         return name
 
     def emit_function(self, entries: tuple[Entry, ...]) -> None:
-        """Emit the complete function for a resolved layout."""
+        """Emit the whole encoder or decoder function for a record's wire fields in one protocol version."""
         raise NotImplementedError
 
     def emit_block(self, entries: tuple[Entry, ...]) -> None:
@@ -214,6 +219,7 @@ class UnpackWriter(CodecWriter):
     function_name = "unpack"
 
     def emit_function(self, entries: tuple[Entry, ...]) -> None:
+        """Emit `unpack(_d, _o)`, which decodes `entries` at an offset and returns (record, end offset)."""
         self.emit("def unpack(_d, _o):")
         self.depth = 1
         self.emit_block(entries)
@@ -235,13 +241,16 @@ class UnpackWriter(CodecWriter):
         return self.add_constant("c", default) if factory is None else f"{self.add_constant('f', factory)}()"
 
     def field_variable(self, name: str) -> str:
+        """Return the name of the generated decoder's local variable that holds field `name`."""
         return f"v_{name}"
 
     def emit_defaults(self, skipped: set[str]) -> None:
+        """Emit code that assigns defaults to the fields that a conditional branch does not decode."""
         for name in sorted(skipped & self.defaults.keys()):
             self.emit(f"v_{name} = {self._default_expression(name)}")
 
     def emit_scalars(self, run: tuple[Field, ...]) -> None:
+        """Emit code that decodes adjacent fixed-width fields with a single `Struct.unpack_from` call."""
         layout = Struct(">" + "".join(field.type.code for field in run))  # type: ignore[attr-defined]
         targets = "".join(f"v_{field.name}, " for field in run)
         self.emit(f"{targets}= {self.add_constant('s', layout.unpack_from)}(_d, _o)", run)
@@ -251,6 +260,7 @@ class UnpackWriter(CodecWriter):
                 self.emit(f"v_{field.name} = _read_real(v_{field.name})", field.name)
 
     def emit_field(self, name: str, wire_type: WireType) -> None:
+        """Emit code that decodes one non-scalar field into its local variable."""
         self.emit_value(f"v_{name}", wire_type, name)
 
     def emit_value(self, target: str, wire_type: WireType, label: str) -> None:
@@ -369,7 +379,7 @@ class UnpackWriter(CodecWriter):
             self._emit_elements(target, element_type, label)
 
     def _emit_elements(self, target: str, element_type: WireType, label: str, absent: str | None = None) -> None:
-        """Emit a loop that decodes `_n` elements into a list.
+        """Emit a loop that decodes elements into the list `target`. The variable `_n` holds their count.
 
         `absent` is an expression for a bitmap of the elements that are omitted. They are decoded as None.
         """
@@ -407,12 +417,18 @@ class PackWriter(CodecWriter):
     function_name = "pack"
 
     def __init__(self, *arguments: Any, **helpers: Any) -> None:
+        """Start generating a record's encoder, with empty buffers for merging adjacent writes.
+
+        The arguments are those of `CodecWriter`: the record class, the protocol version, the lookup of nested codecs
+        and extra globals.
+        """
         super().__init__(*arguments, **helpers)
         self._chunks: list[tuple[str, Any]] = []
         self._cacheable_fields: list[Field] = []
         self._is_destructured = False
 
     def emit_function(self, entries: tuple[Entry, ...]) -> None:
+        """Emit `pack(_r, _b)`, which appends the fields in `entries` of a record to a bytearray."""
         self.emit("def pack(_r, _b):")
         with self.indented():
             self._emit_destructuring(set(iter_field_names(entries)))
@@ -435,9 +451,11 @@ class PackWriter(CodecWriter):
             self.emit(") = _values(_r)")
 
     def field_variable(self, name: str) -> str:
+        """Return the generated encoder's expression for field `name`: a local or a record attribute."""
         return f"v_{name}" if self._is_destructured else f"_r.{name}"
 
     def emit(self, line: str, label: Any = "") -> None:
+        """Append a source line to the encoder, after any buffered writes. `label` names its field."""
         self.flush()
         super().emit(line, label)
 
@@ -447,6 +465,7 @@ class PackWriter(CodecWriter):
         self._chunks.append((expression, label))
 
     def flush(self) -> None:
+        """Emit one statement that appends all buffered bytes expressions to the encoder's output."""
         self._flush_cacheable_fields()
         if len(self._chunks) == 1:
             expression, label = self._chunks[0]
@@ -459,7 +478,7 @@ class PackWriter(CodecWriter):
         self._chunks.clear()
 
     def _flush_cacheable_fields(self) -> None:
-        """Turn the buffered run of cacheable fields into a single encode cache lookup.
+        """Generate one lookup of cached wire bytes for the adjacent fields that were buffered for it.
 
         A run of scalars only is packed directly, and a single string uses the shared string cache.
         """
@@ -476,6 +495,11 @@ class PackWriter(CodecWriter):
             )
 
     def emit_scalars(self, run: tuple[Field, ...]) -> None:
+        """Generate the encoding of adjacent fixed-width fields.
+
+        A short run with few distinct values is buffered, so that its bytes can be cached with those of adjacent
+        strings.
+        """
         if len(run) <= _MAX_CACHED_SCALARS and all(map(_is_cacheable, run)):
             self._cacheable_fields += run
         else:
@@ -496,6 +520,7 @@ class PackWriter(CodecWriter):
         self.add_chunk(f"{self.add_constant('s', layout.pack)}({values})", label)
 
     def emit_field(self, name: str, wire_type: WireType) -> None:
+        """Generate the encoding of one non-scalar field, using cached wire bytes where possible."""
         field = Field(name, wire_type)
         if _is_cacheable(field):
             self._cacheable_fields.append(field)
@@ -615,7 +640,10 @@ class PackWriter(CodecWriter):
             self._emit_elements(element_type, label)
 
     def _emit_elements(self, element_type: WireType, label: str, absent: str | None = None) -> None:
-        """Emit a loop that encodes the elements of `_l`. A record may be given as pre-encoded bytes."""
+        """Emit a loop that encodes the list in the variable `_l`, whose records may be pre-encoded bytes.
+
+        `absent` is an expression for a bitmap of the elements to omit.
+        """
         if absent:
             self.emit(f"_f = _flags({self.translate_expression(absent)})", label)
             self.emit("for _i, _v in enumerate(_l):")
@@ -635,7 +663,10 @@ class PackWriter(CodecWriter):
                 self.emit_value("_v", element_type, label)
 
     def _emit_chain(self, source: str, chain: Chain, label: str) -> None:
-        """Emit code that checks a chain's leading flag and encodes its records."""
+        """Emit code that encodes a sequence of records in which a flag announces each next record.
+
+        The code first checks that the leading flag is set exactly if there are records.
+        """
         pack = self.add_constant("n", self.get_codec(chain.record, self.version).pack)
         self.emit(f"if bool({source}) != ({self.field_variable(chain.flag)} == {chain.value}):", label)
         self.emit(f"    _wrong_count(_len({source}), {self.field_variable(chain.flag)}, {chain.flag!r})", label)
@@ -654,7 +685,7 @@ _MAX_CACHED_SCALARS = 4
 
 
 def _is_cacheable(field: Field) -> bool:
-    """Return whether a field can be part of an encode cache key."""
+    """Return whether a field's wire bytes may be cached by value together with adjacent fields."""
     is_simple = isinstance(field.type, Scalar) or field.type in (string, longdouble, bits)
     return (
         is_simple

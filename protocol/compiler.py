@@ -101,7 +101,10 @@ def recover_partial_records(error: BaseException) -> list[tuple[type[Record], di
 
 
 def _decode_partial_run(label: Any, variables: dict[str, Any]) -> dict[str, Any]:
-    """Decode the leading fields of a truncated run of scalars, using the failed frame's variables."""
+    """Decode the fields that still fit when a message ends within a run of fixed-width fields.
+
+    `label` is the tuple of fields of the generated decoder's failed line, and `variables` holds that decoder's locals.
+    """
     values: dict[str, Any] = {}
     offset = variables.get("_o", 0)
     for field in label if isinstance(label, tuple) else ():
@@ -115,7 +118,10 @@ def _decode_partial_run(label: Any, variables: dict[str, Any]) -> dict[str, Any]
 
 
 def _find_failed_field(run: tuple[Field, ...], variables: dict[str, Any], offset: int | None) -> tuple[str, Any]:
-    """Return (name, offset) of the field in a run that could not be decoded or encoded."""
+    """Return (name, offset) of the field at fault when coding several adjacent fields at once failed.
+
+    `variables` holds the locals of the generated encoder or decoder.
+    """
     if "_d" in variables and offset is not None:
         for field in run:
             assert isinstance(field.type, Scalar)

@@ -307,6 +307,10 @@ def _identity_from_claims(claims: Claims, fallback: UserIdentity) -> UserIdentit
 
 
 def _make_sbcast_claims(credential: SbcastCredential, version: int) -> SbcastClaims:
+    """Build the auth/slurm token claims for an sbcast credential's nodes, job and step.
+
+    From 25.11 they include the job's unique id (SLUID).
+    """
     step = credential.step
     job_id, step_id = credential.job_id or step.job_id, credential.step_id or step.step_id
     sluid = format_sluid(step.sluid) if version >= Version.V25_11 and step.sluid else None

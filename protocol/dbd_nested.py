@@ -74,12 +74,16 @@ def pack_relay(message: NestedMessage, version: int) -> DbdRelay:
 
 
 def _unpack_message(item: bytes, version: int) -> NestedMessage:
+    """Decode one `u16 type | body` element of a slurmdbd message batch. Raises DecodeError."""
     msg_type = _read_message_type(item)
     return NestedMessage(msg_type, decode_body(msg_type, item[_U16.size :], version))
 
 
 def _read_message_type(item: bytes) -> int:
-    """Return a nested message's type. Raises DecodeError if it is missing or may not be nested."""
+    """Return the type of a slurmdbd message that is nested in a batch or relay message.
+
+    Raises DecodeError if the type is missing or may not be nested.
+    """
     if len(item) < _U16.size:
         raise DecodeError("", "number", 0, "the message type is missing")
     msg_type: int = _U16.unpack_from(item)[0]
@@ -89,4 +93,5 @@ def _read_message_type(item: bytes) -> int:
 
 
 def _pack_message(message: NestedMessage, version: int) -> bytes:
+    """Encode a slurmdbd message as `u16 type | body`, for nesting in a batch or relay message."""
     return _U16.pack(message.number) + encode_body(message.number, message.record, version)

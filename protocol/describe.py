@@ -59,7 +59,10 @@ class DisplayNode(msgspec.Struct):
 
 
 def describe(record: Record | None, version: int, name: str = "body") -> DisplayNode:
-    """Return the display tree of a record in `version`. An empty body has no children."""
+    """Return a tree of a protocol record's fields in the wire order of `version`, for debugging output.
+
+    An empty body has no children.
+    """
     if record is None:
         return DisplayNode(name, "empty", None, [])
     children = list(_describe_fields(resolve_layout(type(record), version), _field_values(record), version))
@@ -130,6 +133,7 @@ def _describe_nested_messages(record: Record, version: int) -> list[DisplayNode]
 
 
 def _field_values(record: Record) -> dict[str, Any]:
+    """Return a protocol record's field values by name, without converting nested records."""
     return {name: getattr(record, name) for name in record.__struct_fields__}
 
 
@@ -178,6 +182,11 @@ def _describe_value(
 def _describe_list(
     name: str, value: list[object], wire_type: WireType, field: Field, values: Mapping[str, Any], version: int
 ) -> DisplayNode:
+    """Return the debugging output's tree node for a list field of a protocol record.
+
+    Plain values share one line, and records become numbered children. `values` holds all fields of the enclosing
+    record.
+    """
     element = getattr(wire_type, "of", None) or Simple("string")
     if isinstance(wire_type, Vector) or isinstance(element, Scalar | Simple):
         leaves = [_describe_leaf("", item, element, field.means, field.unit) for item in value]
@@ -246,7 +255,7 @@ def _escape_invalid_utf8(text: str) -> str:
 
 
 def _truncate_text(node: DisplayNode, show_all: bool) -> str:
-    """Return a leaf's text, truncated to the display limits unless `show_all` is set."""
+    """Return a field's text for debugging output, shortening a long value or list unless `show_all`."""
     if show_all:
         return node.text
     if node.is_list and len(node.value) > MAX_LIST_SCALARS:

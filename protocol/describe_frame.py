@@ -102,6 +102,7 @@ def _describe_envelope(message: RecordedMessage, key: bytes | None) -> list[Disp
 
 
 def _describe_header(frame: Frame) -> DisplayNode:
+    """Return a display tree of a Slurm message header, including forwarding data and node replies."""
     flags = format_enum_value(HeaderFlag, frame.flags)
     children = [
         DisplayNode("version", f"{versions.name(frame.version)} ({frame.version:#06x})", frame.version),
@@ -127,6 +128,10 @@ def _describe_header(frame: Frame) -> DisplayNode:
 
 
 def _describe_credential(frame: Frame, auth: AuthSection, key: bytes | None) -> Iterator[DisplayNode]:
+    """Yield display nodes for a message's auth/none, MUNGE, JWT or auth/slurm credential.
+
+    With the cluster's `key`, a MUNGE credential is decrypted and a token's signature is checked.
+    """
     if auth.plugin_id == AUTH_PLUGIN_NONE:
         yield DisplayNode("uid", str(auth.uid), auth.uid)
         yield DisplayNode("gid", str(auth.gid), auth.gid)
@@ -194,4 +199,5 @@ def _describe_body_hash(frame: Frame, payload: bytes) -> DisplayNode:
 
 
 def _decode_base64url(text: str) -> bytes:
+    """Decode URL-safe base64 whose padding may be omitted, as in a JWT."""
     return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))

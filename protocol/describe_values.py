@@ -136,7 +136,10 @@ def _format_number(enum_type: type[Enum] | None, value: int) -> str:
 
 
 def list_enum_members(enum_type: type[Enum]) -> list[str]:
-    """Return "NAME value" for each enum member, then for the flags of a composed enum. Flags are in hex."""
+    """Return "NAME value" for each member of a protocol enum, with flags in hex.
+
+    If the enum shares its integer with flags, as job and node states do, those flags follow.
+    """
     is_flag = issubclass(enum_type, Flag)
     names = [
         f"{name} {member.value:#x}" if is_flag else f"{name} {member.value}"

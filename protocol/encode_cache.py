@@ -76,6 +76,7 @@ class _EncodeCache(dict[Any, bytes]):
     max_entry_bytes = _MAX_ENTRY_BYTES
 
     def __init__(self) -> None:
+        """Create an empty cache of wire encodings and register it for `clear_encode_caches`."""
         _CACHES.append(self)
 
     def __missing__(self, key: Any) -> bytes:
@@ -110,6 +111,7 @@ class _StringCache(_EncodeCache):
     max_entries = _MAX_CACHED_STRINGS
 
     def encode(self, key: str | None) -> bytes:
+        """Return a string's length-prefixed, NUL-terminated wire bytes, bypassing the cache."""
         return encode_string(key)
 
 
@@ -122,10 +124,12 @@ class FieldRunCache(_EncodeCache):
     max_entry_bytes = 2 * _MAX_ENTRY_BYTES
 
     def __init__(self, types: Iterable[WireType]) -> None:
+        """Create an empty cache for the wire bytes of adjacent record fields that have these `types`."""
         super().__init__()
         self._encoders = [_get_encoder(wire_type) for wire_type in types]
 
     def encode(self, key: tuple[Any, ...]) -> bytes:
+        """Return the concatenated wire bytes of the field values in `key`, without storing them."""
         return b"".join([encoder(value) for encoder, value in zip(self._encoders, key, strict=True)])
 
 
@@ -133,10 +137,12 @@ class NestedRecordCache(_EncodeCache):
     """Cache of the encodings of a small nested record, keyed by the tuple of its field values."""
 
     def __init__(self, record: Callable[..., Any], pack: Callable[[Any, bytearray], None]) -> None:
+        """Create an empty cache for the wire bytes of the class `record`, whose encoder is `pack`."""
         super().__init__()
         self._record, self._pack = record, pack
 
     def encode(self, key: tuple[Any, ...]) -> bytes:
+        """Build the record from the field values in `key` and return its wire bytes, without storing them."""
         out = bytearray()
         self._pack(self._record(*key), out)
         return bytes(out)

@@ -18,6 +18,7 @@ class Errno(IntEnum):
     text: str
 
     def __new__(cls, number: int, text: str = "") -> Errno:
+        """Create a member whose value is the Slurm error `number` and whose message is `text`."""
         member = int.__new__(cls, number)
         member._value_ = number
         member.text = text

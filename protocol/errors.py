@@ -19,6 +19,11 @@ class DecodeError(ProtocolError):
     """Malformed wire data. `field` is a dotted path, and `offset` is relative to the start of the body."""
 
     def __init__(self, message: str, field: str = "", offset: int | None = None, reason: str = "") -> None:
+        """Describe where and why decoding failed.
+
+        `message` is the name of the Slurm message or record, `field` a dotted path within it, and `offset` a byte
+        position.
+        """
         self.message, self.field, self.offset, self.reason = message, field, offset, reason
         location = "" if offset is None else f" at byte {offset}"
         super().__init__(f"{message}{'.' if field else ''}{field}{location}: {reason or 'malformed'}")
@@ -28,5 +33,9 @@ class EncodeError(ProtocolError):
     """A record that cannot be encoded because a value is missing, out of range or of the wrong type."""
 
     def __init__(self, message: str, field: str = "", reason: str = "") -> None:
+        """Describe why a field cannot be encoded.
+
+        `message` is the name of the Slurm message or record, and `field` is a dotted path within it.
+        """
         self.message, self.field, self.reason = message, field, reason
         super().__init__(f"{message}{'.' if field else ''}{field}: {reason or 'cannot be encoded'}")

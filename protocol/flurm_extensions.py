@@ -32,7 +32,11 @@ def is_run_marker(marker: int) -> bool:
 
 
 def is_from_other_run(marker: int, restart_count: int) -> bool:
-    """Return whether `marker` identifies a run of the job other than the one with `restart_count`."""
+    """Return whether a step completion belongs to a run of the job with a different restart count.
+
+    `marker` is the message's "usage present" byte, in which flurmd encodes that count. Without one, the result is
+    False.
+    """
     return is_run_marker(marker) and marker != encode_run_marker(restart_count)
 
 
@@ -46,7 +50,7 @@ class BatchCompletionInfo(NamedTuple):
 
     @property
     def wire_value(self) -> int:
-        """The integer to send in the `user_id` field."""
+        """The restart count and cleanup flag, encoded for the `user_id` field of a batch completion."""
         return (
             _MAGIC
             | _CLEANED_UP * self.is_cleaned_up

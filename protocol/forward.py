@@ -61,7 +61,10 @@ _REPLY_MARGIN_DIVISOR = 10
 
 
 class BranchRequest(NamedTuple):
-    """A request to send to a branch's head `node`, with its forwarding header and reply timeout."""
+    """A message to send to `node`, the first of a branch in Slurm's forwarding tree.
+
+    `forward` names the nodes that it must relay the message to, and `timeout_ms` limits the wait for its reply.
+    """
 
     node: str
     forward: Forward | None
@@ -77,7 +80,7 @@ class _Branch(NamedTuple):
 
 
 def split_branches(nodes: Sequence[str], width: int, version: int) -> list[Sequence[str]]:
-    """Split `nodes` into at most `width` non-empty branches, as Slurm does in `version`."""
+    """Split `nodes` into at most `width` non-empty forwarding branches, as Slurm does in `version`."""
     node_count = len(nodes)
     if node_count <= width:
         sizes = [1] * node_count
@@ -93,7 +96,10 @@ def split_branches(nodes: Sequence[str], width: int, version: int) -> list[Seque
 
 
 def _legacy_branch_sizes(node_count: int, width: int) -> list[int]:
-    """Return the branch sizes that Slurm uses before 24.11, in time independent of the node count."""
+    """Return the node count of each forwarding tree branch, as Slurm computes it before 24.11.
+
+    The time taken is independent of the node count.
+    """
     base_size = width + 1
     if node_count <= width * base_size:
         full_branches, remainder = divmod(node_count, base_size)
@@ -119,7 +125,10 @@ def tree_timeout_ms(node_count: int, width: int, message_timeout_ms: int, versio
 
 
 def max_relay_timeout_ms(message_timeout_ms: int) -> int:
-    """Return the cap on a relay's timeout: the timeout of the largest tree of default width."""
+    """Return the longest time that a node may wait for the replies to a message that it forwards.
+
+    This is the timeout of the largest forwarding tree of default width.
+    """
     return tree_timeout_ms(MAX_NODES, DEFAULT_WIDTH, message_timeout_ms, Version.V24_11)
 
 
@@ -161,6 +170,12 @@ class FanOut:
         relay_name: str | None = None,
         max_timeout_ms: int = MAX_TIMEOUT_MS,
     ) -> None:
+        """Prepare to distribute a request to `nodes` over Slurm's forwarding tree, without sending yet.
+
+        `header` gives the tree's width, depth and timeout, which `max_timeout_ms` caps. `relay_name` is this node's
+        name if it forwards the request, or None for the original sender. Raises ValueError for more than MAX_NODES
+        nodes.
+        """
         self._header = header
         self._version = version
         self._is_relay = relay_name is not None
@@ -192,7 +207,7 @@ class FanOut:
         return self._deadline_s
 
     def start(self, now_s: float) -> list[BranchRequest]:
-        """Set the deadline and return the first requests to send."""
+        """Split the nodes into forwarding branches, set the deadline and return the first requests to send."""
         margin_ms = 0 if self._is_relay else self._timeout_ms // _REPLY_MARGIN_DIVISOR
         self._deadline_s = now_s + (self._timeout_ms + margin_ms) / 1000
         for subtree in split_branches(self._nodes, self._width, self._version):
@@ -202,9 +217,10 @@ class FanOut:
     def on_reply(
         self, head: str, reply: RetItem, relayed_replies: Iterable[RetItem], now_s: float
     ) -> list[BranchRequest]:
-        """Record the replies from a branch and return the next requests to send.
+        """Record the replies from one branch of the forwarding tree and return the next requests to send.
 
-        Nodes of the branch that are missing from `relayed_replies` count as failed.
+        `head` is the node that was contacted directly, and `reply` is its own response. The branch's other nodes count
+        as failed if they are missing from `relayed_replies`.
         """
         branch = self._in_flight.pop(head, None)
         if branch is None:
@@ -219,7 +235,7 @@ class FanOut:
         return self._dispatch_queued(now_s)
 
     def on_failure(self, head: str, now_s: float) -> list[BranchRequest]:
-        """Mark a branch's head as failed, reroute the rest of the branch and return the next requests."""
+        """Mark the node `head` as failed, reroute the nodes it was to forward to and return new requests."""
         branch = self._in_flight.pop(head, None)
         if branch is None:
             return []
@@ -275,5 +291,6 @@ class FanOut:
         )
 
     def _mark_failed(self, names: Iterable[str]) -> None:
+        """Record RESPONSE_FORWARD_FAILED as the reply of each named node."""
         for name in names:
             self._replies[name] = make_forward_failure(name)

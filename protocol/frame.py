@@ -114,6 +114,7 @@ class FrameReader:
     """
 
     def __init__(self, limit: int = MAX_MESSAGE_SIZE) -> None:
+        """Start with an empty receive buffer. `limit` is the maximum length of one message in bytes."""
         self.limit = limit
         self._buffer = bytearray()
 
@@ -275,6 +276,7 @@ def _read_header(data: bytes, max_ret_items: int) -> tuple[Frame, int, int]:
 
 
 def _write_header(out: bytearray, frame: Frame) -> None:
+    """Append a Slurm message header with its forwarding section, node replies and origin address."""
     forward_count = frame.forward.count if frame.forward is not None else 0
     out += _HEADER.pack(frame.version, frame.flags, frame.msg_type, len(frame.body), forward_count)
     if frame.forward is not None and forward_count:
@@ -288,6 +290,7 @@ def _write_header(out: bytearray, frame: Frame) -> None:
 
 
 def _read_forward(data: bytes, offset: int, version: int, flags: int, count: int) -> tuple[Forward, int]:
+    """Decode a message header's forwarding section for `count` nodes. Return (section, end offset)."""
     nodes, offset = _read_string(data, offset, "forward.nodes")
     timeout_ms, tree_width = _FORWARD.unpack_from(data, offset)
     offset += _FORWARD.size
@@ -301,6 +304,7 @@ def _read_forward(data: bytes, offset: int, version: int, flags: int, count: int
 
 
 def _write_forward(out: bytearray, forward: Forward, version: int, flags: int) -> None:
+    """Append a message header's forwarding section, except for the node count that precedes it."""
     _write_string(out, forward.nodes)
     out += _FORWARD.pack(forward.timeout_ms, forward.tree_width)
     if version >= Version.V23_11 and flags & _PACK_ADDRS:
@@ -318,6 +322,10 @@ def _read_ret_item(data: bytes, offset: int, version: int, field: str) -> tuple[
 
 
 def _read_auth(data: bytes, offset: int) -> tuple[AuthSection, int]:
+    """Decode a message's credential without verifying it, and return (auth section, end offset).
+
+    Raises DecodeError for an unknown authentication plugin.
+    """
     (plugin_id,) = _U32.unpack_from(data, offset)
     offset += 4
     auth = AuthSection(plugin_id)
@@ -334,6 +342,7 @@ def _read_auth(data: bytes, offset: int) -> tuple[AuthSection, int]:
 
 
 def _write_auth(out: bytearray, auth: AuthSection) -> None:
+    """Append a message's authentication plugin ID and that plugin's credential fields."""
     out += _U32.pack(auth.plugin_id)
     if auth.plugin_id == AUTH_PLUGIN_NONE:
         out += _UID_GID.pack(auth.uid, auth.gid)
@@ -361,6 +370,7 @@ def _read_string(data: bytes, offset: int, field: str) -> tuple[str | None, int]
 
 
 def _write_string(out: bytearray, text: str | None) -> None:
+    """Append a length-prefixed, NUL-terminated string. None is written as length 0."""
     if text is None:
         out += b"\0\0\0\0"
         return

@@ -148,6 +148,10 @@ class _BracketPattern:
     """A host name pattern such as `r[1-2]n[1-8]`, stored as a sequence of literals and bracket groups."""
 
     def __init__(self, parts: list[str | _Group]) -> None:
+        """Store a host name pattern such as `r[1-2]n[1-8]`, and count its names in `size`.
+
+        Each part is literal text or the contents of one bracket pair, as (first, last, width) ranges.
+        """
         self.parts = parts
         self.size = 1
         for part in parts:
@@ -249,7 +253,7 @@ def _parse_pattern(text: str, prefix: str, opening: int) -> tuple[_BracketPatter
 
 
 def _parse_group(text: str, start: int, end: int) -> _Group:
-    """Parse the contents of a bracket group, such as `1-3,07`."""
+    """Parse the inside of a host list's brackets, such as `1-3,07`, into (first, last, width) ranges."""
     group: _Group = []
     for item in text[start:end].split(","):
         if _is_number(item):
@@ -274,6 +278,7 @@ def _parse_range(item: str, text: str, start: int) -> _Range:
 
 
 def _is_number(text: str) -> bool:
+    """Return whether the text consists of ASCII digits and is short enough for a host name."""
     return text.isdigit() and text.isascii() and len(text) <= MAX_NAME_LENGTH
 
 
@@ -325,6 +330,7 @@ def _consecutive_ranges(names: Iterable[str]) -> Iterator[tuple[str, str]]:
 
 
 def _check_size(total: int, text: str) -> None:
+    """Raise HostlistError if `total`, the number of names in the host list `text`, exceeds MAX_HOSTS."""
     if total > MAX_HOSTS:
         raise HostlistError(f"more than {MAX_HOSTS} hosts in {_quote_truncated(text)}")
 

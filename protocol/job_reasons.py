@@ -13,6 +13,7 @@ class JobReason(IntEnum):
     text: str
 
     def __new__(cls, number: int, text: str = "") -> JobReason:
+        """Create a member whose value is the reason code `number` and whose printed name is `text`."""
         member = int.__new__(cls, number)
         member._value_ = number
         member.text = text

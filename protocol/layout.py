@@ -27,11 +27,14 @@ __all__ = ["SchemaError", "iter_field_names", "iter_fields", "minimum_size", "re
 
 
 class SchemaError(Exception):
-    """A WIRE table that is inconsistent with itself or with its record class."""
+    """A protocol record's field layout (`WIRE`) is inconsistent with itself or with its class."""
 
 
 def resolve_layout(record: type[Record], version: int) -> tuple[Entry, ...]:
-    """Return the entries of a record's WIRE table that exist in `version`, without version bounds."""
+    """Return the wire fields and conditionals of a record in one protocol version, in wire order.
+
+    They come from the record's `WIRE` table, without their version bounds.
+    """
     return _resolve_entries(record.WIRE, version)
 
 
@@ -96,6 +99,7 @@ def _resolve_entries(entries: tuple[Entry, ...], version: int) -> tuple[Entry, .
 
 
 def _is_in_version_range(since: str | None, until: str | None, version: int) -> bool:
+    """Return whether a protocol version lies within two inclusive release names. None means no bound."""
     if since is not None and version < versions.by_name(since):
         return False
     return until is None or version <= versions.by_name(until)

@@ -68,11 +68,11 @@ class _Instruction(NamedTuple):
 
 
 class _UnsupportedLayoutError(Exception):
-    """A layout that is invalid or has no native instruction. The Python compiler takes over."""
+    """A record's wire layout is invalid or beyond the C extension, so the Python codec must handle it."""
 
 
 def _compile_program(record: type[Record], version: int) -> Program | None:
-    """Compile a record's layout into a native program, or return None if that is not possible."""
+    """Compile a record's wire layout into a codec program for the C extension, or None if impossible."""
     entries = resolve_layout(record, version)
     present = list(iter_field_names(entries))
     if len(set(present).intersection(record.__struct_fields__)) != len(present):
@@ -91,17 +91,21 @@ def _compile_program(record: type[Record], version: int) -> Program | None:
 
 
 class _ProgramBuilder:
-    """Translator of one record's layout into native instructions.
+    """Translator of one protocol record's wire layout into instructions for the C extension's codec.
 
     In each method, `known_fields` are the fields that already have a value at that point.
     """
 
     def __init__(self, record: type[Record], version: int) -> None:
+        """Index a record's fields by name, to compile its layout in `version` for the C extension."""
         self.version = version
         self.field_indexes = {name: index for index, name in enumerate(record.__struct_fields__)}
 
     def compile_block(self, entries: tuple[Entry, ...], known_fields: set[str]) -> list[_Instruction]:
-        """Return the instructions for a sequence of layout entries."""
+        """Return the C extension's codec instructions for a sequence of wire fields and conditionals.
+
+        `known_fields` names the earlier fields, which conditions and counts may refer to.
+        """
         instructions: list[_Instruction] = []
         known_fields = set(known_fields)
         for entry in entries:
@@ -128,13 +132,19 @@ class _ProgramBuilder:
     def compile_branch(
         self, condition: str, then: list[_Instruction], otherwise: list[_Instruction], known_fields: set[str]
     ) -> list[_Instruction]:
-        """Return instructions that run `then` if `condition` is true, and `otherwise` if not."""
+        """Return C extension instructions that run `then` if `condition` is true, and `otherwise` if not.
+
+        `condition` is a Python expression over the record's earlier fields, which `known_fields` names.
+        """
         if otherwise:
             then = [*then, _Instruction("skip", number=len(otherwise))]
         return [_Instruction("if", 0, len(then), *self.compile_expression(condition, known_fields)), *then, *otherwise]
 
     def compile_value(self, field: int, wire_type: WireType, known_fields: set[str]) -> Iterator[_Instruction]:
-        """Yield the instructions that encode or decode the field at index `field`."""
+        """Yield the C extension's instructions that encode or decode the record field at index `field`.
+
+        `known_fields` names the earlier fields. Raises _UnsupportedLayoutError if the extension cannot handle the type.
+        """
         match wire_type:
             case Simple(name=name) if name in _PYTHON_CODECS:
                 yield _Instruction("call", field, operand=_PYTHON_CODECS[name])
@@ -155,7 +165,10 @@ class _ProgramBuilder:
                 raise _UnsupportedLayoutError
 
     def compile_count(self, wire_type: WireType, known_fields: set[str]) -> tuple[Any, tuple[int, ...]]:
-        """Compile the expression for a `Repeat`'s length and omitted elements. Other lists give (None, ())."""
+        """Compile the length and omitted elements of a list that earlier fields determine (`Repeat`).
+
+        Return (function, indexes of the fields to pass to it). Lists with a count prefix give (None, ()).
+        """
         if not isinstance(wire_type, Repeat):
             return None, ()
         if wire_type.absent is None:
@@ -178,7 +191,7 @@ class _ProgramBuilder:
 
 
 def _list_operation(wire_type: WireType) -> str:
-    """Return the name of the native operation for a list wire type."""
+    """Return the name of the C extension's instruction that encodes and decodes a list wire type."""
     if isinstance(wire_type, Array):
         return f"array{8 * wire_type.count.width}"
     return "list" if isinstance(wire_type, ListOf) else "repeat" if isinstance(wire_type, Repeat) else "array32"
@@ -189,12 +202,15 @@ def _yield_gil() -> None:
 
 
 def _get_versioned_program(record: type[Record], version: int) -> Program | None:
-    """Return the native program for a version read from a message, or None if there is none."""
+    """Return the C extension's codec for a record in a version read from a message, or None."""
     return get_native_program(record, version) if versions.is_supported(version) else None
 
 
 def _read_versioned(record: type[Record], data: bytes, offset: int, version: int) -> tuple[Record, int] | None:
-    """Decode a nested record in its own version. Return (record, end offset), or None to decline."""
+    """Decode a nested record in its own protocol version with the C extension.
+
+    Return (record, end offset), or None to fall back to the Python codec.
+    """
     program = _get_versioned_program(record, version)
     return None if program is None else program.unpack(data, offset)
 
@@ -206,13 +222,17 @@ def _encode_versioned(record: type[Record], value: Record, version: int) -> byte
 
 
 def _encode_address(address: wire.Address) -> bytes:
+    """Return a socket address in Slurm's wire format."""
     out = bytearray()
     wire.write_address(out, address)
     return bytes(out)
 
 
 def _read_token(data: bytes, offset: int) -> tuple[str | None, int] | None:
-    """Decode an optional token and return (token or None, end offset). Return None if it is malformed."""
+    """Decode an auth/slurm token if one starts at `offset`, and return (token or None, end offset).
+
+    Return None instead of a pair if the token is not NUL-terminated.
+    """
     size = int.from_bytes(data[offset : offset + 4], "big")
     if not size or not data.startswith(wire.TOKEN_START, offset + 4):
         return None, offset
@@ -221,7 +241,7 @@ def _read_token(data: bytes, offset: int) -> tuple[str | None, int] | None:
 
 
 def _encode_token(token: str | None) -> bytes:
-    """Encode an optional token as a string. None takes no bytes."""
+    """Encode an optional auth/slurm token as a wire string. None takes no bytes."""
     return b"" if token is None else encode_string(token)
 
 

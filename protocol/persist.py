@@ -106,6 +106,11 @@ class _Connection:
     """Base class for both ends of a persistent connection: framing, state and unanswered requests."""
 
     def __init__(self, target: PersistTarget, version: int, limit: int, init_limit: int) -> None:
+        """Set up one end of a persistent connection to slurmdbd or a controller, in the IDLE state.
+
+        `version` is the newest protocol version to use. The maximum message size in bytes is `init_limit` until the
+        connection is open, and `limit` afterwards.
+        """
         self.target, self.max_version, self.limit = target, version, limit
         self.state = PersistState.IDLE
         self.version: Version | None = None
@@ -188,6 +193,10 @@ class PersistClient(_Connection):
         *,
         limit: int = MAX_MESSAGE_SIZE,
     ) -> None:
+        """Set up an unopened persistent connection to the kind of daemon that `form` names.
+
+        `version` is the newest protocol version to offer. `limit` is the maximum reply size in bytes.
+        """
         super().__init__(form, version, limit, limit)
         self._init_version = version
 
@@ -216,9 +225,9 @@ class PersistClient(_Connection):
         return _PREFIX.pack(len(data) - 2, msg_type) + data[4:] if is_accounting else data
 
     def send(self, number: int, record: Record | None = None) -> bytes:
-        """Encode a request and record that its reply is pending. Raises EncodeError.
+        """Encode a request of message type `number` and record that its reply is pending.
 
-        A closing DBD_FINI has no reply and closes the connection instead.
+        A closing DBD_FINI has no reply and closes the connection instead. Raises EncodeError.
         """
         self._require_state(PersistState.OPEN)
         assert self.version is not None
@@ -293,6 +302,11 @@ class PersistServer(_Connection):
         *,
         limit: int = MAX_MESSAGE_SIZE,
     ) -> None:
+        """Prepare to receive the init message of a persistent connection, as the kind of daemon in `form`.
+
+        `version` is the newest supported protocol version. `limit` is the maximum message size in bytes after
+        authentication.
+        """
         super().__init__(form, version, limit, min(limit, MAX_INIT_BYTES))
         self._init_type = int(MessageType.REQUEST_PERSIST_INIT)
 
@@ -389,6 +403,7 @@ class PersistServer(_Connection):
             return event
 
     def _encode_init_reply(self, reply: PersistReply) -> bytes:
+        """Encode the PERSIST_RC reply to an init message, in the negotiated version or else the oldest."""
         return self._encode_message(MessageType.PERSIST_RC, reply, self.version or versions.OLDEST)
 
 

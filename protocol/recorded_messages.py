@@ -82,6 +82,7 @@ class MalformedMessageError(ProtocolError):
     """
 
     def __init__(self, error: DecodeError, offset: int | None, message: RecordedMessage) -> None:
+        """Wrap a decoding `error` with its `offset` in the recorded bytes and the partly decoded `message`."""
         self.error, self.offset, self.message = error, offset, message
         self.field = error.field
         location = "" if offset is None else f" at byte {offset}"
@@ -173,10 +174,12 @@ def guess_kind(data: bytes) -> str:
 
 
 def _decode_rpc(data: bytes, version: int | None) -> RecordedMessage:
+    """Decode a recorded ordinary RPC: length prefix, header, credential and body."""
     return _decode_framed(RecordedMessage("rpc", version or 0), data, _LENGTH_SIZE)
 
 
 def _decode_dbd_init(data: bytes, version: int | None) -> RecordedMessage:
+    """Decode the recorded first message to slurmdbd: length prefix, u16 type and an ordinary frame."""
     message = RecordedMessage("dbd_init", version or 0, prefix=data[_LENGTH_SIZE : _LENGTH_SIZE + _TYPE_SIZE])
     return _decode_framed(message, data, _LENGTH_SIZE + _TYPE_SIZE)
 
@@ -209,6 +212,7 @@ def _decode_framed(message: RecordedMessage, data: bytes, start: int) -> Recorde
 
 
 def _decode_io_init(data: bytes, version: int | None) -> RecordedMessage:
+    """Decode the recorded first message that a step daemon sends on its I/O connection to srun."""
     message = RecordedMessage(
         "io_init", version or 0, name="IO_INIT", body=data[_LENGTH_SIZE:], body_offset=_LENGTH_SIZE
     )
@@ -221,6 +225,7 @@ def _decode_io_init(data: bytes, version: int | None) -> RecordedMessage:
 
 
 def _decode_io_packet(data: bytes, version: int | None) -> RecordedMessage:
+    """Decode and validate a recorded packet of a task's stdin, stdout or stderr."""
     message = RecordedMessage("io", version or versions.OLDEST, name="IO", body=data)
     _decode_record(message, IoPacket)
     packet = message.record
@@ -256,6 +261,10 @@ def _decode_ignoring_body_length(data: bytes, body_start: int) -> Frame:
 
 
 def _decode_persist(data: bytes, version: int | None) -> RecordedMessage:
+    """Decode a recorded `u32 length | u16 type | body` message of a persistent connection.
+
+    Raises UnsupportedMessageError if `version` is None, because these messages do not carry one.
+    """
     message = RecordedMessage("persist", version or 0)
     if len(data) < _LENGTH_SIZE + _TYPE_SIZE:
         raise MalformedMessageError(
@@ -304,6 +313,7 @@ def _reencode_nested(message: RecordedMessage) -> Record | None:
 
 
 def _encode_framed(message: RecordedMessage) -> bytes:
+    """Re-encode a recorded RPC or slurmdbd init message with its header, credential and length prefix."""
     assert message.frame is not None
     body = encode_body(message.frame.msg_type, _reencode_nested(message), message.version)
     frame = encode_frame(msgspec.structs.replace(message.frame, body=body))
@@ -313,17 +323,20 @@ def _encode_framed(message: RecordedMessage) -> bytes:
 
 
 def _encode_persist(message: RecordedMessage) -> bytes:
+    """Re-encode a recorded message of a persistent connection as `u32 length | u16 type | body`."""
     assert message.number is not None
     body = encode_body(message.number, _reencode_nested(message), message.version)
     return _U32.pack(len(body) + _TYPE_SIZE) + _U16.pack(message.number) + body
 
 
 def _encode_io_init(message: RecordedMessage) -> bytes:
+    """Re-encode the recorded first message of a step daemon's I/O connection to srun."""
     assert isinstance(message.record, IoInit)
     return encode_init(message.record)
 
 
 def _encode_io_packet(message: RecordedMessage) -> bytes:
+    """Re-encode a recorded packet of a task's stdin, stdout or stderr."""
     packet = message.record
     assert isinstance(packet, IoPacket)
     return encode_packet(Packet(packet.type, packet.gtaskid, packet.ltaskid, packet.data))
@@ -354,6 +367,7 @@ class _TruncatedBytes(bytes):
     fake_length: int | None = 1 << 40
 
     def __len__(self) -> int:
+        """Return `fake_length` so that the decoder's count checks pass, or the real length if it is None."""
         return super().__len__() if self.fake_length is None else self.fake_length
 
 

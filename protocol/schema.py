@@ -182,7 +182,7 @@ class Tail(WireType):
 
 @dataclass(frozen=True, slots=True, init=False)
 class Field:
-    """One field in a WIRE table: its name, its wire type and the first and last release that carry it.
+    """One field of a record's wire layout: its name, encoding and the first and last release with it.
 
     `means` is the enum or flag class of its values, and `unit` is its unit ("s", "min", "MiB"). Both serve only as
     documentation and for `flurm wire decode`. The value stays a plain integer, which keeps decoding fast and preserves
@@ -206,6 +206,11 @@ class Field:
         means: EnumClass | None = None,
         unit: str = "",
     ) -> None:
+        """Declare that the record attribute `name` is encoded as `of`, a wire type or a record class.
+
+        `since` and `until` are the first and last Slurm release that carry the field, such as "23.02". `means` (the
+        enum of its values) and `unit` are for display only.
+        """
         slots = {"name": name, "type": _as_wire_type(of), "since": since, "until": until, "means": means, "unit": unit}
         for slot, value in slots.items():
             object.__setattr__(self, slot, value)
@@ -213,7 +218,7 @@ class Field:
 
 @dataclass(frozen=True, slots=True)
 class If:
-    """A conditional in a WIRE table: the entries in `then` if `condition` is true, else `otherwise`."""
+    """A conditional in a record's wire layout: `then` if `condition` is true, or else `otherwise`."""
 
     condition: str
     then: tuple[Entry, ...]
@@ -224,7 +229,7 @@ class If:
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """WIRE table entries selected by the value of an earlier field. An unlisted value selects none."""
+    """Parts of a record's wire layout, selected by an earlier field's value. Other values select none."""
 
     field: str
     cases: tuple[tuple[tuple[int, ...], tuple[Entry, ...]], ...]
@@ -232,6 +237,7 @@ class Switch:
     until: str | None = None
 
     def __post_init__(self) -> None:
+        """Convert the values that select each case from enum members to plain integers."""
         cases = tuple((tuple(map(int, values)), entries) for values, entries in self.cases)
         object.__setattr__(self, "cases", cases)
 
@@ -307,7 +313,7 @@ def message(*msg_types: MessageType | DbdMessageType) -> Callable[[_R], _R]:
     """Return a class decorator that registers a record as the body of the given message types."""
 
     def register(record: _R) -> _R:
-        """Add `record` to `BODIES` for each message type and return it."""
+        """Register `record` as the body class of each of the message types, and return it."""
         for msg_type in msg_types:
             assert msg_type not in BODIES, f"message type {msg_type!r} has two bodies defined"
             BODIES[msg_type] = record

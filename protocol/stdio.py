@@ -176,12 +176,13 @@ class _Streams:
     """Base class for both ends of a task I/O connection, which buffers input and tracks ended streams."""
 
     def __init__(self) -> None:
+        """Start one end of a task I/O connection between srun and a node, with no data and no ended stream."""
         self._buffer = bytearray()
         self._ended: set[tuple[PacketType, int]] = set()
         self._failed = False
 
     def receive_data(self, data: bytes) -> None:
-        """Buffer bytes received from the peer."""
+        """Buffer bytes received on a task I/O connection. Raises StreamError if it has already failed."""
         if self._failed:
             raise StreamError("the task I/O connection between srun and the node has failed")
         self._buffer += data
@@ -202,7 +203,7 @@ class _Streams:
         return encode_packet(Packet(PacketType.CONNECTION_TEST, 0, 0))
 
     def _next_packet(self) -> Packet | None:
-        """Consume and return the next buffered packet, or None if it is incomplete."""
+        """Consume and return the next buffered task I/O packet, or None if it is incomplete."""
         if len(self._buffer) < HEADER.size:
             return None
         packet_type, gtaskid, ltaskid, length = HEADER.unpack_from(self._buffer)
@@ -230,6 +231,11 @@ class SrunStreams(_Streams):
     """srun's end of the I/O connection to one node. `tasks` maps node index to ordered global task ids."""
 
     def __init__(self, io_key: bytes | str, tasks: dict[int, tuple[int, ...]]) -> None:
+        """Set up srun's end of a task I/O connection, before the node has identified itself.
+
+        The node must present `io_key`, the signature or token of the step's launch credential. `tasks` maps each node
+        index to its global task ids, in order.
+        """
         super().__init__()
         self._key, self._tasks = _normalize_key(io_key), tasks
         self.init: IoInit | None = None
@@ -327,13 +333,17 @@ class StepStreams(_Streams):
     """A step daemon's end of the I/O connection to srun. `tasks` lists its global task ids in order."""
 
     def __init__(self, init: IoInit, tasks: Iterable[int]) -> None:
+        """Set up a step daemon's end of the task I/O connection to srun, without sending anything.
+
+        `init` is the first message, which `open` encodes. `tasks` lists this node's global task ids in order.
+        """
         super().__init__()
         self.init, self._tasks = init, tuple(tasks)
         self._sent_ends: set[tuple[PacketType, int]] = set()
         self._opened = False
 
     def open(self) -> bytes:
-        """Return the encoded init message. Call this exactly once, before sending output."""
+        """Return the encoded message that identifies this node to srun. Call it once, before any output."""
         if self._opened:
             raise StreamError("the I/O init message was already sent to srun; it opens a task I/O connection only once")
         self._opened = True
@@ -397,7 +407,7 @@ class StepStreams(_Streams):
 
 
 def _normalize_key(key: bytes | str | None) -> bytes:
-    """Return an I/O key as bytes without trailing NULs, for comparison."""
+    """Return the secret of a step's I/O connections as bytes without trailing NULs, for comparison."""
     if key is None:
         return b""
     return (key.encode("utf-8", "surrogateescape") if isinstance(key, str) else key).rstrip(b"\0")

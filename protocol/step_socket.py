@@ -52,7 +52,7 @@ class StepSocketRequest(enum.IntEnum):
 
 
 class TaskInfo(NamedTuple):
-    """One task in the reply to a TASKS request."""
+    """One task in a step daemon's reply to a task list request on its Unix socket."""
 
     local_id: int
     global_id: int
@@ -78,7 +78,7 @@ def pack_uint32s(*values: int) -> bytes:
 
 
 def pack_tasks(tasks: Sequence[TaskInfo]) -> bytes:
-    """Encode the reply to a TASKS request: a count followed by the tasks."""
+    """Encode a step daemon's reply to a task list request on its Unix socket: a count, then the tasks."""
     return pack_uint32s(len(tasks)) + b"".join(TASK_STRUCT.pack(*task) for task in tasks)
 
 

@@ -71,6 +71,12 @@ class RecordTemplate:
         numbers: Sequence[str],
         condition_values: Mapping[str, object],
     ) -> None:
+        """Compile an encoder for `record` in `version` that re-encodes only the fields that change.
+
+        `sets` maps a name to fields that change together. `numbers` lists the integer fields that change with every
+        record, nested ones as `outer.inner`. All other fields are fixed. `condition_values` gives the fields that the
+        layout's conditions test. Raises SchemaError for an unsupported layout.
+        """
         inlined = {name.partition(".")[0] for name in numbers if "." in name}
         fields = list(_flatten_layout(resolve_layout(record, version), version, condition_values, inlined))
         set_refs = {name: f"{key}[{index}]" for key, names in sets.items() for index, name in enumerate(names)}
@@ -94,7 +100,11 @@ class RecordTemplate:
         numbers: Sequence[str],
         set_refs: dict[str, str],
     ) -> None:
-        """Generate `combine` and `fill`. `set_refs` maps each field of a set to the expression for its bytes."""
+        """Generate `combine`, which joins pre-encoded fields, and `fill`, which inserts the `numbers`.
+
+        `sets` names the groups of fields that change together. `set_refs` maps each of their fields to the source
+        expression for its bytes.
+        """
         layout, joined, packed = ">", list[str](), list[str]()
         for are_numbers, group in groupby(fields, lambda field: field.name in numbers):
             run = list(group)
@@ -118,16 +128,20 @@ class RecordTemplate:
         self.combine, self.fill = namespace["combine"], namespace["fill"]
 
     def encode_fixed(self, record: Record) -> EncodedChunks:
-        """Encode the fixed fields of `record`, returning one chunk per run of adjacent fixed fields."""
+        """Encode the fields that the template treats as unchanging, as one chunk per run of adjacent ones."""
         encoded = list(map(call, self._fixed_encoders, self._get_fixed_values(record)))
         return tuple(map(b"".join, map(encoded.__getitem__, self._fixed_runs)))
 
     def encode_set(self, set_name: str, values: Sequence[object]) -> EncodedChunks:
-        """Encode the values of the fields in the named set, returning one chunk per field."""
+        """Encode the values of a named group of fields that change together, as one chunk per field."""
         return tuple(map(call, self._set_encoders[set_name], values))
 
     def _chunk_expressions(self, run: list[Field], set_refs: Mapping[str, str]) -> Iterator[str]:
-        """Yield the source expressions for these fields' bytes in `combine`, and record the fixed runs."""
+        """Yield the source expressions for the pre-encoded bytes of adjacent fields, in wire order.
+
+        A changing field uses its entry in `set_refs`. Consecutive unchanging fields share one expression, and their
+        range is recorded for `encode_fixed`.
+        """
         for set_ref, group in groupby(run, lambda field: set_refs.get(field.name)):
             yield set_ref or f"fixed[{len(self._fixed_runs)}]"
             if set_ref is None:

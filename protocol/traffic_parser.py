@@ -53,6 +53,7 @@ class PersistVersionTracker:
     """
 
     def __init__(self) -> None:
+        """Start with an unknown protocol version, before the connection's init message is seen."""
         self.version: int | None = None
         self._has_reply = False
 
@@ -82,6 +83,7 @@ class TrafficParser:
     """Incremental parser of both directions of one captured connection, from its first byte."""
 
     def __init__(self) -> None:
+        """Start at the beginning of a captured Slurm connection, with an empty buffer for each direction."""
         self._buffers: dict[Direction, bytearray] = {"c2s": bytearray(), "s2c": bytearray()}
         self._raw_directions: set[Direction] = set()
         self._mode = "frames"

@@ -59,6 +59,7 @@ class Address(msgspec.Struct, frozen=True):
     family: int = -1
 
     def __post_init__(self) -> None:
+        """Derive an omitted address family from `host`: IPv4, IPv6, or 0 if it is empty."""
         if self.family < 0:
             family = 0 if not self.host else _INET if ip_address(self.host).version == 4 else _INET6
             msgspec.structs.force_setattr(self, "family", family)

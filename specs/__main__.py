@@ -24,7 +24,11 @@ _TIMEOUT_S = {"default": 900.0, "mutant": 300.0, "large": None}
 
 
 class CheckResult(msgspec.Struct, frozen=True):
-    """The table row for one TLC run. `failure` is empty if the result was as expected."""
+    """The table row for one run of the TLA+ model checker, TLC.
+
+    `runs` is the number of simulator traces checked, or 1 for a model. `verdict` is the outcome as text, such as
+    "holds". `failure` is empty if the result was as expected.
+    """
 
     group: str
     title: str
@@ -35,7 +39,10 @@ class CheckResult(msgspec.Struct, frozen=True):
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the checks selected on the command line, print the results and return the exit status."""
+    """Check the TLA+ specifications selected on the command line, and return the exit status.
+
+    The results are printed as a table.
+    """
     parser = argparse.ArgumentParser(
         prog="python -m specs", description="Check the TLA+ specifications with the TLC model checker."
     )
@@ -72,7 +79,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def check_model(model: Model, workers: int = 1) -> tlc.Result:
-    """Run TLC on one model, with the timeout for its size."""
+    """Run the TLA+ model checker on one model, with the timeout for its size."""
     return tlc.run(
         model.spec,
         model.render_config(),
@@ -83,12 +90,15 @@ def check_model(model: Model, workers: int = 1) -> tlc.Result:
 
 
 def is_as_expected(model: Model, result: tlc.Result) -> bool:
-    """Return whether a model holds, or a mutant violates the expected property."""
+    """Return whether a TLA+ model holds or, with a deliberate bug, violates the expected property."""
     return result.passed if model.expected is None else result.violated == model.expected
 
 
 def _check_all(models: list[Model], workers: int, output_dir: Path | None, with_traces: bool = False) -> bool:
-    """Check the models and optionally simulator traces, print the results and return whether all pass."""
+    """Check the TLA+ models and optionally simulator traces, and return whether all pass.
+
+    Print the results. The models' TLC input and output are saved in `output_dir` if given.
+    """
     start_s = time.monotonic()
     print(f"{'spec and model':<52} {'generated':>10} {'distinct':>9} {'depth':>5} {'seconds':>7}  result", flush=True)
     rows = [_print_row(_run_model_check(model, workers, output_dir)) for model in models]
@@ -135,6 +145,7 @@ def _run_trace_check(
 
 
 def _format_verdict(model: Model, result: tlc.Result) -> str:
+    """Describe a TLA+ check's outcome, such as "holds" or "violates X", marking it if unexpected."""
     verdict = f"violates {result.violated}" if result.violated else ("holds" if result.passed else "did not finish")
     if is_as_expected(model, result):
         return verdict
@@ -142,7 +153,7 @@ def _format_verdict(model: Model, result: tlc.Result) -> str:
 
 
 def _print_row(row: CheckResult) -> CheckResult:
-    """Print a table row and return it."""
+    """Print a TLA+ check's state counts, time and outcome as a table row, and return `row`."""
     result = row.result
     print(
         f"{row.title:<52} {result.generated:>10} {result.distinct:>9} {result.depth:>5} {result.seconds:>7.1f}  "

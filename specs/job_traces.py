@@ -109,7 +109,7 @@ def check(recordings: Sequence[Recording], timeout_s: float | None = None) -> tu
 
 
 def render_data_module(recordings: Sequence[Recording]) -> str:
-    """Return the recordings as the TLA+ module JobData, which `TraceJob.tla` describes."""
+    """Return simulated job traces as the TLA+ module JobData, which `TraceJob.tla` describes."""
     max_job_id = max((job for recording in recordings for step in recording.steps for job in step.jobs), default=1)
     names = sorted({name for recording in recordings for name in recording.nodes})
     traces = "".join(
@@ -156,10 +156,12 @@ def _tla_string(text: str | None) -> str:
 
 
 def _tla_bool(value: bool) -> str:
+    """Format a TLA+ boolean: TRUE or FALSE."""
     return str(value).upper()
 
 
 def _tla_set(members: Iterable[str]) -> str:
+    """Join already formatted TLA+ values into a set literal."""
     return "{" + ",".join(members) + "}"
 
 

@@ -249,7 +249,10 @@ MODELS = (*_DEFAULT_MODELS, *(msgspec.structs.replace(model, size="large") for m
 
 
 def _mutant(base: Model, bug: str, expected: str, **overrides: str) -> Model:
-    """Return a copy of `base` that enables `bug` and must violate the property `expected`."""
+    """Return a copy of the TLA+ model `base` with the deliberate `bug` enabled.
+
+    It must violate the property `expected`. `overrides` replaces constants.
+    """
     is_liveness = expected in base.liveness
     return msgspec.structs.replace(
         base,

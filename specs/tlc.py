@@ -70,7 +70,7 @@ def run(
     workers: int = 1,
     timeout_s: float | None = None,
 ) -> Result:
-    """Run TLC on `module` with the given configuration text.
+    """Run the TLC model checker on the TLA+ `module`, with the given configuration text.
 
     `files` maps the file names of extra modules to their contents. `properties` names the liveness properties being
     checked. TLC does not report which of them failed, so the result is exact only if there is one.
@@ -111,7 +111,10 @@ def _capture_output(command: list[str], directory: Path, timeout_s: float | None
 
 
 def parse_output(output: str, properties: Sequence[str] = (), seconds: float = 0.0) -> Result:
-    """Extract the verdict and state counts from TLC's output."""
+    """Extract success, any violated property and the state counts from the TLC model checker's output.
+
+    `properties` names the liveness properties that were checked. `seconds` is the run's duration.
+    """
     counts = _STATES_PATTERN.findall(output)
     generated, distinct = (int(text.replace(",", "")) for text in counts[-1]) if counts else (0, 0)
     depth = _DEPTH_PATTERN.search(output)
@@ -127,6 +130,10 @@ def parse_output(output: str, properties: Sequence[str] = (), seconds: float = 0
 
 
 def _find_violated_property(output: str, properties: Sequence[str]) -> str | None:
+    """Return the name of the invariant or property that TLC's output reports as violated, or None.
+
+    TLC does not name a failed liveness property, so the result then lists all of `properties`.
+    """
     for pattern in _VIOLATION_PATTERNS:
         match = pattern.search(output)
         if match:

@@ -86,7 +86,7 @@ class Recording(msgspec.Struct, frozen=True):
 
 
 class TraceViolation(msgspec.Struct, frozen=True):
-    """The recording, invariant and step at which trace validation failed.
+    """The place at which a recorded simulator run breaks the invariant `rule` of its TLA+ spec.
 
     `step` is the step's recorded number, or its 1-based position if it has none.
     """
@@ -127,7 +127,7 @@ def load(path: Path) -> Recording:
 
 
 def dump(recording: Recording, path: Path) -> None:
-    """Write a recording as JSON Lines."""
+    """Write the trace of a simulated Raft run as JSON Lines."""
     lines = [msgspec.json.encode(_Header(recording.members, recording.voters))]
     lines += [msgspec.json.encode(step) for step in recording.steps]
     path.write_bytes(b"\n".join(lines) + b"\n")
@@ -150,9 +150,10 @@ def check_against_spec(
     data_modules: dict[str, str],
     timeout_s: float | None,
 ) -> tuple[TraceViolation | None, tlc.Result]:
-    """Run TLC on a trace specification, and return (first violation or None, TLC's result).
+    """Validate simulator traces against the TLA+ module `spec` with the TLC model checker.
 
-    `data_modules` holds the recordings as TLA+ source, by file name. Raises the same errors as `check`.
+    Return (first violation or None, TLC's result). `data_modules` holds the recordings as TLA+ source, by file name.
+    Raises `TlcNotFoundError` if TLC cannot run, and `RuntimeError` if it does not finish.
     """
     configuration = "SPECIFICATION Spec\n" + "".join(f"INVARIANT {name}\n" for name in invariants)
     result = tlc.run(spec, configuration, files=data_modules, timeout_s=timeout_s)
@@ -174,7 +175,7 @@ def _locate_counterexample(output: str) -> tuple[int, int]:
 
 
 def render_data_module(recordings: Iterable[Recording]) -> str:
-    """Return the recordings as the TLA+ module TraceData, which `TraceRaft.tla` describes.
+    """Return simulated Raft traces as the TLA+ module TraceData, which `TraceRaft.tla` describes.
 
     Raises `InvalidRecordingError` if a recording has too many members.
     """
@@ -192,12 +193,17 @@ def render_data_module(recordings: Iterable[Recording]) -> str:
 
 
 class _TraceEncoder:
-    """Encodes one recording as TLA+ tuples of numbers, with logs stored as deltas.
+    """An encoder of one Raft trace as TLA+ tuples of numbers, with logs stored as deltas.
 
     Raft configurations are numbered in a list that all recordings share.
     """
 
     def __init__(self, recording: Recording, configurations: list[str]) -> None:
+        """Number the members of a Raft trace for encoding it in TLA+.
+
+        `configurations` is the list of encoded Raft configurations that all encoders share and extend. Raises
+        `InvalidRecordingError` for more than seven members.
+        """
         self.recording = recording
         self.configurations = configurations
         self.member_ids = {name: number for number, name in enumerate(recording.members, start=1)}
@@ -215,6 +221,7 @@ class _TraceEncoder:
         return f"[members |-> {members}, voters |-> {voters}, steps |-> <<\n{steps}>>]"
 
     def _encode_step(self, step: Step) -> str:
+        """Encode the new states of the Raft members that a step changed as a TLA+ tuple."""
         return f"<<{', '.join(self._encode_member(name, state) for name, state in step.members.items())}>>"
 
     def _encode_member(self, name: str, state: MemberState) -> str:
@@ -253,13 +260,17 @@ class _TraceEncoder:
         return term * 1000 + _FIRST_CONFIGURATION_CODE + self.configurations.index(text)
 
     def _encode_member_set(self, names: Iterable[str]) -> str:
+        """Encode Raft member names as a TLA+ set of their numbers."""
         return "{" + ", ".join(str(self.member_ids[name]) for name in names) + "}"
 
 
 def run_cli(
     program: str, load: Callable[[Path], Any], check: Callable[[list[Any]], tuple[TraceViolation | None, Any]]
 ) -> int:
-    """Validate the trace files named on the command line, print the result and return the exit status."""
+    """Check the simulator traces named on the command line against a TLA+ specification.
+
+    Print the result. Return 0 if all are accepted, 1 for a violation, and 2 if a file is invalid or TLC cannot run.
+    """
     parser = argparse.ArgumentParser(
         prog=program, description="Check recorded simulator traces against the TLA+ specifications."
     )

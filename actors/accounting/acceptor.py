@@ -22,7 +22,7 @@ POLL = "poll"
 
 
 class DbdEnvironment(Environment):
-    """The environment of flurmdbd's actors."""
+    """The listener, authenticator, backend and failure tracker shared by the accounting daemon's actors."""
 
     listener: Listener
     authority: Authenticator
@@ -36,10 +36,12 @@ class ConnectionAcceptor(GenServer[DbdEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start polling the accounting daemon's listener for connections."""
         self.info(self.pid, POLL)
         return Ok(None)
 
     def handle_info(self, message: Any, state: None) -> NoReply:
+        """Wait briefly for an accounting connection, start a session for it, and poll again."""
         env = self.system.env
         if message == POLL:
             if (arrival := env.listener.next(POLL_TIMEOUT_S)) is not None:

@@ -57,7 +57,10 @@ class SessionState(msgspec.Struct):
 
 
 def accept_connection(arrival: IncomingRequest, form: PersistTarget, system: SystemPort[Any]) -> None:
-    """Authenticate a new persistent connection, reply, and start a session actor for it. Raises OSError."""
+    """Authenticate a new persistent accounting connection, reply, and start a session actor for it.
+
+    `form` is the kind of daemon that the client means to reach. Raises OSError.
+    """
     server = PersistServer(form, limit=MAX_REQUEST_BYTES)
     try:
         session, reply = _authenticate(server, arrival, system.env)
@@ -73,7 +76,10 @@ def accept_connection(arrival: IncomingRequest, form: PersistTarget, system: Sys
 def _authenticate(
     server: PersistServer, arrival: IncomingRequest, env: AccountingEnvironment
 ) -> tuple[ClientSession, bytes]:
-    """Validate the connection request, and return the session and the reply. Raises PersistentRpcError."""
+    """Validate a request to open an accounting connection, and return the session and encoded reply.
+
+    Raises PersistentRpcError if the connection is refused.
+    """
     try:
         server.receive_data(len(arrival.data).to_bytes(4) + arrival.data)
         opening = server.next_event()
@@ -121,6 +127,7 @@ class Session(GenServer[AccountingEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Take over the accounting connection in `args["state"]`, register its client and start reading."""
         state: SessionState = args["state"]
         state.connection = state.connection.dup()
         enable_keepalive(state.connection)
@@ -130,6 +137,7 @@ class Session(GenServer[AccountingEnvironment]):
         return Ok(state)
 
     def handle_info(self, message: Any, state: SessionState) -> NoReply | Stop:
+        """Serve the accounting client's available requests, then read again or stop if it disconnected."""
         if message != READ:
             return NoReply(state)
         try:
@@ -144,7 +152,7 @@ class Session(GenServer[AccountingEnvironment]):
         return NoReply(state)
 
     def _read(self, state: SessionState) -> None:
-        """Wait briefly for data from the client and reply to every complete request."""
+        """Wait briefly for data from the accounting client and reply to every complete request."""
         state.connection.settimeout(POLL_TIMEOUT_S)
         try:
             data = state.connection.recv(1 << 18)
@@ -157,16 +165,18 @@ class Session(GenServer[AccountingEnvironment]):
             state.connection.sendall(reply)
 
     def terminate(self, reason: Any, state: SessionState) -> None:
+        """Unregister the client from the accounting backend and close its connection."""
         state.session.is_closed = True
         state.session.backend.clients.pop(state.session, None)
         state.connection.close()
 
     def format_status(self, state: SessionState) -> Any:
+        """Return the accounting client's UID, address and cluster name."""
         return {"uid": state.session.uid, "peer": state.session.peer, "cluster": state.session.cluster}
 
 
 def _next_reply(state: SessionState) -> bytes | None:
-    """Handle the next buffered request and return the encoded reply, or None if there is no request."""
+    """Handle the next buffered accounting request and return the encoded reply, or None if none waits."""
     try:
         event = state.server.next_event()
         state.session.is_closed |= isinstance(event, CloseReceived)
@@ -179,7 +189,7 @@ def _next_reply(state: SessionState) -> bytes | None:
 
 
 def _dispatch(request: RequestReceived, session: ClientSession) -> tuple[int, Any]:
-    """Handle a request, update the statistics and return the reply's `(message type, body)`."""
+    """Handle an accounting request, update the RPC statistics and return the reply's type and body."""
     backend, started_s = session.backend, time.monotonic()
     if backend.connection_type is PersistTarget.CONTROLLER:
         backend.on_registry_changed()

@@ -28,22 +28,27 @@ log = structlog.get_logger(__name__)
 
 
 class MaintenanceResult(msgspec.Struct, frozen=True):
-    """The outcome of one round of accounting maintenance."""
+    """The outcome of one round of writing queued accounting events, rolling up usage and purging."""
 
     has_more: bool = False
     failure: str | None = None
 
 
 class AccountingWriter(GenServer[AccountingEnvironment]):
-    """The actor that schedules accounting maintenance. Its state is the result of the latest round."""
+    """The actor that schedules rounds of writing accounting events, rolling up usage and purging.
+
+    Its state is the result of the latest round.
+    """
 
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Trigger the first round of writing queued accounting records."""
         self.info(self.pid, POLL)
         return Ok(MaintenanceResult())
 
     def handle_info(self, message: Any, state: MaintenanceResult) -> NoReply:
+        """Start a round of accounting writes on a thread, or take its result and schedule the next round."""
         backend = self.system.env.accounts
         if isinstance(message, MaintenanceResult):
             self._report_status(message.failure, state.failure)
@@ -68,12 +73,16 @@ class AccountingWriter(GenServer[AccountingEnvironment]):
             log.info("accounting storage is available again")
 
     def format_status(self, state: MaintenanceResult) -> Any:
+        """Return the number of queued batches of accounting events, and the latest round's failure."""
         backend = self.system.env.accounts
         return {"waiting": backend.store.outbox.pending_batches if backend else 0, "failure": state.failure}
 
 
 def _run_round(backend: AccountingBackend, previous: MaintenanceResult, failures: FailureTracker) -> MaintenanceResult:
-    """Run one maintenance round and return its result, with any exception as the failure message."""
+    """Run one round of accounting writes, rollups and purges. An exception becomes the result's failure.
+
+    An unexpected exception is logged only if the `previous` round did not fail in the same way.
+    """
     try:
         with (
             backend.maintenance_lock,

@@ -52,6 +52,10 @@ class InboundSibling(GenServer[ControllerEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Take over the federation sibling's connection in `args["visitor"]` and start reading.
+
+        It replaces any older connection from that sibling, and the outbound actor is woken.
+        """
         state: SiblingSession = args["visitor"]
         state = state._replace(connection=state.connection.dup())
         enable_keepalive(state.connection)
@@ -63,6 +67,7 @@ class InboundSibling(GenServer[ControllerEnvironment]):
         return Ok(state)
 
     def handle_info(self, message: Any, state: SiblingSession) -> NoReply | Stop:
+        """Serve the federation sibling's available requests, then read again or close the connection."""
         if message != READ:
             return NoReply(state)
         try:
@@ -197,14 +202,17 @@ class InboundSibling(GenServer[ControllerEnvironment]):
         return reply
 
     def _contact(self, state: SiblingSession) -> SiblingStatus:
+        """Return the shared status of the connections with this federation sibling, creating it if needed."""
         return self.system.env.published.contacts.setdefault(state.sibling, SiblingStatus())
 
     def terminate(self, reason: Any, state: SiblingSession) -> None:
+        """Close the sibling's connection, and mark it as disconnected unless a newer one has replaced it."""
         if (contact := self._contact(state)).inbound is state.server:
             contact.inbound, contact.sync_received = None, False
         state.connection.close()
 
     def format_status(self, state: SiblingSession) -> Any:
+        """Return the federation sibling's cluster name and host address."""
         return {"sibling": state.name, "peer": state.peer[0]}
 
 

@@ -48,7 +48,7 @@ class NotCommittedError(Exception):
 
 
 def outbound_process_name(sibling: int) -> str:
-    """Return the registered name of the outbound connection actor for a sibling."""
+    """Return the registered name of the actor that sends to the federation sibling with this ID."""
     return f"flurm_line_{sibling}"
 
 
@@ -72,6 +72,10 @@ def confirm_leadership(process: GenServer[ControllerEnvironment]) -> None:
 
 
 def _call_job_manager(process: GenServer[ControllerEnvironment], request: m.Request | m.ConfirmLeadership) -> Any:
+    """Call the job manager from the actor `process` and return its reply.
+
+    Raises NotCommittedError if the call fails or Raft rejects the request.
+    """
     try:
         reply = process.call(JOB_MANAGER, request, COMMIT_TIMEOUT_S)
     except OtpError as error:
@@ -96,15 +100,18 @@ class FederationManager(GenServer[ControllerEnvironment]):
     coalesced = (m.StateChanged,)
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Trigger the start of the connections to siblings if the cluster is in a federation."""
         if (cluster := self.system.env.published.known_cluster) is not None and cluster.federation is not None:
             self.cast(self.pid, m.StateChanged())
         return Ok(State())
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """On any message, start or wake the actors that send to the federation siblings."""
         self._wake_outbound(state)
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """On the tick timer, wake the connections to siblings and run the periodic federation checks."""
         if message == TICK:
             state.is_tick_scheduled = False
             if self._wake_outbound(state):
@@ -159,6 +166,10 @@ class FederationManager(GenServer[ControllerEnvironment]):
 
 
 def _notify_drained(backend: AccountingBackend, *, is_leaving: bool) -> None:
+    """Tell the accounting daemon that this federated cluster has drained. An outage is only logged.
+
+    `is_leaving` is whether the cluster is to be removed from the federation.
+    """
     try:
         backend.report_drained(leaves=is_leaving)
     except AccountingUnavailableError as error:

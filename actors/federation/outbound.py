@@ -49,7 +49,7 @@ log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """The connection to a sibling, with its pending job sync and retry state."""
+    """The outbound connection to a federation sibling, with its unsent job list and retry state."""
 
     sibling: int
     name: str
@@ -79,17 +79,23 @@ class OutboundSibling(GenServer[ControllerEnvironment]):
     coalesced = (m.StateChanged,)
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Trigger the first connection to the federation sibling whose ID and name are in `args`."""
         self.cast(self.pid, m.StateChanged())
         return Ok(State(args["sibling"], args["name"]))
 
     def handle_cast(self, message: Any, state: State) -> NoReply | Stop:
+        """On any message, try to deliver the next batch of queued messages to the federation sibling."""
         return self._step(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply | Stop:
+        """On the poll or retry timeout, try to deliver the next queued messages to the federation sibling."""
         return self._step(state)
 
     def _step(self, state: State) -> NoReply | Stop:
-        """Connect if necessary and deliver one batch, backing off after a failure."""
+        """Connect to the federation sibling if necessary and deliver one batch of queued messages.
+
+        Back off after a failure. Stop if the cluster is no longer a sibling or this controller no longer leads.
+        """
         if active_sibling_name(self.system.env, state.sibling) != state.name or not self.system.is_alive(self.pid):
             self._disconnect(state)
             return Stop("normal", state)
@@ -113,7 +119,7 @@ class OutboundSibling(GenServer[ControllerEnvironment]):
         return NoReply(state, timeout_s=POLL_INTERVAL_S)
 
     def _has_reconnected(self, state: State) -> bool:
-        """Return whether either side has opened a new connection since the last job sync."""
+        """Return whether either side has reconnected since the list of shared jobs was last prepared."""
         return self._contact(state).inbound_count != state.inbound_count
 
     def _ensure_connection(self, state: State) -> PersistentConnection:
@@ -151,12 +157,20 @@ class OutboundSibling(GenServer[ControllerEnvironment]):
         return state.connection
 
     def _on_inbound_timeout(self, state: State) -> None:
-        """Back off, and on a repeat flag the problem to accounting: a slurmctld may still be calling an old leader."""
+        """Double the time to wait for a federation sibling that has not connected back to this controller.
+
+        On a repeat, also flag the problem to accounting, because a slurmctld may still be calling an old leader.
+        """
         if state.inbound_timeout_s > INBOUND_TIMEOUT_S and self.system.env.accounts is not None:
             self.system.env.accounts.must_announce = True
         state.inbound_timeout_s = min(2 * state.inbound_timeout_s, MAX_INBOUND_TIMEOUT_S)
 
     def _connect(self, addresses: list[Address], version: int) -> PersistentConnection:
+        """Confirm leadership, then open a federation connection to the first address that accepts it.
+
+        `version` is the sibling's Slurm protocol version, which is clamped to the supported range. Raises the last
+        UnreachableError or PersistentRpcError, or NotCommittedError if leadership is not confirmed.
+        """
         env, config = self.system.env, self.system.env.config
         init = wire.PersistInit(0, ascii_lower(config.cluster_name), PersistType.FED, config.slurmctld_port)
         failure: Exception = UnreachableError(
@@ -174,7 +188,10 @@ class OutboundSibling(GenServer[ControllerEnvironment]):
         raise failure
 
     def _deliver(self, connection: PersistentConnection, state: State) -> bool:
-        """Send one batch of messages or the job sync, and return whether there was anything to send."""
+        """Send the federation sibling one batch of queued messages, or the list of shared jobs.
+
+        Return whether there was anything to send.
+        """
         contact = self._contact(state)
         # After a reconnect, a slurmctld starts no job until it has received the list of shared jobs.
         if self._has_reconnected(state):
@@ -235,13 +252,16 @@ class OutboundSibling(GenServer[ControllerEnvironment]):
         return SiblingAcked(state.sibling, last_number, tuple(lock_results), now_s=int(self.now_s()))
 
     def _context(self, connection: PersistentConnection) -> Context | None:
+        """Return a request context as root for encoding messages, or None if the cluster is not federated."""
         context = self.system.env.service.make_context(Identity(0, 0), connection.version, ("", 0))
         return context if context.cluster.federation is not None else None
 
     def _contact(self, state: State) -> SiblingStatus:
+        """Return the shared status of the connections with this federation sibling, creating it if needed."""
         return self.system.env.published.contacts.setdefault(state.sibling, SiblingStatus())
 
     def _disconnect(self, state: State) -> None:
+        """Close any connection to the federation sibling, and discard the unsent list of shared jobs."""
         connection, state.connection, state.sync = state.connection, None, None
         contact = self._contact(state)
         contact.is_open = contact.sync_sent = False
@@ -249,14 +269,20 @@ class OutboundSibling(GenServer[ControllerEnvironment]):
             connection.close()
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Close the connection to the federation sibling."""
         self._disconnect(state)
 
     def format_status(self, state: State) -> Any:
+        """Return the sibling's name, whether it is connected, and the number of messages queued for it."""
         queue = outbox.get_channel(self.system.env.published.cluster, state.sibling)
         return {"sibling": state.name, "is_open": state.connection is not None, "letters": queue.end - queue.first}
 
 
 def _send_multi_message(connection: PersistentConnection, items: list[wire.BufferItem]) -> None:
+    """Send packed messages to a federation sibling in one REQUEST_CTLD_MULT_MSG.
+
+    Raises UnreachableError if the reply is not a list of responses.
+    """
     response = connection.ask(MessageType.REQUEST_CTLD_MULT_MSG, wire.BufList(items))
     if not isinstance(response, wire.BufList):
         raise UnreachableError(f"unexpected reply from the federation sibling: {response!r:.80}")

@@ -37,7 +37,7 @@ log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """A handler's listener, authenticator and count of served requests."""
+    """A flurmd request handler's listener, authenticator and count of served requests."""
 
     listener: Listener
     authority: Authenticator
@@ -50,11 +50,13 @@ class Handler(GenServer[NodeEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start taking requests from the node daemon's listener."""
         env = self.system.env
         self.info(self.pid, SERVE)
         return Ok(State(env.listener, env.authority))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Wait briefly for a request to the node daemon, serve it, and queue the next wait."""
         if message == SERVE:
             arrival = state.listener.next(WAIT_S)
             if arrival is not None:
@@ -63,6 +65,7 @@ class Handler(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def format_status(self, state: State) -> Any:
+        """Return the number of requests that this handler has served."""
         return {"served": state.served}
 
     def _serve(self, arrival: IncomingRequest, state: State) -> None:
@@ -141,13 +144,14 @@ class Handler(GenServer[NodeEnvironment]):
         client.reply(frame, response, fan_out.busy_replies() if fan_out else [])
 
     def _make_fan_out(self, client: ClientConnection, frame: Frame, state: State) -> FanOut:
+        """Prepare, but do not start, the forwarding of a request to the nodes listed in its header."""
         settings = self.system.env.settings
         connections = client.slow_pool.connections_for(client.identity.uid)
         addresses = forward_addresses(frame, settings, state.authority)
         return FanOut(frame, client.peer, settings, addresses, connections, client.identity.uid)
 
     def _handle_unsupported_version(self, client: ClientConnection, frame: Frame) -> None:
-        """Register again if a trusted sender used an unsupported protocol version.
+        """Register this node again if a trusted sender used an unsupported Slurm protocol version.
 
         A controller uses its oldest version for a node that has not registered with it.
         """
@@ -166,7 +170,7 @@ class Handler(GenServer[NodeEnvironment]):
 def _serve_and_forward(
     client: ClientConnection, exchange: RpcExchange, fan_out: FanOut | None, system: NodeSystem
 ) -> None:
-    """Forward a request if needed, serve it locally meanwhile, and send all replies together."""
+    """Forward a request to other nodes if needed, serve it meanwhile, and send all replies together."""
     if fan_out:
         fan_out.start()
         exchange.fan_out = fan_out

@@ -78,6 +78,7 @@ class Registrar(GenServer[NodeEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Detect the node's hardware, start the heartbeat timer and queue the first registration."""
         env = self.system.env
         state = State(
             env.settings,
@@ -88,11 +89,13 @@ class Registrar(GenServer[NodeEnvironment]):
         return Ok(state, continue_=m.REGISTER)
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
+        """Run the node's health check, then register with the controller for the first time."""
         self.system.env.maintenance.run_health_check()
         self._register(state)
         return NoReply(state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Register the node again, on request with freshly detected hardware, or to report a failed prolog."""
         if message == m.PROLOG_FAILED:
             state.status, state.due_to_silence = Errno.ESLURMD_PROLOG_FAILED, False
             self._register(state)
@@ -104,6 +107,11 @@ class Registrar(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle the timers for a registration retry, the heartbeat, and the partition and program checks.
+
+        A heartbeat registers the node again if the controllers have been silent, or if a GRES device is missing or has
+        returned.
+        """
         match message:
             case "register":
                 state.retry = None
@@ -144,7 +152,7 @@ class Registrar(GenServer[NodeEnvironment]):
         state.missing_partitions = missing
 
     def _check_site_programs(self, state: State) -> None:
-        """Warn if the controller configures site programs that this node cannot run without a slurm.conf."""
+        """Warn if the controller configures a prolog or similar program that needs a local slurm.conf."""
         try:
             build_info = state.controllers.call(MessageType.REQUEST_BUILD_INFO, LastUpdate()).body
         except (rpc.UnreachableError, ProtocolError) as error:
@@ -162,7 +170,10 @@ class Registrar(GenServer[NodeEnvironment]):
             )
 
     def _register(self, state: State) -> None:
-        """Send a registration, and schedule a retry if it fails."""
+        """Send this node's registration to the controller, and schedule a retry if it fails.
+
+        If another host has meanwhile taken over the node name, the stale steps on this host are terminated.
+        """
         if state.retry is not None:
             self.cancel_timer(state.retry)
             state.retry = None
@@ -212,17 +223,22 @@ class Registrar(GenServer[NodeEnvironment]):
         state.registered, state.failures, state.last_registered_s = True, 0, time.monotonic()
 
     def _retry_later(self, reason: str, state: State) -> None:
+        """Log a failed node registration and schedule another attempt with backoff."""
         state.failures += 1
         delay_s = retry_delay_s(state.failures, MAX_RETRY_DELAY_S)
         log.warning("node registration failed; will retry", reason=reason, retry_s=round(delay_s, 1))
         state.retry = self.send_after(delay_s, m.REGISTER)
 
     def format_status(self, state: State) -> Any:
+        """Return whether the node has registered, and the number of consecutive failed attempts."""
         return {"registered": state.registered, "failures": state.failures}
 
 
 def _stale_steps(steps: tuple[StepKey, ...], response: rpc.RpcResponse) -> tuple[StepKey, ...]:
-    """Return all steps except the srun steps of the latest runs of the jobs that the response lists."""
+    """Return the local steps to terminate after another host has registered under this node's name.
+
+    These are all steps except the srun steps of the latest runs of the jobs that the controller's `response` lists.
+    """
     job_ids = (response.body.err_msg or "").split(",") if isinstance(response.body, ReturnCodeText) else []
     last_run = {key.job_id: key.restart_count for key in sorted(steps) if str(key.job_id) in job_ids}
     return tuple(key for key in steps if not (key.is_srun_step and last_run.get(key.job_id) == key.restart_count))

@@ -52,7 +52,10 @@ log = structlog.get_logger(__name__)
 
 
 class DeliveryResult(msgspec.Struct, frozen=True):
-    """The outcome of one attempt to deliver a job's first queued report."""
+    """The outcome of one attempt to send a job's oldest queued status report to the controller.
+
+    `done` means that no retry is needed, and `refused` that the controller declined the operation.
+    """
 
     job_id: int
     done: bool
@@ -61,7 +64,10 @@ class DeliveryResult(msgspec.Struct, frozen=True):
 
 
 class State(msgspec.Struct):
-    """Each job's queue of reports, whose first entry is being delivered, and its count of failed attempts."""
+    """Each job's queue of status reports for the controller, and its count of failed attempts.
+
+    The first entry of a queue is the one being delivered.
+    """
 
     controllers: ControllerClient
     senders: ThreadPoolExecutor
@@ -75,20 +81,24 @@ class Reporter(GenServer[NodeEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Create the threads that send job reports to the controller, and queue a request for old reports."""
         senders = create_thread_pool("sends job status reports to the controller", SENDERS)
         return Ok(State(self.system.env.controllers, senders), continue_="ask")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
+        """Ask the steps actor to resend all job reports that no controller has acknowledged."""
         self.cast(m.STEPS, m.ResendReports())
         return NoReply(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        """Answer PrepareToStop with whether any job report has yet to reach the controller."""
         match request:
             case m.PrepareToStop():
                 return Reply(bool(state.waiting), state)
         raise NotImplementedError(f"{request!r}")
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Queue a job's report for the controller unless it is a duplicate, and send it if it is first."""
         match message:
             case m.Report(job_id, name):
                 queue = state.waiting.setdefault(job_id, deque())
@@ -99,6 +109,7 @@ class Reporter(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle the outcome of sending a job report to the controller, or the timer for a retry."""
         match message:
             case DeliveryResult(job_id, _, reason, True) if state.waiting[job_id][0].fallback is not None:
                 self._send_fallback(job_id, reason, state)
@@ -111,13 +122,15 @@ class Reporter(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Shut down the threads that send job reports, without waiting for them."""
         state.senders.shutdown(wait=False, cancel_futures=True)
 
     def format_status(self, state: State) -> Any:
+        """Return the names of the undelivered reports, by job ID."""
         return {"waiting": {job_id: [report.name for report in queue] for job_id, queue in state.waiting.items()}}
 
     def _send(self, job_id: int, state: State) -> None:
-        """Start delivering a job's first queued report in a sender thread."""
+        """Start sending a job's oldest queued report to the controller on a sender thread."""
         report, pid, system = state.waiting[job_id][0], self.pid, self.system
         state.senders.submit(lambda: system.info(pid, deliver(report, state.controllers, system.env.completion_tree)))
 
@@ -135,7 +148,7 @@ class Reporter(GenServer[NodeEnvironment]):
             del state.waiting[job_id]
 
     def _send_fallback(self, job_id: int, reason: str, state: State) -> None:
-        """Replace a refused report with its fallback and send that."""
+        """Replace a job report that the controller refused with its alternative request, and send that."""
         queue = state.waiting[job_id]
         refused = queue.popleft()
         assert refused.fallback is not None
@@ -149,6 +162,7 @@ class Reporter(GenServer[NodeEnvironment]):
         self._send(job_id, state)
 
     def _retry_later(self, job_id: int, reason: str, state: State) -> None:
+        """Log a failed delivery of a job's report to the controller, and schedule a retry with backoff."""
         attempts = state.failed[job_id] = state.failed.get(job_id, 0) + 1
         delay_s = retry_delay_s(attempts, MAX_RETRY_DELAY_S)
         log.warning(
@@ -158,7 +172,10 @@ class Reporter(GenServer[NodeEnvironment]):
 
 
 def deliver(report: m.Report, controllers: ControllerClient, tree: StepCompletionTree) -> DeliveryResult:
-    """Make one attempt to deliver a report. Runs in a sender thread."""
+    """Make one attempt to send a job status report to the controller. Runs in a sender thread.
+
+    A step completion is first offered to this node's parent in the step's completion tree.
+    """
     try:
         if isinstance(report.record, StepComplete) and tree.report_to_parent(report.record, PARENT_TIMEOUT_S):
             return DeliveryResult(report.job_id, True)

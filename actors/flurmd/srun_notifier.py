@@ -73,7 +73,7 @@ Recipient = StepKey | Sattach
 
 
 class SendResult(msgspec.Struct, frozen=True):
-    """The result of one attempt to send a recipient its next task event."""
+    """The result of one attempt to send an srun or sattach its next task launch or exit event."""
 
     key: Recipient
     outcome: SendOutcome
@@ -96,12 +96,15 @@ class EventQueue(msgspec.Struct):
 
     @property
     def quota_key(self) -> tuple[int, bool]:
-        """The key of the thread quota for this queue. A user's sruns and sattaches have separate quotas."""
+        """The (uid, is_sattach) pair by which sending threads are limited.
+
+        A user's sruns and sattaches have separate quotas.
+        """
         return self.uid, self.is_sattach
 
 
 class State(msgspec.Struct):
-    """Each recipient's event queue, and the number of sending threads per quota key."""
+    """The task event queue of each srun and sattach, and the sending threads per (uid, is_sattach)."""
 
     queues: dict[Recipient, EventQueue] = msgspec.field(default_factory=dict)
     active_threads: Counter[tuple[int, bool]] = msgspec.field(default_factory=Counter)
@@ -113,13 +116,16 @@ class SrunNotifier(GenServer[NodeEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start with empty event queues, and queue a request for the task events still owed to sruns."""
         return Ok(State(), continue_="request_events")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
+        """Ask the steps actor to resend the task events for sruns, which a restart of this actor loses."""
         self.cast(m.STEPS, m.ResendSrunEvents())
         return NoReply(state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Queue a task event for a step's srun and sattaches, or record that the step has no more events."""
         match message:
             case m.NotifySrun(event):
                 queue = self._get_queue(event.key, state)
@@ -135,6 +141,7 @@ class SrunNotifier(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle the result of sending a task event to srun or sattach, or the timer for a retry."""
         match message:
             case SendResult():
                 self._on_send_result(message, state)
@@ -144,6 +151,7 @@ class SrunNotifier(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def format_status(self, state: State) -> Any:
+        """Return the number of undelivered task events for each srun and sattach."""
         return {"waiting": {key.name: len(queue.waiting) for key, queue in state.queues.items()}}
 
     def _get_queue(self, key: StepKey, state: State) -> EventQueue:
@@ -167,7 +175,10 @@ class SrunNotifier(GenServer[NodeEnvironment]):
             self._send_next(key, state)
 
     def _send_next(self, key: Recipient, state: State) -> None:
-        """Start sending a recipient's next event if the user's quota allows, or remove a finished queue."""
+        """Start sending the next task event to an srun or sattach, or remove its queue if it is finished.
+
+        Nothing is sent while the user's quota of sending threads is used up.
+        """
         queue = state.queues[key]
         if queue.is_sending:
             return
@@ -218,6 +229,11 @@ def _deliver(key: Recipient, event: TaskEvent, srun: ClientAddress | None, uid: 
 def _send(
     event: TaskEvent, srun: ClientAddress | None, uid: int, system: NodeSystem, connect_s: float | None
 ) -> SendOutcome:
+    """Send one task launch or exit event to the srun or sattach at the address `srun`.
+
+    The message's credential is restricted to `uid`. `connect_s` is the connection timeout, or None for the message
+    timeout. A missing address or a refused connection gives GONE.
+    """
     if not (srun and srun.get("resp_port")):
         return SendOutcome.GONE
     settings = system.env.settings

@@ -63,6 +63,7 @@ class StepTracker(GenServer[NodeEnvironment]):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
+        """Start the step launcher, recover this node's jobs from the spool and resend their reports."""
         settings = self.system.env.settings
         pid, system = self.pid, self.system
         launcher = Launcher(
@@ -86,6 +87,10 @@ class StepTracker(GenServer[NodeEnvironment]):
         return Ok(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
+        """Handle a request to launch, signal, suspend, terminate, attach to or list this node's job steps.
+
+        Also serves PMI data, file operations, job lookups and the preparation for a daemon stop.
+        """
         match request:
             case m.Launch() | m.LaunchProlog() if request.deadline_s < time.monotonic():
                 return Reply(LAUNCH_TIMED_OUT, state)
@@ -124,6 +129,7 @@ class StepTracker(GenServer[NodeEnvironment]):
         raise NotImplementedError(f"{request!r}")
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        """Handle delivery confirmations, and requests to resend reports or task events or to drop steps."""
         match message:
             case m.ResendReports():
                 step_completion.resend(self, state)
@@ -140,6 +146,7 @@ class StepTracker(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
+        """Handle a step or task event, the end of a prolog, epilog or allocation check, or a timer."""
         match message:
             case StepAbortRequested(key):
                 self.cast(m.REPORTER, reports.cancel_step(key))
@@ -167,9 +174,11 @@ class StepTracker(GenServer[NodeEnvironment]):
         return NoReply(state)
 
     def terminate(self, reason: Any, state: State) -> None:
+        """Stop the step launcher when this actor exits."""
         state.launcher.stop()
 
     def format_status(self, state: State) -> Any:
+        """Return the number of running steps on this node, by job ID."""
         return {"jobs": {job_id: len(job.running) for job_id, job in state.jobs.items()}}
 
     def _launch(self, request: m.Launch, sender: Sender, state: State) -> Reply | NoReply:
@@ -232,7 +241,10 @@ class StepTracker(GenServer[NodeEnvironment]):
         return dead
 
     def _send_to_zygote(self, text: str, fds: Any, state: State) -> bool:
-        """Pass a file operation to the zygote, adding the job's private directories so that it sees the job's /tmp."""
+        """Pass the JSON file operation `text`, with `fds`, to the helper process that forks steps.
+
+        The job's private directories are added, so that the operation sees the job's /tmp. Return whether it was sent.
+        """
         request = json.loads(text)
         if "for_job" in request and (bases := self.system.env.settings.private_dirs):
             try:
@@ -244,11 +256,16 @@ class StepTracker(GenServer[NodeEnvironment]):
         return state.launcher.send_to_zygote(json.dumps(request), fds)
 
     def _start_reply_fallback(self, fallback: m.ReplyFallback, state: State) -> None:
+        """Hand a launch request's connection to a helper process, which replies if flurmd exits first."""
         fds = fallback.connection.fileno(), fallback.channel.fileno()
         if min(fds) >= 0:  # Otherwise the handler has already closed them.
             state.launcher.send_to_zygote(fallback.request, fds)
 
     def _suspend(self, request: m.Suspend, state: State) -> bool:
+        """Suspend or resume a job's steps on this node, and record the suspension in the spool.
+
+        Return whether the launcher found steps to act on.
+        """
         if request.resume:
             state.suspended.discard(request.job_id)
             return state.launcher.resume(request.job_id)
@@ -256,6 +273,11 @@ class StepTracker(GenServer[NodeEnvironment]):
         return state.launcher.suspend(request.job_id)
 
     def _signal(self, request: m.Signal, state: State) -> bool:
+        """Signal the job steps that `request` selects, and return False if there is nothing to signal.
+
+        Without a target, all of the job's srun steps are signalled. With one, TERM_KILL terminates the steps, allowing
+        KillWait.
+        """
         job = state.jobs.get(request.job_id)
         if job is None or not job.running:
             return False

@@ -86,7 +86,7 @@ def roll_up_usage(request: wire.DbdRollUsage, session: ClientSession) -> str:
 
 
 def _require_single_store(session: ClientSession) -> None:
-    """Reject the request if each controller stores its own copy of the history."""
+    """Reject an archive request if each controller stores its own copy of the accounting database."""
     if session.backend.has_replicas:
         text = (
             "Each controller stores its own copy of the accounting history: set accounting_purge in flurm.toml to "

@@ -37,9 +37,10 @@ log = structlog.get_logger(__name__)
 
 
 class AccountingBackend(ABC):
-    """Base class of the services that keep the registry and history for accounting clients.
+    """The base class of the services that play slurmdbd's role: flurmdbd and built-in accounting.
 
-    Thread-safe. Methods that need the database may raise `AccountingUnavailableError`.
+    They keep the registry (accounts, users, associations, QOS) and the history of jobs and usage. Thread-safe. Methods
+    that need the database may raise `AccountingUnavailableError`.
     """
 
     local_cluster = ""
@@ -52,6 +53,7 @@ class AccountingBackend(ABC):
     """
 
     def __init__(self, store: AccountingStore) -> None:
+        """Set up request statistics and the maintenance timer. `store` holds the job and usage history."""
         self.store = store
         self.outboxes: tuple[Outbox, ...] = (store.outbox,)
         self.maintenance_lock = threading.Lock()
@@ -73,14 +75,17 @@ class AccountingBackend(ABC):
 
     @abstractmethod
     def registry(self) -> Registry:
-        """Return the latest registry."""
+        """Return the latest snapshot of accounts, users, associations, QOS and other sacctmgr entities."""
 
     @abstractmethod
     def commit(self, base_version: int, rows: Sequence[Row], events: Sequence[AccountingEvent]) -> bool:
-        """Commit changed rows and their events. Return False if the registry is no longer at `base_version`."""
+        """Commit changed sacctmgr entities (`rows`) and the accounting events that describe the change.
+
+        Returns False if the entities have changed since version `base_version`.
+        """
 
     def check_can_commit(self) -> None:
-        """Raise `AccountingUnavailableError` if `commit` is already known to fail."""
+        """Raise `AccountingUnavailableError` if committing sacctmgr changes is already known to fail."""
 
     @property
     def is_leader(self) -> bool:
@@ -89,7 +94,7 @@ class AccountingBackend(ABC):
 
     @property
     def has_replicas(self) -> bool:
-        """Whether other controllers keep the same history in their own databases."""
+        """Whether other controllers keep the same job and usage history in their own databases."""
         return False
 
     def queue_events(self, index: int, time_s: int, events: list[AccountingEvent]) -> None:
@@ -97,9 +102,10 @@ class AccountingBackend(ABC):
         self.store.outbox.add(index, time_s, events)
 
     def discard_divergent_history(self, index: int) -> None:
-        """Drop the history up to the applied `index`, because it was derived from a divergent state.
+        """Drop the accounting history up to Raft log `index`, because it came from a divergent state.
 
-        Call this before applying further entries. The history is then fetched from other controllers in the background.
+        `index` is the last applied entry; call this before applying further ones. The history is then fetched from
+        other controllers in the background.
         """
         steps: list[Callable[[], None]] = [partial(outbox.discard, index) for outbox in self.outboxes]
         for step in (*steps, self.store.request_rebuild):
@@ -109,11 +115,14 @@ class AccountingBackend(ABC):
                 log.error("cannot record on disk that the accounting history is divergent", reason=str(error))
 
     def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
-        """Run one of the history queries of `flurm.accounting.queries` on a store that works."""
+        """Run a named query of `flurm.accounting.queries` on a working job and usage database.
+
+        The base class uses its own. `txn` supplies the caller and the current accounts and users.
+        """
         return self.query_locally(name, argument, txn)
 
     def query_locally(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
-        """Run a history query on this daemon's own store."""
+        """Run a named query of `flurm.accounting.queries` on this daemon's own job and usage database."""
         from flurm.accounting.queries import QUERIES
 
         query = QUERIES[name]
@@ -156,7 +165,10 @@ class AccountingBackend(ABC):
             self._refresh_uids()
 
     def _maintain_store(self) -> bool:
-        """Flush queued events, probe the store, and roll up or purge if due. Return True if work remains."""
+        """Write queued events to the accounting database, probe it, and roll up or purge if due.
+
+        Returns True if work may remain.
+        """
         store, is_due = self.store, time.monotonic() >= self._next_maintenance_s
         if store.outbox.pending_batches > (0 if store.is_open or store.url or store.is_rebuilding or is_due else 2):
             store.outbox.seal_batch()
@@ -202,7 +214,7 @@ class AccountingBackend(ABC):
         raise self.daemon_required_error()
 
     def close(self) -> None:
-        """Close the store and save queued events to files, where a backup can find them."""
+        """Close the accounting database and save queued events to files, where a backup can find them."""
         self.store.close()
         with contextlib.suppress(StorageError):  # replaying the log regenerates unsaved events
             for outbox in self.outboxes:

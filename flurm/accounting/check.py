@@ -39,11 +39,15 @@ def check_history(report: CheckReport, url: str | None) -> None:
 
 
 def _add_damage(report: CheckReport, file: Path, problem: str, advice: str) -> None:
+    """Add a finding about a damaged file, with repair advice, to a `flurm storage check` report."""
     report.findings.append(Finding(Severity.DAMAGE, str(file), 0, problem, advice))
 
 
 def _check(report: CheckReport, url: str | None, on_progress: Callable[[], None]) -> None:
-    """Check the queued batch files and the SQLite database, adding findings to `report`."""
+    """Check the queued accounting event files and the SQLite database, adding findings to `report`.
+
+    `url` is the `accounting_url`. `on_progress` is called regularly, so that a stall can be detected.
+    """
     state_dir = Path(report.directory)
     for queue in ("waiting", "unsent"):
         for batch in sorted((state_dir / DIRECTORY / queue).glob("*")):
@@ -63,6 +67,7 @@ def _check(report: CheckReport, url: str | None, on_progress: Callable[[], None]
 
 
 def _check_batch(report: CheckReport, file: Path) -> None:
+    """Add a finding to `report` if a file of queued accounting events cannot be read or decoded."""
     try:
         EventBatch.decode(zlib.decompress(file.read_bytes()))
     except FileNotFoundError:
@@ -73,6 +78,7 @@ def _check_batch(report: CheckReport, file: Path) -> None:
 
 
 def _check_space(report: CheckReport, file: Path) -> None:
+    """Record the accounting database's size and free space, and report a full file system as damage."""
     space = os.statvfs(file)
     free_bytes = space.f_frsize * (space.f_bavail if os.geteuid() else space.f_bfree)
     report.facts["history"] = {"bytes": file.stat().st_size, "free_bytes": free_bytes}

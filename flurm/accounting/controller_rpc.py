@@ -45,7 +45,7 @@ _ENDED_BY_SLURM = 1
 
 
 def store_messages(messages: list[NestedMessage], session: ClientSession) -> list[NestedMessage]:
-    """Durably queue the events in a controller's messages and return one reply per message."""
+    """Durably queue the accounting events in a controller's DBD messages and return a reply for each."""
     replies = [_reply_to(message, session) for message in messages]
     session.backend.store_events(
         validate_name(session.cluster), [event for message in messages for event in _message_events(message)], session
@@ -125,9 +125,10 @@ def register_controller(request: wire.DbdRegisterCtld, session: ClientSession) -
 
 
 def build_registry_updates(before: Registry, after: Registry, cluster: str) -> list[wire.DbUpdateObject]:
-    """Return the updates that bring a cluster's controller from registry `before` to `after`.
+    """Return the ACCOUNTING_UPDATE_MSG objects that bring a controller from `before` to `after`.
 
-    They are ordered so that no record is referenced before it is added or after it is removed.
+    They cover the cluster's TRES, QOS, users, associations, wckeys, licenses and federation. They are ordered so that
+    no record is referenced before it is added or after it is removed.
     """
     previous, current, changes, removals = (
         _records_for_cluster(before, cluster),
@@ -180,7 +181,10 @@ def _all_federations(registry: Registry) -> list[wire.DbFederation]:
 
 
 def _records_for_cluster(registry: Registry, cluster: str) -> dict[str, dict[object, Any]]:
-    """Return the wire records that a cluster's controller holds, by update kind and then by key."""
+    """Return the accounting records that a cluster's controller caches, by kind and then by key.
+
+    The kinds are TRES, QOS, USER, ASSOC, WCKEY and RES. Users are keyed by name, the others by ID.
+    """
     view = to_wire.RegistryView(registry)
     associations = sorted(
         (row for row in list_rows(registry.associations) if row.cluster == cluster), key=view.sort_key

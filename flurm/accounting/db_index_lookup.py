@@ -59,6 +59,10 @@ def find_unrecorded_jobs(call_dbd: Callable[[int, Any], Any], cluster: str, jobs
 
 
 def _fetch_job_records(call_dbd: Callable[[int, Any], Any], cluster: str, job_ids: list[int]) -> Iterable[wire.DbJob]:
+    """Fetch all records of these jobs from the accounting daemon, with duplicates but without steps.
+
+    `call_dbd` sends a request to the daemon and returns the response.
+    """
     if not job_ids:
         return ()
     selected = [wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for job_id in job_ids]

@@ -91,10 +91,13 @@ _event_decoder = msgspec.msgpack.Decoder(list[tuple[int, msgspec.Raw]])
 
 
 def encode_events(events: Iterable[AccountingEvent]) -> bytes:
-    """Serialize events for the log and the outbox. Fields are stored by name so that later releases can read them."""
+    """Serialize accounting events for the Raft log and the on-disk delivery queue.
+
+    Fields are stored by name so that later releases can read them.
+    """
     return msgspec.msgpack.encode(list(events))
 
 
 def decode_events(data: bytes) -> list[AccountingEvent]:
-    """Deserialize the output of `encode_events`."""
+    """Deserialize the (type, record) accounting events that `encode_events` wrote."""
     return [(kind, msgspec.msgpack.decode(raw, type=RECORD_TYPES[kind])) for kind, raw in _event_decoder.decode(data)]

@@ -21,7 +21,7 @@ __all__ = ["DeliveredRange", "GapInventory", "LostRange", "choose_gap_source"]
 
 
 class GapInventory(msgspec.Struct, frozen=True):
-    """The part of a gap that one controller can supply."""
+    """One controller's report of which missing accounting records it can supply to another."""
 
     delivered_index: int = 0
     """The log index up to which its records have reached the database or daemon."""
@@ -32,14 +32,17 @@ class GapInventory(msgspec.Struct, frozen=True):
 
 
 class DeliveredRange(msgspec.Struct, frozen=True):
-    """The records up to the index `upto` have left the queue of `member` for its database or daemon."""
+    """A finding that controller `member` has delivered accounting records up to Raft index `upto`.
+
+    They have left its queue for its database or accounting daemon.
+    """
 
     member: str
     upto: int
 
 
 class LostRange(msgspec.Struct, frozen=True):
-    """No controller has the records up to the index `upto`."""
+    """A finding that no controller has the missing accounting records up to Raft index `upto`."""
 
     upto: int
 
@@ -47,9 +50,10 @@ class LostRange(msgspec.Struct, frozen=True):
 def choose_gap_source(
     after: int, upto: int, members: Collection[str], inventories: Mapping[str, GapInventory]
 ) -> EventBatch | DeliveredRange | LostRange:
-    """Return the source of the first part of the gap `(after, upto]`, given the replies of some `members`.
+    """Decide where to get the first missing accounting records of Raft log entries `(after, upto]`.
 
-    Raises `AccountingUnavailableError` if a member that has not given a final reply could still have that part.
+    `inventories` holds the replies received so far from the controllers in `members`. Raises
+    `AccountingUnavailableError` if a member that has not given a final reply could still have those records.
     """
     batches = [inventory.queued for inventory in inventories.values() if inventory.queued]
     if adjacent := [batch for batch in batches if batch.after <= after]:

@@ -74,7 +74,7 @@ def collect_jobcomp_fields(cluster: Cluster, job: Job) -> JobCompFields:
 
 
 def with_owner_names(fields: JobCompFields) -> JobCompFields:
-    """Return the fields with user and group names added. May block on the name service."""
+    """Return job completion fields with user and group names added. May block on the name service."""
     user, group = name_service.user_name(fields["user_id"]), name_service.group_name(fields["group_id"])
     return fields | {"username": user or "", "groupname": group or ""}
 

@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 
 
 class EventBatch(msgspec.Struct):
-    """The accounting events of a cluster's log entries `(after, upto]`.
+    """The accounting events of a cluster's Raft log entries `(after, upto]`.
 
     `entries` holds `(log index, time, events)`. Events that do not come from a log have index 0.
     """
@@ -42,7 +42,10 @@ class EventBatch(msgspec.Struct):
     size: int = 0
 
     def encode(self, max_bytes: int | None = None) -> bytes:
-        """Serialize this batch, or its first entries up to about `max_bytes`, but at least one."""
+        """Serialize the accounting events, or only the first Raft entries' up to about `max_bytes`.
+
+        At least one entry is always included.
+        """
         entries: list[tuple[int, int, bytes]] = []
         upto, total = self.upto, 0
         for index, time_s, events in self.entries:
@@ -56,19 +59,23 @@ class EventBatch(msgspec.Struct):
 
     @classmethod
     def decode(cls, content: bytes) -> EventBatch:
-        """Deserialize a batch. Raises one of DECODE_ERRORS."""
+        """Deserialize a batch of accounting events. Raises one of DECODE_ERRORS if it is corrupt."""
         cluster, after, upto, encoded = _batch_decoder.decode(content)
         entries = [(index, time_s, event_types.decode_events(data)) for index, time_s, data in encoded]
         return cls(cluster, after, upto, [*entries], sum(len(events) for *_, events in entries))
 
 
 class Outbox:
-    """A queue of numbered event batches that await delivery.
+    """A queue of numbered batches of accounting events for a database or accounting daemon.
 
     Thread-safe, with one consumer at a time. `add` never waits for the disk.
     """
 
     def __init__(self, directory: Path, cluster: str = "") -> None:
+        """Open the accounting event queue in `directory`, resuming the batches saved by an earlier run.
+
+        `cluster` names the cluster whose Raft log produces the events.
+        """
         remove_leftovers(directory)
         self._directory, self._open = directory, EventBatch(cluster)
         numbers = sorted(int(file.name) for file in directory.glob("*") if file.name.isdecimal())
@@ -88,17 +95,23 @@ class Outbox:
 
     @property
     def pending_batches(self) -> int:
-        """The number of undelivered batches."""
+        """The number of undelivered batches of accounting events, including the one being filled."""
         return len(self._closed) + bool(self._open.size or self._needs_gap_check)
 
     @property
     def backlog(self) -> int:
-        """The number of undelivered events. A file from an earlier process counts as one until it is read."""
+        """The number of undelivered accounting events.
+
+        A file from an earlier process counts as one until it is read.
+        """
         with self._lock:
             return sum(self._sizes.get(number, 1) for number in self._closed.copy()) + self._open.size
 
     def skip_to(self, index: int) -> None:
-        """Continue after a snapshot at log index `index`, leaving a gap for the skipped entries."""
+        """Continue the accounting event queue after a Raft snapshot at `index`.
+
+        The skipped log entries leave a gap in the events.
+        """
         with self._lock:
             if index > self._open.upto:
                 self.seal_batch()
@@ -106,12 +119,18 @@ class Outbox:
                 self.request_gap_check()
 
     def request_gap_check(self) -> None:
-        """Queue the open batch even if it stays empty, so that its consumer notices a gap on an idle cluster too."""
+        """Deliver the batch of accounting events that is being filled even if it stays empty.
+
+        Its consumer then notices missing Raft log entries on an idle cluster too.
+        """
         with self._lock:
             self._needs_gap_check = True
 
     def discard(self, index: int) -> None:
-        """Drop all records, set their files aside, and continue after `index`, which may be lower. Raises OSError."""
+        """Drop all queued accounting events, set their files aside, and continue after Raft `index`.
+
+        `index` may be lower than the current position. Raises OSError.
+        """
         with self._file_lock, self._lock:
             self._closed, self._sizes, self._ranges = {}, {}, {}
             self._open = EventBatch(self._open.cluster, index, index)
@@ -120,7 +139,7 @@ class Outbox:
                 self._directory.rename(self._directory.with_suffix(f".replaced-{time.time_ns()}"))
 
     def add(self, index: int, time_s: int, events: Sequence[AccountingEvent]) -> None:
-        """Queue the events of a log entry, unless that entry has already been added."""
+        """Queue the accounting events of Raft log entry `index`, unless it has already been added."""
         with self._lock:
             if index > self._open.upto:
                 self._open.upto = index
@@ -131,13 +150,16 @@ class Outbox:
                     self.seal_batch()
 
     def add_durably(self, cluster: str, time_s: int, events: Sequence[AccountingEvent]) -> None:
-        """Queue events that are in no log, writing them to disk first. Raises StorageError."""
+        """Queue accounting events that are in no Raft log, saving them first. Raises StorageError."""
         with self._file_lock:
             self._write_batch_file(self._last_number + 1, EventBatch(cluster, entries=[(0, time_s, events)]))
             self._enqueue(None, len(events))
 
     def seal_batch(self) -> int:
-        """Seal the open batch for delivery and return the sequence number of the last sealed batch."""
+        """Close the batch of accounting events that is being filled, so that it can be delivered.
+
+        Returns the sequence number of the last closed batch.
+        """
         with self._lock:
             if self._open.upto > self._open.after or self._needs_gap_check:
                 self._needs_gap_check = False
@@ -146,7 +168,10 @@ class Outbox:
             return self._last_number
 
     def _enqueue(self, batch: EventBatch | None, size: int) -> None:
-        """Append a sealed batch under the next sequence number. None stands for a batch that is already on disk."""
+        """Queue a closed batch of `size` accounting events under the next sequence number.
+
+        None stands for a batch that is already on disk.
+        """
         with self._lock:
             self._last_number += 1
             self._sizes[self._last_number] = size
@@ -155,7 +180,10 @@ class Outbox:
             self._closed[self._last_number] = batch
 
     def save(self, index: int = 0) -> None:
-        """Write all queued batches to files before the log is compacted at `index`. Raises StorageError."""
+        """Write all queued accounting events to files before the Raft log is compacted at `index`.
+
+        Raises StorageError.
+        """
         self.add(index, 0, ())
         self.seal_batch()
         with self._file_lock:
@@ -166,7 +194,10 @@ class Outbox:
             self._save_delivered_index()
 
     def oldest_batches(self) -> dict[int, EventBatch]:
-        """Return the oldest sealed batches by number, up to about `BATCH_SIZE` events. Raises OSError."""
+        """Return the oldest deliverable batches of accounting events, by sequence number.
+
+        Together they hold up to about `BATCH_SIZE` events. Raises OSError.
+        """
         batches, size = {}, 0
         for number, in_memory in self._closed.copy().items():
             batches[number] = batch = in_memory or self._read_batch_file(number)
@@ -176,7 +207,10 @@ class Outbox:
         return batches
 
     def first_within(self, after: int, upto: int) -> EventBatch | None:
-        """Return the earliest queued batch that overlaps the entries `(after, upto]`, cut to them. Raises OSError."""
+        """Return the earliest queued batch of accounting events in Raft log entries `(after, upto]`.
+
+        The batch is cut to that range. Returns None if no batch overlaps it. Raises OSError.
+        """
         self.seal_batch()
         with self._file_lock:
             queued, overlaps = self._closed.copy(), []
@@ -194,7 +228,7 @@ class Outbox:
         return None
 
     def mark_delivered(self, number: int) -> None:
-        """Remove a delivered batch from the queue and advance `delivered_index`. Raises OSError."""
+        """Remove a delivered batch of accounting events and record its last Raft index. Raises OSError."""
         with self._file_lock:
             if number not in self._closed:  # it was discarded during its delivery
                 return
@@ -206,18 +240,23 @@ class Outbox:
             self._sizes.pop(number, None)
 
     def reset_delivered_index(self) -> None:
-        """Reset `delivered_index`, because it refers to a log that has been replaced. Raises OSError."""
+        """Forget up to which Raft index accounting events were delivered, as the log was replaced.
+
+        Raises OSError.
+        """
         with self._file_lock:
             self.delivered_index = self._saved_index = 0
             self._delivered_file.unlink(missing_ok=True)
 
     def _read_delivered_index(self) -> int:
+        """Load the Raft index up to which accounting events were delivered, or 0 if it is unreadable."""
         try:
             return int(zlib.decompress(self._delivered_file.read_bytes()))
         except (OSError, zlib.error, ValueError):
             return 0  # an index that is too low only means that more members must be asked about a gap
 
     def _save_delivered_index(self) -> None:
+        """Save the Raft index up to which accounting events were delivered. A failure is only logged."""
         if self.delivered_index == self._saved_index:
             return
         try:
@@ -228,10 +267,14 @@ class Outbox:
             log.warning("cannot save the position of the accounting queue", reason=str(error))
 
     def _write_batch_file(self, number: int, batch: EventBatch) -> None:
+        """Atomically write a compressed batch of accounting events to the file for its sequence number."""
         write_atomically(make_directory(self._directory) / str(number), [zlib.compress(batch.encode(), 1)])
 
     def _read_batch_file(self, number: int) -> EventBatch:
-        """Read a batch from disk. If the file is missing or damaged, log an error and return an empty batch."""
+        """Read the batch of accounting events with this sequence number from disk.
+
+        If the file is missing or damaged, this logs an error and returns an empty batch.
+        """
         file, batch = self._directory / str(number), EventBatch(self._open.cluster)
         try:
             batch = EventBatch.decode(zlib.decompress(file.read_bytes()))

@@ -28,7 +28,7 @@ MAX_RESPONSE_BYTES = 512 << 20
 
 
 class HistoryQuery(NamedTuple):
-    """A history query function with its argument and result types."""
+    """A query of the accounting database, with the types needed to send it to another controller."""
 
     run: Callable[[Any, RegistryTransaction, sa.Connection], Any]
     argument_type: Any
@@ -37,11 +37,14 @@ class HistoryQuery(NamedTuple):
     """Whether it may skip queued records that cannot be written now."""
 
     def encode_argument(self, argument: Any, version: int) -> bytes:
-        """Serialize an argument. Slurm's records use the client's wire format, because msgpack cannot hold bitmaps."""
+        """Serialize an accounting query's argument, so that another controller can run the query.
+
+        Slurm's records use the wire format of the client's `version`, because msgpack cannot hold bitmaps.
+        """
         return pack(argument, version) if isinstance(argument, Record) else msgspec.msgpack.encode(argument)
 
     def decode_argument(self, data: bytes, version: int) -> Any:
-        """Deserialize an argument produced by `encode_argument`."""
+        """Deserialize the argument of an accounting query that another controller has forwarded."""
         if isinstance(self.argument_type, type) and issubclass(self.argument_type, Record):
             return unpack(self.argument_type, data, version)
         return msgspec.msgpack.decode(data, type=self.argument_type)

@@ -43,7 +43,7 @@ Handler = Callable[[Any, ClientSession], Any]
 
 
 class Role(StrEnum):
-    """The lowest role that may make a request. Handlers check access to individual records."""
+    """The lowest role that may make an accounting request. Handlers check access to single records."""
 
     ANYBODY = "anybody"
     COORDINATORS = "coordinators"
@@ -66,29 +66,37 @@ class RequestSpec(NamedTuple):
 
 
 def _registry(function: Callable[[Any, RegistryTransaction], Any]) -> Handler:
-    """Return a request handler that calls `function` with the request and the session's transaction."""
+    """Return a handler for an accounting request about sacctmgr entities such as accounts or QOS.
+
+    It calls `function` with the request and the session's transaction.
+    """
     return lambda record, session: function(record, session.txn)
 
 
 def _history(query: str) -> Handler:
-    """Return a request handler that runs the named history query."""
+    """Return an accounting request handler that runs the named query on the job and usage database."""
     return lambda record, session: session.query(query, record)
 
 
 def _get_associations(cond: wire.DbAssocCond, session: ClientSession) -> wire.DbdAssocs:
+    """Handle DBD_GET_ASSOCS: return the visible matching associations, with usage if requested."""
     if filters.wants_usage(cond):
         return cast("wire.DbdAssocs", session.query("association usage", cond))
     return wire.DbdAssocs(filters.visible_associations(cond, session.txn))
 
 
 def _get_users(cond: wire.DbUserCond, session: ClientSession) -> wire.DbdUsers:
+    """Handle DBD_GET_USERS: return the matching users, with their associations' usage if requested."""
     if filters.wants_usage(cond.assoc_cond):
         return cast("wire.DbdUsers", session.query("user usage", (cond, session.cluster)))
     return users.get(cond, session.txn, session.cluster)
 
 
 def _get_wckeys(cond: wire.DbWckeyCond, session: ClientSession) -> wire.DbdWckeys:
-    """Return the matching wckeys, from the registry alone if the database is down and no usage is requested."""
+    """Handle DBD_GET_WCKEYS: return the matching wckeys.
+
+    If the job database is down and no usage is requested, only those defined with sacctmgr are returned.
+    """
     try:
         return cast("wire.DbdWckeys", session.query("wckeys", cond))
     except AccountingUnavailableError:  # a controller needs only the wckeys in the registry
@@ -98,7 +106,10 @@ def _get_wckeys(cond: wire.DbWckeyCond, session: ClientSession) -> wire.DbdWckey
 
 
 def _get_clusters(cond: wire.DbClusterCond, session: ClientSession) -> wire.DbdClusters:
-    """Return the matching clusters, from the registry alone if the database is down and no usage is requested."""
+    """Handle DBD_GET_CLUSTERS: return the matching clusters.
+
+    If the job database is down and no usage is requested, the clusters' definitions alone are returned.
+    """
     versions = cond.rpc_version_list
     cond = replace(cond, rpc_version_list=None)  # the local cluster's version is not in the registry
     try:
@@ -114,19 +125,21 @@ def _get_clusters(cond: wire.DbClusterCond, session: ClientSession) -> wire.DbdC
 
 
 def _remove_clusters(cond: wire.DbClusterCond, session: ClientSession) -> wire.DbdLines:
+    """Handle DBD_REMOVE_CLUSTERS. A controller's built-in accounting cannot remove its own cluster."""
     if session.backend.local_cluster and matches_filter(session.backend.local_cluster, cond.cluster_list):
         raise access_denied_error("A controller cannot remove its own cluster from accounting")
     return clusters.remove(cond, session.txn)
 
 
 def _add_federations(request: wire.DbdFederations, session: ClientSession) -> None:
+    """Handle DBD_ADD_FEDERATIONS, which only flurmdbd supports, not the built-in accounting."""
     if session.backend.local_cluster:  # no sibling could register here
         raise session.backend.daemon_required_error()
     federations.add(request, session.txn)
 
 
 def _controller_message_spec(message_type: int) -> RequestSpec:
-    """Return the dispatch entry for a message type that controllers send to the daemon."""
+    """Return the dispatch entry that stores a controller's DBD message, such as DBD_JOB_START."""
     return RequestSpec(
         Role.DAEMONS,
         lambda record, session: controller_rpc.store_messages([NestedMessage(message_type, record)], session)[0],
@@ -240,7 +253,7 @@ def handle_request(message_type: int, record: Any, session: ClientSession) -> tu
 
 
 def _dispatch(message_type: int, record: Any, session: ClientSession) -> Any:
-    """Run the request's handler in the session's transaction, or commit or roll back on DBD_FINI."""
+    """Run an accounting request in the session's transaction, or commit or roll back on DBD_FINI."""
     if isinstance(record, wire.DbdFini):
         return session.commit() if record.commit else session.roll_back()
     if message_type not in REQUESTS:

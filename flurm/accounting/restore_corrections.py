@@ -26,9 +26,10 @@ _UNFINISHED_FLAGS = JobCondFlag.RUNAWAY | JobCondFlag.DUP | JobCondFlag.NO_STEP 
 def build_restore_corrections(
     call_dbd: Callable[[int, Any], Any], cluster: str, state_events: list[AccountingEvent], now_s: int
 ) -> list[AccountingEvent]:
-    """Return the events that align the daemon's history with the state restored at `now_s`.
+    """Return the events that align the accounting daemon with a cluster restored from a backup.
 
-    `state_events` describes the restored state. `call_dbd` sends a request to the daemon and returns the response.
+    `state_events` describes the state restored at `now_s`. `call_dbd` sends a request to the daemon and returns the
+    response.
     """
     current = [record for _, record in state_events if isinstance(record, wire.DbReservation)]
     since_s = min([now_s, *(record.time_start for record in current)])
@@ -83,7 +84,11 @@ def _reservation_key(resv: wire.DbReservation, now_s: int) -> tuple[object, ...]
 def _node_corrections(
     events: Iterable[wire.DbEvent], state_events: list[AccountingEvent], now_s: int
 ) -> Iterator[AccountingEvent]:
-    """Yield UP events for recovered or removed nodes, then the cluster's TRES, then DOWN events."""
+    """Yield accounting events that align the recorded node `events` with a restored cluster state.
+
+    `state_events` describes that state. UP events for recovered or removed nodes come first, then the cluster's TRES,
+    then DOWN events.
+    """
     states = (item for _, item in state_events if isinstance(item, wire.DbdNodeState))
     down = {item.hostlist: item for item in states if item.new_state == NodeStateChange.DOWN}
     for event in events:
@@ -96,9 +101,11 @@ def _node_corrections(
 def _job_corrections(
     unfinished: Iterable[wire.DbJob], state_events: list[AccountingEvent], now_s: int, *, keeps_each_run: bool
 ) -> Iterator[AccountingEvent]:
-    """Yield events that cancel or update the history's unfinished jobs to match the restored state.
+    """Yield events that cancel or update accounting's unfinished jobs after a backup is restored.
 
-    The record of a job's current wait or run is resent, because it may have changed since the backup.
+    `state_events` describes the restored state. The record of a job's current wait or run is resent, because it may
+    have changed since the backup. `keeps_each_run` is false for slurmdbd, which would write a job's next run into the
+    same record.
     """
     starts = {(e.job_id, e.submit_time): e for _, e in state_events if isinstance(e, wire.DbdJobStart)}
     ends = {(e.job_id, e.submit_time): e for _, e in state_events if isinstance(e, wire.DbdJobComplete)}

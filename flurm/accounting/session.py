@@ -29,7 +29,7 @@ MAX_SESSIONS, MAX_SESSIONS_PER_USER = 512, 128
 
 
 def is_session_limit_reached(uids: Sequence[int], uid: int) -> bool:
-    """Return whether `uid` may not open another session, given the user of each open session."""
+    """Return whether `uid` may not open another accounting connection, given each open one's user."""
     return len(uids) >= MAX_SESSIONS or uids.count(uid) >= MAX_SESSIONS_PER_USER
 
 
@@ -82,7 +82,7 @@ class ClientSession:
         return result
 
     def commit(self) -> None:
-        """Commit the transaction, replaying it after a conflict.
+        """Commit the client's accounting changes, replaying its requests after a concurrent change.
 
         Raises `PersistentRpcError` or `AccountingUnavailableError` on failure. Either way, the next request starts a
         new transaction.
@@ -100,11 +100,11 @@ class ClientSession:
             self.roll_back()
 
     def roll_back(self) -> None:
-        """Discard the uncommitted changes."""
+        """Discard the client's uncommitted accounting changes."""
         self._changes = []
 
     def _try_commit(self) -> bool:
-        """Attempt the commit once. Return False if the registry has changed concurrently."""
+        """Try once to commit the client's sacctmgr changes. Return False if another change came first."""
         rows = tuple(self.txn.registry.rows_since(self._base))
         committed = self.backend.commit(self._base.version, rows, self.txn.events)
         if not self.is_controller and not any(isinstance(row, Tres) for row in rows):  # a starting controller adds TRES
@@ -112,7 +112,10 @@ class ClientSession:
         return committed
 
     def _replay_changes(self) -> None:
-        """Rerun the uncommitted requests on the latest registry, failing if they now affect additional records."""
+        """Rerun the client's uncommitted sacctmgr requests on the latest accounts, users and QOS.
+
+        Raises `PersistentRpcError` if they now affect additional records.
+        """
         changes, self._changes = self._changes, []
         for operation, old_result in changes:
             result = self.execute(operation)
@@ -124,7 +127,7 @@ class ClientSession:
                 )
 
     def _begin(self) -> None:
-        """Start a transaction on the latest registry."""
+        """Start the client's transaction on the latest snapshot of accounts, users, associations and QOS."""
         config, self._base = self.backend.config, self.backend.registry()
         self.txn = RegistryTransaction(
             self._base,
@@ -139,10 +142,11 @@ class ClientSession:
         )
 
     def query(self, name: str, argument: Any = None) -> Any:
-        """Run one of the history queries of `flurm.accounting.queries` for this client."""
+        """Run a named query of `flurm.accounting.queries` on the job and usage database for this client."""
         return self.backend.query(name, argument, self.txn)
 
     def _active_jobs_in_qos(self, qos_ids: Sequence[int]) -> list[int]:
+        """Return the IDs of the unfinished jobs that accounting has recorded in any of these QOS."""
         return [job.id for job in self.query("active jobs") if job.qos_id in qos_ids]
 
     def _active_jobs_of(self, associations: Sequence[Association]) -> list[tuple[int, Association]]:

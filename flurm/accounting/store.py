@@ -37,7 +37,7 @@ log = structlog.get_logger(__name__)
 
 
 def sqlite_file(state_dir: Path, url: str | None) -> Path | None:
-    """Return the file that holds the history, or None if a database server does."""
+    """Return the accounting database's SQLite file, or None if `url` names a database server."""
     if url is None:
         return state_dir / DIRECTORY / "history.db"
     if not url.startswith("sqlite"):
@@ -48,13 +48,18 @@ def sqlite_file(state_dir: Path, url: str | None) -> Path | None:
 
 
 class AccountingStore:
-    """The history database and its queue of unwritten accounting events.
+    """The database of job and usage history, and its queue of unwritten accounting events.
 
     Both live under `accounting` in the state directory, unless `url` names another database. Thread-safe. Methods raise
     `AccountingUnavailableError` if the database cannot be used.
     """
 
     def __init__(self, state_dir: Path, url: str | None = None, cluster: str = "") -> None:
+        """Open the queue of accounting events under `state_dir`. The database opens on first use.
+
+        `url` selects a database other than the built-in SQLite file. `cluster` names the cluster whose Raft log
+        supplies the events.
+        """
         self.directory, self.url = state_dir / DIRECTORY, url
         self.outbox = Outbox(self.directory / "waiting", cluster)
         self.fill_gap: Callable[[Database, int, int], None] = lambda database, after, upto: None
@@ -115,6 +120,7 @@ class AccountingStore:
         return not (self.fault or self._is_busy_for(STUCK_S))
 
     def _is_busy_for(self, duration_s: float) -> bool:
+        """Return whether the current operation under the store's lock has lasted at least `duration_s`."""
         since_s = self._busy_since_s
         return since_s is not None and time.monotonic() - since_s >= duration_s
 
@@ -140,7 +146,7 @@ class AccountingStore:
             self._lock.release()
 
     def position(self) -> int:
-        """Return the log index up to which the database is complete.
+        """Return the Raft log index up to which the accounting database is complete.
 
         Raises `AccountingUnavailableError` if its rows cannot be trusted.
         """
@@ -154,7 +160,7 @@ class AccountingStore:
         return applied_index(database, self._cluster)
 
     def probe(self) -> None:
-        """Test the store if that is due, so that `fault` stays accurate while nothing is written."""
+        """Test the database if that is due, so that a failure or recovery is noticed even without writes."""
         if self.fault or (self.is_open and time.monotonic() >= self._probe_at_s):
             self._probe_at_s = time.monotonic() + PROBE_INTERVAL_S
             with self._locked():
@@ -201,7 +207,7 @@ class AccountingStore:
         return self._database
 
     def _open_database(self) -> Database:
-        """Open the database and load any history pages left by a backup restore."""
+        """Open the database and load any chunks of job history that a backup restore left on disk."""
         from flurm.accounting.history.database import Database
 
         database = Database(self.url or f"sqlite:///{quote(str(make_directory(self.directory)))}/history.db")
@@ -210,7 +216,7 @@ class AccountingStore:
         return database
 
     def _load_backup_pages(self, database: Database, files: list[Path]) -> None:
-        """Load restored history pages into the database, deleting each file once it is loaded."""
+        """Load a restored backup's chunks of table rows into the database, deleting each loaded file."""
         from flurm.accounting.history import pages
         from flurm.accounting.history.log_ingest import applied_index
 
@@ -243,7 +249,7 @@ class AccountingStore:
         return self.flushed_database() if since_s is None or time.monotonic() - since_s < STUCK_S else self.database()
 
     def flush_oldest(self) -> int:
-        """Write the oldest queued batches to the database and remove them from the outbox.
+        """Write the oldest queued batches of events to the database and remove them from the queue.
 
         Return the sequence number of the last batch written, or 0 if none was queued.
         """
@@ -259,9 +265,9 @@ class AccountingStore:
             return max(batches, default=0)
 
     def mark_log_replaced(self) -> None:
-        """Schedule reconciliation because the Raft log is gone and its replacement may come from a backup.
+        """Schedule a reconciliation of the accounting database with the cluster's current jobs.
 
-        Raises StorageError.
+        Call this when the Raft log is gone, because its replacement may come from a backup. Raises StorageError.
         """
         if self.directory.is_dir():
             make_directory(self._restore_dir)
@@ -295,10 +301,14 @@ class AccountingStore:
         self.has_gap, self._writing_since_s = False, None
 
     def write_batches(self, batches: list[EventBatch]) -> None:
-        """Write batches as a part of `write`. `fill_gap` calls this with the events that it has recovered."""
+        """Insert event batches into the database, first recovering any Raft log entries that it missed.
+
+        This is the inner part of `write`. The `fill_gap` callback calls it with the events that it has recovered.
+        """
         from flurm.accounting.history.log_ingest import ingest_batches
 
         def fill_gap(after: int, upto: int) -> None:
+            """Note that the database missed Raft log entries `(after, upto]`, and recover their events."""
             self.has_gap = True
             self.fill_gap(self.database(), after, upto)
 
@@ -329,7 +339,10 @@ class AccountingStore:
             ) from error
 
     def backup_pages(self) -> Iterator[bytes]:
-        """Yield the whole history as encoded pages, or nothing for an external database with its own backups."""
+        """Yield the whole accounting database as encoded chunks of rows, for a backup.
+
+        Yields nothing for an external database, which has its own backups.
+        """
         if self.url is None:
             from flurm.accounting.history import pages
 

@@ -30,6 +30,7 @@ class UidResolver:
     """A periodic background lookup of the uids of accounting users. Not thread-safe."""
 
     def __init__(self) -> None:
+        """Schedule the first uid lookups of all accounting users and of the frequently checked ones."""
         self._changes: dict[str, tuple[int | None, int | None]] = {}
         """`(old uid, new uid)` by user name."""
         self._missing_since_s: dict[str, float] = {}
@@ -39,7 +40,7 @@ class UidResolver:
         self._scans: dict[float, Future[None]] = {}
 
     def resolve_new_users(self, names: list[str], wait_s: float) -> dict[str, int | None]:
-        """Return the uids that can be resolved within `wait_s`. The rest arrive through `poll_changes`."""
+        """Return, by user name, the uids that resolve within `wait_s`. `poll_changes` reports the rest."""
         if names:
             wait([self._look_up(map(User, names), Registry())], wait_s)
         return {name: self._changes.pop(name)[1] for name in names if name in self._changes}
@@ -65,12 +66,15 @@ class UidResolver:
         ]
 
     def _is_due(self, period_s: float) -> bool:
-        """Return whether the scan with this period is due and its previous run has finished."""
+        """Return whether the uid scan that repeats every `period_s` is due and not still running."""
         last = self._scans.get(period_s)
         return time.monotonic() >= self._due_s[period_s] and (last is None or last.done())
 
     def _start_scan(self, period_s: float, rows: Iterable[User] | None, registry: Registry) -> None:
-        """Start looking up `rows`, schedule the next scan, and re-raise any error of the previous one."""
+        """Start looking up these users' uids in the background, and schedule the next scan in `period_s`.
+
+        Nothing is looked up if `rows` is None. Any error of the previous scan is re-raised.
+        """
         self._due_s[period_s], last = time.monotonic() + period_s, self._scans.pop(period_s, None)
         if rows is not None:
             self._scans[period_s] = self._look_up(rows, registry)
@@ -81,6 +85,7 @@ class UidResolver:
         """Look up the users' uids in a background thread and record the changes."""
 
         def record_uid_changes() -> None:
+            """Resolve each user's uid and note (old, new) for those whose accounting record must change."""
             for user in rows:
                 if (uid := self._resolve_uid(user)) != user.uid or _should_reclaim_uid(user, registry):
                     self._changes[user.name] = user.uid, uid
@@ -106,7 +111,10 @@ def _is_privileged(user: User) -> bool:
 
 
 def _is_displaced(user: User, registry: Registry) -> bool:
-    """Return whether the user's uid no longer maps to this user. A uid maps to the row last written with it."""
+    """Return whether looking up an accounting user's uid no longer finds this user.
+
+    A uid maps to the user record that was last written with it.
+    """
     return user.uid is not None and registry.user_by_uid(user.uid) != user
 
 
@@ -131,7 +139,11 @@ def _full_scan_users(rows: list[User]) -> Iterator[User]:
 
 
 def _urgent_scan_users(rows: list[User], unknown_uids: list[int], registry: Registry) -> Iterable[User] | None:
-    """Return the privileged, displaced and newly resolvable users to check frequently, or None."""
+    """Return the accounting users whose uids are rechecked every few seconds, or None.
+
+    These are privileged users, users whose uid no longer maps to them, and users without a uid who may own one of
+    `unknown_uids`.
+    """
     watched = [user for user in rows if _is_privileged(user) or _is_displaced(user, registry)]
     unresolved = [user for user in rows if user.uid is None]
     return chain(watched, _match_unknown_uids(unresolved, unknown_uids)) if unresolved else watched or None

@@ -26,19 +26,20 @@ class MemberAlias:
     """A descriptor that forwards the old name of a field, property or method to its current name."""
 
     def __init__(self, name: str, keywords: "Mapping[str, str] | None") -> None:
+        """Forward to the attribute now called `name`; `keywords` maps old keyword argument names to new."""
         self.name, self._keywords = name, keywords
 
     def __get__(self, instance: object, owner: type | None = None) -> object:
-        """Return the current member, adapted if it is a method with renamed keyword arguments."""
+        """Return the attribute under its current name, accepting old keyword names if it is a method."""
         value = getattr(owner if instance is None else instance, self.name)
         return _accept_old_keywords(value, self._keywords) if self._keywords else value
 
     def __set__(self, instance: object, value: object) -> None:
-        """Assign to the current member."""
+        """Assign to the renamed attribute under its current name."""
         setattr(instance, self.name, value)
 
     def __delete__(self, instance: object) -> None:
-        """Delete the current member."""
+        """Delete the renamed attribute under its current name."""
         delattr(instance, self.name)
 
 
@@ -84,6 +85,7 @@ def _accept_old_keywords(function: "Callable[..., Any]", keywords: "Mapping[str,
     """Wrap a function so that it also accepts the old names of its keyword arguments."""
 
     def call(*args: object, **kwargs: object) -> object:
+        """Call the wrapped function with old keyword argument names translated to the current ones."""
         return function(*args, **{keywords.get(name, name): value for name, value in kwargs.items()})
 
     vars(call).update(__wrapped__=function, old_keywords=keywords)

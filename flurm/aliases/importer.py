@@ -51,6 +51,7 @@ class _MovedPackage(ModuleType):
     """
 
     def __init__(self, old_name: str, package: ModuleType) -> None:
+        """Create a stand-in, importable as `old_name`, that forwards attribute access to `package`."""
         super().__init__(old_name, package.__doc__)
         self.__path__, self._package = [], package
 

@@ -28,6 +28,7 @@ class _InterruptibleFuture(Future[Any]):
     """
 
     def __init__(self) -> None:
+        """Create a pending future whose lock cannot be left held by Ctrl-C."""
         super().__init__()
         self._condition = SignalSafeCondition()
 
@@ -86,6 +87,7 @@ class CallQueue:
     """
 
     def __init__(self) -> None:
+        """Create an empty queue that accepts function calls for an executor's workers."""
         self._changed = SignalSafeCondition()
         self._waiting: deque[RemoteCall] = deque()
         self._running = 0

@@ -42,6 +42,10 @@ class Cluster:
     """
 
     def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
+        """Refer to the cluster whose flurm.toml or slurm.conf is at `config`, or to the default cluster.
+
+        The file is not read and the cluster is not contacted until the first request.
+        """
         self.config = None if config is None else Path(config).expanduser().absolute()
 
     def __repr__(self) -> str:
@@ -249,7 +253,10 @@ def _resolve_uid(user: str | int) -> int:
 
 
 def _as_string_list(keyword: str, value: str | Iterable[str]) -> list[str]:
-    """Convert a comma-separated string or an iterable of strings to a list. Raises TypeError."""
+    """Convert a comma-separated string or an iterable of strings to a list.
+
+    Raises a TypeError that names the argument `keyword`.
+    """
     items = value.split(",") if isinstance(value, str) else list(as_iterable(value))
     if not all(isinstance(item, str) for item in items):
         raise TypeError(f"{keyword}={value!r}: expected a string or a list of strings")

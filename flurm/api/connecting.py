@@ -37,6 +37,10 @@ class Connection(NegotiatingClient):
     """
 
     def __init__(self, file: Path | None) -> None:
+        """Set up a controller client from a flurm.toml or slurm.conf, or for the default cluster if None.
+
+        Raises Unreachable if the configuration cannot be loaded.
+        """
         self.file, self.created_s = file, time.monotonic()
         is_toml = file is not None and file.suffix == ".toml"
         if file is not None and not is_toml and not os.path.isfile(file):  # noqa: PTH113  # Path raises on EACCES
@@ -104,11 +108,15 @@ class Whence(NamedTuple):
         raise Unreachable(f"cannot unpickle the job because its cluster {self} was not found: {'; '.join(reasons)}")
 
     def _is(self, other: Whence) -> bool:
-        """Compare clusters by name, ports and loopback host. Addresses are ignored, as hosts have aliases."""
+        """Return whether two identities denote the same cluster, by name, ports and loopback host.
+
+        Addresses are ignored, as hosts have aliases.
+        """
         machines = {self.machine, other.machine} - {""}
         return self.name == other.name and bool(self.ports & other.ports) and len(machines) < 2
 
     def __str__(self) -> str:
+        """Describe a cluster for error messages by its name, port and, if only on loopback, its host."""
         return f"{self.name} (port {min(self.ports)}{f' on {self.machine}' if self.machine else ''})"
 
 
@@ -125,9 +133,9 @@ def _config_variables(file: Path, config: Config) -> dict[str, str]:
 
 
 def connected(file: Path | None) -> Connection:
-    """Return a Connection for a configuration file, reusing a cached one for CACHE_TTL_S.
+    """Return a controller client for a configuration file, or for the default cluster if it is None.
 
-    Users' pickles contain this function's name, so it must not change.
+    A cached one is reused for CACHE_TTL_S. Users' pickles contain this function's name, so it must not change.
     """
     key = (file, *(os.environ.get(name) for name in _CACHE_KEY_VARIABLES))
     cached = _cache.get(key)

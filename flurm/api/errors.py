@@ -40,6 +40,7 @@ class Refused(Error):
     """
 
     def __init__(self, text: str, number: int = 0) -> None:
+        """Report a request that the cluster rejected; `number` is Slurm's error number, or 0 if not given."""
         super().__init__(text)
         self.number = number
 
@@ -56,10 +57,12 @@ class JobFailed(Error):
     """
 
     def __init__(self, text: str, info: JobInfo) -> None:
+        """Report a failed job, with the error message `text` and the job's details in `info`."""
         super().__init__(text)
         self.info = info
 
     def __reduce__(self) -> tuple[object, ...]:
+        """Pickle the exception with its `info` argument, which default exception pickling would not pass."""
         return type(self), (*self.args, self.info), vars(self)
 
 

@@ -103,6 +103,12 @@ class Executor(concurrent.futures.Executor):
         cluster: AnyCluster | None = None,
         **options: OptionValue,
     ) -> None:
+        """Validate the options, query the cluster's nodes, and start listening for worker connections.
+
+        Worker jobs are submitted only once calls are queued, with `env`, `after` and `options` as for `flurm.submit`.
+        `retries` is how often a call is repeated if its worker dies. `python` is the interpreter on the nodes, and
+        `address` is where workers reach this host.
+        """
         options = {name: value for name, value in options.items() if value is not None}
         is_one_job = any(name in options for name in _SINGLE_JOB_OPTIONS)
         max_workers = None if max_workers is None else require_int("max_workers", max_workers, 1)
@@ -231,7 +237,10 @@ def abort_all(state_dir: Path) -> None:
 def _submit_worker_job(
     job: JobDescription, after: list[JobRef], controller: Connection, listener: WorkerListener, number: int
 ) -> Job:
-    """Submit one worker job, with the listener's address and secret in its environment."""
+    """Submit one executor worker job, with the listener's address and secret in its environment.
+
+    Its workers identify themselves by `number`. Raises JobFailed if a purged job in `after` is known to have failed.
+    """
     check_purged_dependencies(after, controller)
     settings = {"hosts": listener.hosts, "port": listener.port, "secret": listener.secret.hex(), "number": number}
     environment = [*job.environment, f"{worker.SETTINGS_VARIABLE}={json.dumps(settings)}"]
@@ -243,6 +252,7 @@ class _PickledFunction(bytes):
 
 
 def _pickle_function(function: Callable[..., Any]) -> Any:
+    """Pickle a function once for reuse by many remote calls; raise TypeError if it is not callable."""
     if not callable(function):
         raise TypeError(f"{function!r} is not callable; use flurm.submit to run a command")
     return _PickledFunction(pickling.dumps(function))
@@ -257,6 +267,10 @@ def _default_worker_count(job: JobDescription, node_cpus: list[int]) -> int:
 def _validate_arguments(
     max_workers: int | None, cluster: object, options: Mapping[str, OptionValue], is_one_job: bool
 ) -> None:
+    """Raise TypeError or ValueError for invalid or conflicting arguments of `flurm.Executor`.
+
+    `is_one_job` means that an option such as `ntasks` makes the workers the tasks of a single job.
+    """
     if cluster is not None and not hasattr(cluster, "config"):
         raise TypeError(f"cluster={cluster!r}: expected a flurm.Cluster")
     if is_one_job and max_workers is not None:
@@ -268,9 +282,10 @@ def _validate_arguments(
 
 
 def _worker_script(python: str, config: Config, is_one_job: bool, *, keeps_output: bool) -> str:
-    """Return the batch script of a worker job.
+    """Return the batch script of an executor's worker job.
 
-    A multi-task job uses Slurm's srun if the site has it and its own slurm.conf, and otherwise FLURM's.
+    With `is_one_job`, each task of the job runs a worker, through Slurm's srun if the site has it and its own
+    slurm.conf, and otherwise FLURM's. Unless `keeps_output` is set, an empty default output file is deleted.
     """
     python = f"{shlex.quote(python)} -P -m"
     lines = ["#!/bin/sh", f"{python} {worker.__name__}", "status=$?"]

@@ -59,6 +59,7 @@ class Job:
     """
 
     def __init__(self, controller: ControllerClient, id: int, task_id: int | None = None) -> None:
+        """Refer to job `id`, or to its array task `task_id`, without contacting the controller."""
         self.id, self.task_id = id, task_id
         self._controller = controller
         self._seen: dict[int, wire.JobInfo] = {}
@@ -66,12 +67,14 @@ class Job:
         self._was_cancelled = False
 
     def __str__(self) -> str:
+        """Return the job ID in Slurm's notation, such as `12` or `12_3`."""
         return str(self.id) if self.task_id is None else f"{self.id}_{self.task_id}"
 
     def __repr__(self) -> str:
         return f"<job {self} of cluster {self._controller.cluster}>"
 
     def __eq__(self, other: object) -> bool:
+        """Return whether `other` is a handle with the same job ID, array index and controller addresses."""
         return isinstance(other, Job) and (str(self), self._controller.addresses) == (
             str(other),
             other._controller.addresses,
@@ -86,6 +89,7 @@ class Job:
         return vars(self) | {"_controller": Whence.of(controller) if isinstance(controller, Connection) else controller}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
+        """Restore a pickled job handle and look up its cluster; raise Unreachable if that is not found."""
         controller = state["_controller"]
         vars(self).update(state, _controller=controller.connected() if isinstance(controller, Whence) else controller)
 
@@ -279,11 +283,12 @@ class Job:
         )
 
     def _kill(self, number: int, flags: int) -> None:
+        """Ask the controller to send the job signal `number`, with Slurm's KILL_* `flags`."""
         with translate_errors(self._controller, self):
             job_monitor.kill_job(str(self), self._controller, number, flags)
 
     def _fetch_records(self) -> list[wire.JobInfo]:
-        """Fetch the job's current wire records.
+        """Fetch the current records of the job or its array tasks, in the form of Slurm's RPC protocol.
 
         Records of ended jobs are cached, because the controller purges them and accounting has less detail.
         """
@@ -341,6 +346,7 @@ class JobWaiter:
     """The polling logic of `Job.wait`. The caller sleeps, so the asyncio API can share it."""
 
     def __init__(self, job: Job, timeout_s: float | None, check: bool) -> None:
+        """Start the timeout for waiting on a job; with `check`, polling raises JobFailed if the job fails."""
         check_timeout(timeout_s)
         self._job, self._timeout_s, self._check = job, timeout_s, check
         self._deadline_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
@@ -373,6 +379,7 @@ class OutputFollower:
     """The line reader of `Job.follow`. The caller sleeps, so the asyncio API can share it."""
 
     def __init__(self, job: Job, stream: Stream) -> None:
+        """Prepare to read a job's stdout or stderr line by line from its start, without fetching anything."""
         self.is_finished = False
         self._job, self._stream, self._output = job, stream, job_output.OutputReader(job._controller)
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")

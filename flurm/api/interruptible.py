@@ -17,6 +17,7 @@ class SignalSafeCondition(threading.Condition):
     """A Condition whose `with` statement calls the lock's C methods, which signal handlers cannot interrupt."""
 
     def __init__(self) -> None:
+        """Create the condition on its own reentrant lock, which a `with` statement acquires directly."""
         self._own_lock = threading.RLock()
         super().__init__(self._own_lock)
 
@@ -28,6 +29,7 @@ class WakeupEvent:
     """An auto-resetting event for one waiting thread. Setting it acquires no lock."""
 
     def __init__(self) -> None:
+        """Create the event unset, so that the first `wait` blocks."""
         self._lock = threading.Lock()
         self._lock.acquire()
 

@@ -15,10 +15,14 @@ class _HasJobId(Protocol):
     """An object with a job ID: a `flurm.Job`, a `flurm.aio.Job` or a `JobInfo`."""
 
     @property
-    def id(self) -> int: ...
+    def id(self) -> int:
+        """The job ID. For an array task, this is the ID of the array."""
+        ...
 
     @property
-    def task_id(self) -> int | None: ...
+    def task_id(self) -> int | None:
+        """The array index, or None if the object does not refer to a single array task."""
+        ...
 
 
 JobRef = _HasJobId | int | str

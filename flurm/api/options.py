@@ -226,6 +226,10 @@ def _wrap_command(command: str | Sequence[str | os.PathLike[str]]) -> Script:
 
 
 def _format_argument(value: object) -> str:
+    """Convert one argument of a job's command to an unquoted string.
+
+    Raises TypeError unless it is a string, path or number, and ValueError if it contains a zero byte.
+    """
     if isinstance(value, bool) or not isinstance(value, str | os.PathLike | numbers.Real):
         raise TypeError(f"a command argument must be a string, a path or a number, not {value!r}")
     return _format_value("command", value) if isinstance(value, str | os.PathLike | numbers.Integral) else str(value)

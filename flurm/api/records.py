@@ -66,6 +66,7 @@ class JobInfo:
     work_dir: str
 
     def __str__(self) -> str:
+        """Return the job ID in Slurm's notation, such as `12` or `12_3`."""
         return str(self.id) if self.task_id is None else f"{self.id}_{self.task_id}"
 
 

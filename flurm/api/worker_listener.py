@@ -42,6 +42,11 @@ class WorkerListener:
         address: str | None,
         serve: Callable[[WorkerChannel], None],
     ) -> None:
+        """Bind a port and start a thread that accepts an executor's workers, with a new shared secret.
+
+        `nodes` has the compute nodes' addresses, from which this host's reachable ones are derived unless `address` is
+        given. `serve` is called on a separate thread for each authenticated worker.
+        """
         is_local = address is None and bool(nodes) and all(peer == "localhost" or is_loopback(peer) for peer in nodes)
         is_local = is_local and all(_is_this_host(host) for host, _ in controller.addresses)
         self._listener = bind_srun_port(controller.config, _LOOPBACK if is_local else "")
@@ -67,6 +72,7 @@ class WorkerListener:
         self._listener.close()
 
     def _accept_loop(self) -> None:
+        """Accept worker connections until closed, each on a new thread, limiting the unauthenticated ones."""
         while self._handshake_slots.acquire() and self._is_open:
             try:
                 background_thread(
@@ -88,6 +94,7 @@ class WorkerListener:
 
 
 def _close_sockets_after_fork() -> None:
+    """Close a forked child's copies of all executor sockets, so workers notice when its parent exits."""
     for sock in list(_sockets):
         sock.close()
 

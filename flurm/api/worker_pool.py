@@ -54,7 +54,7 @@ _PERMANENT_REASONS = re.compile(r"Partition|BadConstraints|Invalid|.*NotAllowed|
 
 @dataclass(eq=False)
 class _WorkerJob:
-    """The pool's record of one worker job, created before the job is submitted."""
+    """An executor's record of one worker job, created before the job is submitted."""
 
     job: Job | None = None
     channels: set[WorkerChannel] = field(default_factory=set)
@@ -79,6 +79,11 @@ class WorkerPool:
     def __init__(
         self, controller: ControllerClient, submit_job: Callable[[int], Job], max_jobs: int, retries: int
     ) -> None:
+        """Set up an executor's empty call queue and job pool, without starting a thread or submitting a job.
+
+        `submit_job(number)` submits one job, whose workers identify themselves by that number. `retries` is how often a
+        call is repeated if its worker dies.
+        """
         self.queue = CallQueue()
         self._controller, self._submit_job, self._max_jobs, self._retries = controller, submit_job, max_jobs, retries
         self._worker_jobs: dict[int, _WorkerJob] = {}
@@ -97,7 +102,7 @@ class WorkerPool:
         return [entry.job for entry in list(self._worker_jobs.values()) if entry.job is not None]
 
     def start(self, is_referenced: Callable[[], bool], on_exit: Callable[[], None]) -> None:
-        """Start the manager thread, which the program waits for at exit.
+        """Start the thread that submits and monitors the worker jobs, which the program waits for at exit.
 
         Calls are accepted while `is_referenced()` is true. `on_exit` runs when the thread ends.
         """
@@ -108,7 +113,7 @@ class WorkerPool:
         self._manager.start()
 
     def add(self, call: RemoteCall) -> None:
-        """Queue a call, and wake the manager if more jobs are needed. Raises RuntimeError after shutdown."""
+        """Queue a function call, and request more worker jobs if needed. Raises RuntimeError after shutdown."""
         try:
             self._thread_state.is_adding = True
             self.queue.add(call)
@@ -118,7 +123,7 @@ class WorkerPool:
             self._thread_state.is_adding = False
 
     def shutdown(self, *, wait: bool) -> None:
-        """Stop accepting calls, and retire all jobs once the queued calls have finished.
+        """Stop accepting calls, and end all worker jobs once the queued calls have finished.
 
         `wait` is ignored where it would deadlock: in a future's callback, which runs on a pool thread, and in a signal
         handler that interrupted `add` while it held the lock.
@@ -141,7 +146,7 @@ class WorkerPool:
         self.shutdown(wait=True)
 
     def serve(self, channel: WorkerChannel) -> None:
-        """Complete a worker's handshake, then send it calls until it disconnects or is retired.
+        """Complete a worker's handshake, then send it calls until it disconnects or is no longer needed.
 
         Raises OSError.
         """
@@ -161,7 +166,7 @@ class WorkerPool:
             self._wakeup.set()
 
     def _dispatch_calls(self, worker_job: _WorkerJob, channel: WorkerChannel) -> None:
-        """Send queued calls to one worker and complete their futures, until it is lost or retired."""
+        """Send queued calls to one worker and complete their futures, until it is lost or no longer needed."""
         sent_function = sent_path = b""
         while call := self.queue.take(lambda: worker_job.retired_s is None):
             if channel.is_closed():
@@ -225,7 +230,7 @@ class WorkerPool:
             on_exit()
 
     def _reconcile(self) -> None:
-        """Poll the worker jobs, release the retired ones and submit any that are needed.
+        """Poll the worker jobs, disconnect those marked for shutdown, and submit any that are needed.
 
         Pending jobs are cancelled before running ones exit, because they would otherwise start in their place.
         """
@@ -249,7 +254,7 @@ class WorkerPool:
                 self._add_job()
 
     def _active_jobs(self) -> list[_WorkerJob]:
-        """Return the worker jobs that have not been retired."""
+        """Return the pending and running worker jobs that are not marked for shutdown."""
         return [entry for entry in list(self._worker_jobs.values()) if entry.retired_s is None]
 
     def _target_size(self) -> int:
@@ -293,12 +298,16 @@ class WorkerPool:
             self._mark_broken(error)
 
     def _warn_once(self, key: str, text: str) -> None:
+        """Log `text` as a warning, unless this pool has already logged one with the same `key`."""
         if key not in self._warned:
             self._warned.add(key)
             log.warning("%s", text)
 
     def _retire_idle_jobs(self) -> bool:
-        """Retire surplus idle jobs, or all jobs if the queue is finished. Return whether any was retired."""
+        """Mark surplus idle worker jobs for shutdown, or all if the call queue is finished.
+
+        Return whether any was marked.
+        """
         now_s, active = time.monotonic(), self._active_jobs()
         is_finished, is_needed = self.queue.is_done or self.queue.is_aborted, bool(self.queue.waiting)
         for worker_job in active:
@@ -311,7 +320,7 @@ class WorkerPool:
         return len(self._active_jobs()) < len(active)
 
     def _release_workers(self, worker_job: _WorkerJob, *, force: bool) -> None:
-        """Retire a job and let its workers disconnect. `force` closes their connections immediately."""
+        """Mark a worker job for shutdown and let its workers disconnect; `force` disconnects them at once."""
         worker_job.retired_s = worker_job.retired_s or time.monotonic()
         worker_job.released.set()
         self.queue.wake()
@@ -319,7 +328,7 @@ class WorkerPool:
             channel.disconnect()
 
     def _poll_jobs(self) -> None:
-        """Query the worker jobs: handle ended ones, cancel retired ones and warn about unschedulable ones."""
+        """Query the worker jobs: handle ended ones, cancel unneeded ones and warn about unschedulable ones."""
         with translate_errors(self._controller):
             records = (
                 job_monitor.fetch_all_jobs(self._controller, os.getuid())
@@ -343,7 +352,10 @@ class WorkerPool:
                 self._warn_once(info.reason, text)
 
     def _should_cancel(self, worker_job: _WorkerJob, retired_s: float, info: JobInfo) -> bool:
-        """Return whether a retired job must be cancelled: it is pending, slow to exit, or busy after an abort."""
+        """Return whether a worker job that was marked for shutdown at `retired_s` must be cancelled.
+
+        That is so if it is pending, slow to exit, or busy after an abort.
+        """
         if worker_job.busy:
             return self.queue.is_aborted
         return info.started is None or time.monotonic() > max(retired_s, worker_job.last_needed_s) + EXIT_TIMEOUT_S
@@ -393,6 +405,7 @@ def _encode_sys_path() -> bytes:
 
 
 def _job_info_or_none(job: Job) -> JobInfo | None:
+    """Fetch a job's current details, or return None if the cluster does not know the job."""
     try:
         return job.info()
     except NoSuchJob:

@@ -100,6 +100,11 @@ class Application:
         read_config: Callable[[], Config] | None = None,
         user: RunAsUser | None = None,
     ) -> None:
+        """Create a controller without opening or starting anything.
+
+        `read_config` reloads the configuration, by default from `config_path`. `user` is the user to switch to after
+        reading the keys and opening the sockets, if any.
+        """
         self._config = config
         self._read_config = read_config or (lambda: load(self.config_path))
         self._user = user
@@ -139,7 +144,7 @@ class Application:
             raise
 
     def _start_services(self) -> None:
-        """Open the storage, keys and sockets, then start the supervision tree and the embedded node."""
+        """Open the storage, keys and sockets, then start the actors and this host's node daemon, if any."""
         config = self.config
         if self._user is None:
             self.store = Store(Path(config.state_dir))
@@ -203,7 +208,11 @@ class Application:
     def _set_up_environment(
         self, system: ControllerSystem, authority: Authenticator, reading: configure.LoadedConfig
     ) -> ControllerSystem:
-        """Attach the complete environment to a system that has no processes yet, and return the system."""
+        """Give `system`, which has no actors yet, the services that its actors share, and return it.
+
+        These include accounting, checkpoints, scheduler plugins and hot upgrades. `reading` holds the loaded
+        configuration files.
+        """
         assert self.store is not None
         env = attach_environment(
             system,
@@ -231,7 +240,7 @@ class Application:
         self._loader.packages = startup.reloadable_packages(plugins)
 
     def _check_machine_version(self) -> None:
-        """Raise an exception if the newly loaded code does not support the active machine version."""
+        """Raise an exception if newly loaded code does not support the cluster's state machine version."""
         assert self.system is not None
         versions.check_supported(self.system.env.published.cluster.machine_version)
 
@@ -376,7 +385,7 @@ class Application:
         return self._read_config()
 
     def reopen_node_log(self) -> None:
-        """Make the embedded node daemon reopen its log file after rotation."""
+        """Make the node daemon that this controller started, if any, reopen its log file after rotation."""
         if self._node is not None:
             self._node.reopen_log()
 

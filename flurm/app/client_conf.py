@@ -28,7 +28,10 @@ log = structlog.get_logger(__name__)
 
 
 def write(config: Config) -> None:
-    """Write the client slurm.conf. A failure is only logged, because the cluster works without it."""
+    """Write a slurm.conf for local clients into the state directory.
+
+    A failure is only logged, because the cluster works without it.
+    """
     path = Path(config.state_dir) / CLIENT_CONF
     text = render_slurm_conf(config) + started_in_job_comment()
     try:
@@ -46,7 +49,7 @@ def is_default_cluster(config: Config) -> bool:
 
 
 def link(config: Config) -> None:
-    """Link Slurm's fallback configuration path to this cluster, if it is the host's default cluster."""
+    """Link Slurm's configless slurm.conf path to this cluster's file, if it is the host's default."""
     if not is_default_cluster(config):
         return
     link_path = Path(CONFIGLESS_SLURM_CONF)
@@ -63,7 +66,7 @@ def link(config: Config) -> None:
 
 
 def unlink(config: Config) -> None:
-    """Remove the fallback slurm.conf symlink, unless it belongs to another cluster."""
+    """Remove the symlink at Slurm's configless slurm.conf path, unless it belongs to another cluster."""
     link_path = Path(CONFIGLESS_SLURM_CONF)
     with contextlib.suppress(OSError):
         if link_path.is_symlink() and not _is_link_path_taken(config):
@@ -73,6 +76,6 @@ def unlink(config: Config) -> None:
 
 
 def _is_link_path_taken(config: Config) -> bool:
-    """Return whether the fallback slurm.conf exists and is not a link to this cluster's file."""
+    """Return whether Slurm's configless slurm.conf exists and is not a link to this cluster's file."""
     link_path, client_conf_path = Path(CONFIGLESS_SLURM_CONF), Path(config.state_dir) / CLIENT_CONF
     return link_path.exists() and not (link_path.is_symlink() and link_path.readlink() == client_conf_path)

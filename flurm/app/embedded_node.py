@@ -43,6 +43,11 @@ class EmbeddedNode:
     """
 
     def __init__(self, config: Callable[[], Config], config_path: Path | None, nofile_limits: tuple[int, int]) -> None:
+        """Start a node daemon as a subprocess of the controller, and restart it whenever it fails.
+
+        `config` returns the active configuration. `nofile_limits` is the daemon's soft and hard open file limit, which
+        jobs inherit.
+        """
         self._config, self._config_path, self._nofile_limits = config, config_path, nofile_limits
         self._stopped = threading.Event()
         self._process = self._start()

@@ -87,7 +87,12 @@ class NodeDaemon:
         joins_with: str | None = None,
         save_files: Callable[[ConfigResponse], None] | None = None,
     ) -> None:
-        """Create the daemon. `save_files` stores the files sent with a reconfigure before they are read."""
+        """Create the node daemon without reading its configuration or starting anything.
+
+        `bind` is the address to listen on, and `replace` takes over from a flurmd that holds the spool. `joins_with` is
+        the definition with which it registers as a dynamic node. `save_files` stores the files sent with a reconfigure
+        before they are read.
+        """
         self._read_config = read_config
         self._bind = bind
         self._log_file = log_file
@@ -107,7 +112,10 @@ class NodeDaemon:
         self.lock: SpoolLock | None = None
 
     def check(self) -> None:
-        """Validate the configuration and plugins while another flurmd may still run. Raises like `start`."""
+        """Validate the configuration and plugins while another flurmd may still run.
+
+        Raises the errors that starting the daemon would, such as ConfigError or OSError.
+        """
         config, settings, _ = self._load_and_check()
         check_plugins(settings, config)
 
@@ -193,7 +201,7 @@ class NodeDaemon:
         return True
 
     def request_stop(self) -> None:
-        """Make `wait` return."""
+        """Ask the node daemon to shut down, by making `wait` return. Safe to call from any thread."""
         self._stop.set()
 
     def stop(self) -> None:
@@ -249,6 +257,7 @@ class NodeDaemon:
         log.info("node daemon reconfigured")
 
     def _build_settings(self, config: Config) -> FlurmdSettings:
+        """Derive the node daemon's settings from `config` and the options that it was created with."""
         return build_flurmd_settings(
             config, own_uid=os.getuid(), bind=self._bind, log_file=self._log_file, joins_with=self._joins_with
         )
@@ -267,6 +276,7 @@ class NodeDaemon:
     def _build_environment(
         self, settings: FlurmdSettings, authority: Authenticator, listener: Listener
     ) -> NodeEnvironment:
+        """Create the services that flurmd's actors share, such as the controller client and request pools."""
         controllers = ControllerClient(
             settings.controllers, authority.signer, settings.message_timeout_s, settings.connect_s
         )
@@ -288,7 +298,10 @@ class NodeDaemon:
         )
 
     def _observe(self, event: RuntimeEvent) -> None:
-        """Record resource shortages, and refill the handler pool, which is empty whenever it starts."""
+        """Note actor crashes from a lack of threads or descriptors, and fill a new request handler pool.
+
+        The pool is empty whenever it starts.
+        """
         if event.kind == "started" and event.name == POOL:
             try:
                 background_thread("starts the request handlers", self._fill_pool).start()

@@ -55,12 +55,16 @@ def peer_tls_files(config: Config) -> TlsFiles | None:
 
 
 class Peering:
-    """The peer transport and its request router, which outlive the actors of the supervision tree.
+    """The connections to the other controllers and the routing of their messages and requests.
 
-    Construction raises OSError or CertificateError.
+    They outlive the actors of the supervision tree. Construction raises OSError or CertificateError.
     """
 
     def __init__(self, config: Config, files: TlsFiles, listener: Acceptor) -> None:
+        """Load the TLS files and bind the port for the other controllers, without connecting to them yet.
+
+        Client requests that they forward go to `listener`. Raises OSError or CertificateError.
+        """
         self._config = config
         self._listener = listener
         self._system: ControllerSystem | None = None

@@ -48,6 +48,11 @@ class ConfigReloader:
         apply: Callable[[LoadedConfig], Reply],
         check: Callable[[Config], Any],
     ) -> None:
+        """Set up configuration reloads for the running controller `system`.
+
+        `load` reads the files, `check` validates a configuration and `apply` commits it to the cluster. Each raises an
+        exception with a message for the operator.
+        """
         self._system = system
         self._load = load
         self._apply = apply

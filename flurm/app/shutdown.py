@@ -30,6 +30,7 @@ def leave_service(config: Config, members: Membership, listener: Listener) -> No
 
 
 def _transfer_and_drain(config: Config, members: Membership, listener: Listener) -> None:
+    """Before shutdown, hand over any Raft leadership, then refuse new clients and await pending replies."""
     successor = members.step_down(config.raft_election_timeout[1] / 1000 + TRANSFER_MARGIN_S)
     if successor is not None:
         log.info("leadership transferred before shutdown", to=successor)

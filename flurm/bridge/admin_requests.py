@@ -65,7 +65,7 @@ class Notify(msgspec.Struct, frozen=True):
 
 
 class ReadAccounts(msgspec.Struct, frozen=True):
-    """A request to reload the registry from the accounting daemon."""
+    """A request to reload users, accounts, associations and QOS from the accounting daemon."""
 
 
 AdminRequest = ReadAccounts | Reconfigure | Shutdown | SetLogLevel | SetDebugFlags | Show | TakeOver | Notify

@@ -198,6 +198,7 @@ def _resume_after_change(after_s: int, state: str | None, now_s: int) -> dict[st
 
 
 def _split_commas(text: str) -> tuple[str, ...]:
+    """Split a comma-separated list, dropping empty items."""
     return tuple(item for item in text.split(",") if item)
 
 
@@ -404,7 +405,7 @@ def _preempt_mode_names(value: int) -> list[str]:
 
 
 def _oversubscribe_changes(value: int) -> dict[str, object]:
-    """Convert the wire's `max_share` to changes of the partition's OverSubscribe fields."""
+    """Convert a request's `max_share` to changes of the partition's OverSubscribe fields."""
     count = value & ~SHARED_FORCE
     if value & SHARED_FORCE:
         return {"over_subscribe": "FORCE", "max_share": count}
@@ -415,7 +416,8 @@ def _oversubscribe_changes(value: int) -> dict[str, object]:
 def _partition_memory_changes(kind: str, value: int) -> dict[str, object]:
     """Return the field changes for a partition's default or maximum memory.
 
-    The top bit of `value` selects memory per CPU instead of per node. 0 removes the limit.
+    `kind` is "default" or "max". The top bit of `value` selects memory per CPU instead of per node. 0 removes the
+    limit.
     """
     if value == NO_VAL64:
         return {}
@@ -472,9 +474,10 @@ def set_dampening_factor(record: wire.SetFsDampeningFactor, context: Context) ->
 
 
 def handle_accounting_update(record: object, context: Context) -> Action:
-    """Handle ACCOUNTING_UPDATE_MSG and related messages by reloading the registry from the daemon.
+    """Handle ACCOUNTING_UPDATE_MSG and related messages from the accounting daemon.
 
-    The updates in the message are not trusted. The exception is sacctmgr's RawUsage=, which arrives in no other way.
+    The updates in the message are not trusted, so users, associations and QOS are reloaded from the daemon instead. The
+    exception is sacctmgr's RawUsage=, which arrives in no other way.
     """
     updates = {item.type: item.objects or () for item in getattr(record, "update_list", ())}
     associations = tuple(item.id for item in updates.get(UpdateType.REMOVE_ASSOC_USAGE, ()))

@@ -118,6 +118,10 @@ def check_permission(permission: Permission, context: Context) -> Rejected | Non
 
 
 def _has_permission(permission: Permission, context: Context) -> bool:
+    """Return whether the RPC's caller has the required role and is not excluded by PrivateData.
+
+    Roles that depend on the request's target, such as job ownership, are not checked here.
+    """
     match permission.role:
         case Role.COORDINATORS:
             user = context.cluster.registry.user_by_uid(context.uid)
@@ -202,7 +206,11 @@ def filter_visible_jobs(context: Context, jobs: Iterable[Job], show_flags: int =
 
 
 def nodes_hidden_from_caller(context: Context, show_flags: int = 0) -> int:
-    """Return the mask of nodes to omit: all with PrivateData=nodes, else those of omitted partitions."""
+    """Return the bitmask of the nodes that node info responses hide from the caller.
+
+    With PrivateData=nodes, only operators see any node. Otherwise the mask has the nodes of partitions that are hidden
+    or denied to the caller.
+    """
     if is_hidden_from_caller(context, PrivateData.NODES):
         return (1 << len(context.cluster.node_order)) - 1
     return hidden_nodes(

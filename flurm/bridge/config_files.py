@@ -35,6 +35,7 @@ def build_node_reconfigure(files: ConfigFiles | None, version: int) -> tuple[Mes
 
 
 def _file_to_wire(file: ServedFile) -> wire.ConfigFile:
+    """Convert a file served in configless mode to its Slurm protocol record."""
     return wire.ConfigFile(
         exists=file.text is not None, execute=file.executable, file_name=file.name, file_content=file.text
     )

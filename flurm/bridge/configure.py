@@ -63,7 +63,10 @@ def prepare_config(config: Config) -> LoadedConfig:
 
 
 def build_configure_command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
-    """Build the command that applies a configuration to the cluster."""
+    """Build the command that applies a configuration to the cluster.
+
+    `keep_changes` asks to preserve the changes that were made at run time with scontrol.
+    """
     settings = _build_settings(config)
     nodes = tuple(node_from_config(entry, index, now_s) for index, entry in enumerate(config.nodes))
     if settings.power is not None:
@@ -95,6 +98,7 @@ def build_reconfigure_command(loaded: LoadedConfig, running: Config, *, now_s: i
 
 
 def _build_settings(config: Config) -> Settings:
+    """Extract from slurm.conf the cluster-wide settings that are stored in the replicated state."""
     return Settings(
         cluster_name=config.cluster_name,
         slurm_user_id=slurm_user_id(config),
@@ -202,6 +206,7 @@ def with_system_cores(node: Node, count: int | None, cpu_list: str | None) -> No
 
 
 def _parse_cpu_bind(text: str | None) -> int:
+    """Convert a node's or partition's CpuBind= to a mask of binding flags. `off` gives 0."""
     return parse_cpu_bind(text) & ~int(CpuBind.OFF)
 
 
@@ -220,6 +225,7 @@ def _parse_node_state(text: str) -> tuple[NodeState, NodeFlag]:
 
 
 def _partition_from_config(partition: PartitionConfig, config: Config) -> Partition:
+    """Build the cluster state's record of a partition that slurm.conf defines."""
     over_subscribe = partition.over_subscribe.partition(":")[0].upper()
     copied_fields: dict[str, Any] = {
         name: getattr(partition, name)
@@ -272,4 +278,5 @@ def _none_to_unlimited(value: int | None) -> int:
 
 
 def _join_commas(names: tuple[str, ...] | None) -> str | None:
+    """Join names with commas, or return None if there are none."""
     return ",".join(names) if names else None

@@ -37,20 +37,22 @@ _LOCAL_NAMES = LocalNameResolver()
 
 
 def _no_load(name: str) -> show_nodes.NodeLoad | None:
+    """Return None for any node. This is the default node load lookup of an RPC context."""
     return None
 
 
 def _no_queued_events() -> int:
+    """Return 0. This is the default accounting queue size of an RPC context."""
     return 0
 
 
 def _no_blob(digest: str) -> bytes:
-    """Raise KeyError. This is the default blob reader of a context without storage."""
+    """Raise KeyError. This is the job script and environment reader of a context without storage."""
     raise KeyError(digest)
 
 
 def _no_store(contents: list[bytes]) -> tuple[list[str], dict[str, bytes]]:
-    """Raise KeyError. This is the default blob writer of a context without storage."""
+    """Raise KeyError. This is the job script and environment writer of a context without storage."""
     raise KeyError("no storage is configured for job scripts and environments")
 
 
@@ -95,7 +97,10 @@ class Context:
     """The auth/jwt token that authenticated the request, if any."""
 
     def client_identity_for(self, uid: int) -> TokenIdentity | None:
-        """Return the client-supplied identity if there is one and `uid` is the caller's, otherwise None."""
+        """Return the identity that the caller's host reported (use_client_ids) if `uid` is the caller's.
+
+        Returns None for any other user, or if no identity was reported.
+        """
         return (
             self.client_identity
             if uid == self.uid and self.client_identity is not None and self.client_identity.name

@@ -24,7 +24,10 @@ from flurm.core.records.power import SuspendExclusions
 
 
 class Fingerprint(NamedTuple):
-    """A parsed fingerprint. Only `generation` and `portable` are computed identically by all releases."""
+    """The digests of a configuration, used to detect edits since the cluster was last configured.
+
+    Only `generation` and `portable` are computed identically by all FLURM releases.
+    """
 
     generation: str
     """The state machine discards run-time changes when this field changes. It starts as a copy of `portable`."""
@@ -39,16 +42,20 @@ class Fingerprint(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Fingerprint:
-        """Parse a fingerprint stored by any release."""
+        """Parse a configuration fingerprint stored by any FLURM release."""
         fields = text.split("/")
         return cls(*fields) if len(fields) == len(cls._fields) else cls(fields[0], fields[0], release=fields[-1])
 
     def __str__(self) -> str:
+        """Return the stored form of the configuration fingerprint: its fields joined by slashes."""
         return "/".join(self)
 
     @property
     def is_from_first_release(self) -> bool:
-        """Whether 13b9d49 wrote the fingerprint. Later releases append a checksum to their version."""
+        """Whether FLURM's first release (13b9d49) wrote this configuration fingerprint.
+
+        Later releases append a checksum to their version.
+        """
         return "+" not in self.release
 
 
@@ -63,9 +70,10 @@ def compute_fingerprint(command: Configure, config: Config) -> Fingerprint:
 
 
 def portable_digest(settings: Settings, config: Config) -> str:
-    """Hash the settings, nodes and partitions exactly as 95a7e4d2 does, ignoring every field added since.
+    """Hash the settings, nodes and partitions exactly as FLURM release 95a7e4d2 does.
 
-    The result must never change: a leader of that release discards run-time changes if it computes another value.
+    Every field added since is ignored. The result must never change: a leader of that release discards run-time changes
+    if it computes another value.
     """
     v2_fields = as_encoded_by_version_2((settings, config.nodes, config.partitions))
     return hashlib.sha256(msgspec.json.encode(v2_fields)).hexdigest()
@@ -78,6 +86,7 @@ def is_same_config(fingerprint: str, other: str) -> bool | None:
 
 
 def _digest(value: object) -> str:
+    """Return a deterministic hash of configuration records: the first 32 hex digits of a SHA-256."""
     return hashlib.sha256(encoding.make_encoder().encode(_to_nested_lists(value))).hexdigest()[:32]
 
 
@@ -92,7 +101,10 @@ def _to_nested_lists(value: object) -> object:
 
 
 def _release_id() -> str:
-    """Identify the release. Code that stores other fields counts as another release, whatever its version."""
+    """Return the FLURM version plus a checksum of the configuration records' field names.
+
+    Code that stores other fields thus counts as another release, whatever its version.
+    """
     records = (Settings, Node, Partition, Config, NodeConfig, PartitionConfig)
     names = " ".join(name for record in records for name in record.__struct_encode_fields__)
     return f"{__version__}+{zlib.crc32(names.encode()):x}"

@@ -89,6 +89,8 @@ class UserGroups:
 
 @dataclass(slots=True)
 class _CacheEntry:
+    """A name service result, with the monotonic times at which it expires and is due for refresh."""
+
     value: Any
     expires_s: float
     refresh_s: float
@@ -226,7 +228,7 @@ def prefetch_token_identity(uid: int) -> Future[Any] | None:
 
 
 def is_identity_cached(uid: int) -> bool:
-    """Return whether `identity_of` can return this user without blocking."""
+    """Return whether a user's password entry and group IDs are available without a blocking lookup."""
     entry = _cache.get(("user", uid))
     return entry is not None and _is_cached(("user", uid)) and (entry.value is None or _is_cached(("gids", uid)))
 
@@ -252,7 +254,7 @@ def display_host_name(address: str) -> str:
 
 
 def clear_cache() -> None:
-    """Discard all cached lookups."""
+    """Discard all cached user, group and host name lookups."""
     with _lock:
         _cache.clear()
 
@@ -279,10 +281,12 @@ def set_group_ttl(seconds: float) -> None:
 
 
 def _parse_id(text: str) -> int | None:
+    """Parse a numeric uid or gid of at most ten digits. Return None for any other text."""
     return int(text) if text.isdecimal() and len(text) <= 10 else None
 
 
 def _passwd_by_uid(uid: int) -> pwd.struct_passwd | None:
+    """Return the password entry for a uid through the cache, or None if it is unknown."""
     return _get_cached(("user", uid), lambda: _look_up_uid(uid))
 
 
@@ -301,22 +305,26 @@ def _scan_local_logins() -> None:
 
 
 def _record_case_variant(login: str) -> None:
+    """Remember a login name that has capital letters, so that its lower-case form can be resolved."""
     if (name := sanitize_text(login)) != ascii_lower(name):
         with _lock:
             _case_variants[ascii_lower(name)] = _case_variants.get(ascii_lower(name), frozenset()) | {name}
 
 
 def _passwd_by_name(name: str) -> pwd.struct_passwd | None:
+    """Return the password entry for a login name through the cache, or None if it is unknown."""
     if len(name) > _MAX_NAME_LENGTH:
         return None
     return _get_cached(("name", name), lambda: _look_up_or_none(pwd.getpwnam, restore_text(name)))
 
 
 def _cached_gids(uid: int) -> tuple[int, ...]:
+    """Return the IDs of all of a user's groups, looking them up on a cache miss."""
     return _get_cached(("gids", uid), lambda: _look_up_gids(_passwd_by_uid(uid)))
 
 
 def _look_up_gids(entry: pwd.struct_passwd | None) -> tuple[int, ...]:
+    """Query the name service for a user's primary and supplementary gids. None gives no groups."""
     if entry is None:
         return ()
     try:
@@ -330,6 +338,7 @@ def _gid_by_name(name: str) -> tuple[int, ...]:
     """Return a group's gid as a tuple of zero or one items. The cache would treat a bare 0 as not found."""
 
     def look_up() -> tuple[int, ...]:
+        """Query the name service for the group. Return `(gid,)`, or `()` if it is unknown."""
         return () if "\0" in name or (gid := gid_of(name)) is None else (gid,)
 
     return _get_cached(("named", name), look_up)
@@ -343,6 +352,7 @@ def _look_up_many(kind: str, keys: Sequence[Any], look_up: Callable[[Any], T]) -
     missing = [key for key in keys if not _is_cached((kind, key))]
 
     def fetch_missing() -> None:
+        """Look up the uncached keys in a bounded number of threads and wait for all of them."""
         batches = (missing[first::MAX_PARALLEL_LOOKUPS] for first in range(min(len(missing), MAX_PARALLEL_LOOKUPS)))
         wait([run_in_thread("looks up groups", partial(list, map(look_up, batch))) for batch in batches])
 
@@ -353,6 +363,10 @@ def _look_up_many(kind: str, keys: Sequence[Any], look_up: Callable[[Any], T]) -
 
 
 def _reverse_lookup(address: str) -> str:
+    """Resolve an IP address to a short host name without the cache.
+
+    On failure, returns this host's name for a loopback address and otherwise the address itself.
+    """
     try:
         return socket.gethostbyaddr(address)[0].partition(".")[0]
     except OSError:
@@ -365,14 +379,19 @@ def _fallback_host_name(address: str) -> str:
 
 
 def _is_cached(key: tuple[Any, ...]) -> bool:
+    """Return whether the name service cache has an unexpired entry for a key such as `("user", uid)`."""
     cached = _cache.get(key)
     return cached is not None and cached.expires_s > time.monotonic()
 
 
 def _start_lookup(key: Hashable, purpose: str, look_up: Callable[[], T]) -> tuple[Future[T], float]:
-    """Start a background lookup unless one is running for `key`. Return its (future, start time)."""
+    """Start a name service lookup in a thread unless one is running for `key`.
+
+    `purpose` describes the thread. Returns the lookup's (future, monotonic start time).
+    """
 
     def run_lookup() -> T:
+        """Return the name service lookup's result and remove it from the table of running lookups."""
         try:
             return look_up()
         finally:
@@ -386,6 +405,7 @@ def _start_lookup(key: Hashable, purpose: str, look_up: Callable[[], T]) -> tupl
 
 
 def _look_up_or_none(look_up: Callable[[Any], T], key: Any) -> T | None:
+    """Return `look_up(key)`, or None if it raises KeyError."""
     try:
         return look_up(key)
     except KeyError:
@@ -393,7 +413,10 @@ def _look_up_or_none(look_up: Callable[[Any], T], key: Any) -> T | None:
 
 
 def _get_cached(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
-    """Return the cached value for `key`. Call `look_up` on a miss, and in the background if it is ageing."""
+    """Return the cached name service result for `key`, calling `look_up` on a miss.
+
+    An entry in the second half of its lifetime is refreshed in the background.
+    """
     now_s = time.monotonic()
     cached = _cache.get(key)
     if cached is not None and cached.expires_s > now_s:
@@ -416,7 +439,7 @@ def _get_cached(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
 
 
 def _evict(now_s: float) -> None:
-    """Evict expired entries, and the newest ones if too many remain.
+    """Evict expired name service cache entries, and the newest ones if too many remain.
 
     Evicting the newest prevents a flood of lookups from displacing established entries.
     """
@@ -428,7 +451,10 @@ def _evict(now_s: float) -> None:
 
 
 def _refresh(key: tuple[Any, ...], cached: _CacheEntry, look_up: Callable[[], object]) -> None:
-    """Refresh a cache entry. If nothing is found, keep it until it expires: the directory may be down."""
+    """Refresh a name service cache entry and release the semaphore that limits concurrent refreshes.
+
+    If nothing is found, the entry is kept until it expires: the directory may be down.
+    """
     try:
         value = look_up()
     finally:
@@ -439,5 +465,6 @@ def _refresh(key: tuple[Any, ...], cached: _CacheEntry, look_up: Callable[[], ob
 
 
 def _new_cache_entry(value: object, ttl_s: float) -> _CacheEntry:
+    """Build a name service cache entry. Unless empty, it is due for refresh after half of `ttl_s`."""
     now_s = time.monotonic()
     return _CacheEntry(value, now_s + ttl_s, now_s + ttl_s / 2 if value else math.inf)

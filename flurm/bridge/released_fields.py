@@ -86,7 +86,7 @@ _VERSION_2: dict[type, str] = {
 
 
 def _attributes(record: type) -> dict[str, str]:
-    """Map the stored names that version 2 knows to the record's attribute names."""
+    """Map stored field names to attribute names, for the fields that state machine version 2 knows."""
     attribute_of = {stored: name for name, stored in stored_names(record).items()}
     return {stored: attribute_of[stored] for stored in _VERSION_2[record].split()}
 
@@ -95,22 +95,30 @@ _ATTRIBUTES = {record: _attributes(record) for record in _VERSION_2}
 
 
 def for_machine_version(command: Configure, version: int) -> Configure:
-    """Reset the fields that controllers of this machine version cannot decode, so that they are not written."""
+    """Reset the fields that controllers of state machine `version` cannot decode.
+
+    Fields at their default values are not written to the Raft log.
+    """
     return command if capabilities.decodes_all_settings(version) else _without_later_fields(command)
 
 
 def as_encoded_by_version_2(value: Any) -> Any:
-    """Convert records to the lists and dictionaries that 95a7e4d2 would encode for them."""
+    """Convert records to the lists and dictionaries that FLURM release 95a7e4d2 would encode."""
     return _keep_version_2_fields(value, msgspec.to_builtins(value))
 
 
 def _without_later_fields(value: Any) -> Any:
+    """Copy configuration records recursively, resetting fields added after state machine version 2."""
     if (record := type(value)) in _VERSION_2:
         return record(**{name: _without_later_fields(getattr(value, name)) for name in _ATTRIBUTES[record].values()})
     return tuple(map(_without_later_fields, value)) if record is tuple else value
 
 
 def _keep_version_2_fields(value: Any, encoded: Any) -> Any:
+    """Return `encoded` with only the configuration fields that state machine version 2 knows.
+
+    `encoded` is `value` converted to lists and dictionaries. Fields come out in version 2's order.
+    """
     if (record := type(value)) in _VERSION_2:
         return {
             stored: _keep_version_2_fields(getattr(value, name), encoded[stored])

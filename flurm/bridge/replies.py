@@ -106,7 +106,7 @@ _UNAVAILABLE = {
 
 
 def to_wire(form: ResponseForm, reply: Reply, context: Context, request: object = None) -> RpcResponse:
-    """Convert a core reply to a Slurm response of the given form."""
+    """Convert the state machine's reply to a command into a Slurm RPC response of the given form."""
     match reply:
         case Submitted(job_id, message):
             return MessageType.RESPONSE_SUBMIT_BATCH_JOB, _build_submit_response(job_id, message)
@@ -164,11 +164,13 @@ def _combine_codes(results: tuple[TargetResult, ...]) -> int:
 
 
 def _build_submit_response(job_id: int, message: str | None) -> wire.SubmitResponse:
+    """Build the response to a batch submission. `message` is shown to the submitting user."""
     step = wire.StepId(job_id=job_id, step_id=BATCH_STEP, step_het_comp=NO_VAL)
     return wire.SubmitResponse(job_id=job_id, step=step, job_submit_user_msg=message)
 
 
 def _build_crontab_response(reply: CrontabSet) -> wire.CrontabUpdateResponse:
+    """Build scrontab's update response: the new job IDs, or the error and the lines that caused it."""
     if reply.refusal is None:
         return wire.CrontabUpdateResponse(jobids=list(reply.job_ids))
     lines = "{}-{}".format(*reply.lines) if reply.lines else None

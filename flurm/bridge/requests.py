@@ -88,6 +88,7 @@ class RejectingHandler:
     reason: str
 
     def __call__(self, record: Record | None, context: Context) -> RpcResponse:
+        """Respond with the fixed error code, whatever the request contains."""
         return rc_response(self.code)
 
 
@@ -108,7 +109,7 @@ class RpcSpec(NamedTuple):
 
 
 def lookup_rpc(msg_type: int) -> RpcSpec:
-    """Return the table entry for a message type. An unknown type gets an entry that rejects it."""
+    """Return how the controller serves an RPC type. An unknown type gets a handler that rejects it."""
     return TABLE.get(msg_type, _UNKNOWN)
 
 

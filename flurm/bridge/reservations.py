@@ -83,6 +83,7 @@ def update(record: wire.ReservationUpdate, context: Context, *, is_new: bool = F
 
 
 def _none_if_unset(number: int) -> int | None:
+    """Return the number, or None if it is NO_VAL."""
     return None if number == NO_VAL else number
 
 
@@ -114,7 +115,10 @@ def _parse_request(record: wire.ReservationUpdate, context: Context) -> Reservat
 
 
 def _parse_lists(record: wire.ReservationUpdate) -> dict[str, tuple[str, ...]]:
-    """Split the comma-separated fields that a request sets. Accounts and QOS are converted to lower case."""
+    """Split the users, groups, accounts, QOS and allowed partitions that a reservation request sets.
+
+    The keys are `Reservation` field names. Accounts and QOS are converted to lower case.
+    """
     texts = {field: text for field, name in LIST_FIELDS.items() if (text := getattr(record, name)) is not None}
     lists = {field: tuple(filter(None, text.split(","))) for field, text in texts.items()}
     return lists | {field: tuple(map(ascii_lower, lists[field])) for field in ("accounts", "qos") if field in lists}
@@ -207,6 +211,7 @@ def info(request: wire.ReservationInfoRequest, context: Context) -> RpcResponse:
 
 
 def _build_reservation_info(cluster: Cluster, reservation: Reservation) -> wire.ReservationInfo:
+    """Build the record that `scontrol show reservation` displays for one reservation."""
     nodes = access.reserved_node_mask(cluster, reservation)
     record = wire.ReservationInfo(
         name=reservation.name,

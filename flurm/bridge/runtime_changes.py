@@ -33,7 +33,10 @@ _IGNORED_BY_FIRST_RELEASE = frozenset({
 
 
 def preserve(command: Configure, config: Config, cluster: Cluster) -> Configure:
-    """Adjust a command built from `config` so that it discards run-time changes only if the files were edited."""
+    """Adjust a `Configure` command to discard scontrol's changes only if the files were edited.
+
+    `command` must have been built from `config`.
+    """
     if not cluster.fingerprint:
         return command
     new, stored = Fingerprint.parse(command.fingerprint), Fingerprint.parse(cluster.fingerprint)
@@ -87,7 +90,11 @@ def _stored_settings(command: Configure, cluster: Cluster) -> Settings:
 
 
 def _from_first_release(command: Configure, config: Config, cluster: Cluster) -> Configure:
-    """Carry the stored nodes and partitions in the command, completed by the keys that 13b9d49 ignored."""
+    """Adjust a `Configure` command to keep scontrol's changes when upgrading from release 13b9d49.
+
+    The result carries the stored nodes and partitions, completed by the keys that this first FLURM release ignored. If
+    the configuration files were edited, the command is returned unchanged.
+    """
     stored = Fingerprint.parse(cluster.fingerprint)
     variants = _first_release_variants(config)
     old_config = next(
@@ -114,13 +121,17 @@ def _from_first_release(command: Configure, config: Config, cluster: Cluster) ->
 
 
 def _merge(before: R, now: R, stored: R, fields: Iterable[str]) -> R:
-    """Return the record as it is configured now, with the fields that were changed at run time."""
+    """Return a node or partition as it is configured `now`, keeping its run-time changes.
+
+    One of `fields` was changed at run time if its `stored` value differs from the one configured `before`. Fields that
+    FLURM's first release did not store are skipped.
+    """
     values = {name: getattr(stored, name) for name in fields if name not in _IGNORED_BY_FIRST_RELEASE}
     return now.with_(**{name: value for name, value in values.items() if value != getattr(before, name)})
 
 
 def _first_release_variants(config: Config) -> list[Config]:
-    """List the ways in which 13b9d49 may have parsed the same files."""
+    """List the configurations that FLURM's first release (13b9d49) may have parsed from these files."""
     slurmd = config.slurmd
     differences: tuple[Callable[[PartitionConfig], PartitionConfig], ...] = (
         # It read SuspendTime=INFINITE as unset.

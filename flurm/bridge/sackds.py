@@ -30,11 +30,15 @@ class SackdTable:
     """The sackd daemons that have fetched their files from this controller. Thread-safe."""
 
     def __init__(self) -> None:
+        """Start with no registered sackd daemons."""
         self._by_host: dict[str, dict[int, Sackd]] = {}
         self._lock = threading.Lock()
 
     def register(self, host: str, request: ConfigRequest, version: int, slurmd_port: int, uid: int) -> None:
-        """Record a sackd that requested its files."""
+        """Record a sackd that fetched its configuration files, so that it is notified of changes.
+
+        `slurmd_port` is used if the request has no port. A host with too many registrations loses its oldest.
+        """
         # Until 24.11, sackd does not report its port and listens on SlurmdPort.
         port = request.port or slurmd_port
         with self._lock:

@@ -30,7 +30,10 @@ _UNESCAPE_TABLE = {stand_in: byte for byte, stand_in in _ESCAPE_TABLE.items()}
 
 
 def sanitize_record(record: Record) -> None:
-    """Apply `sanitize_text` to the strings of a request, in place."""
+    """Truncate a request's strings at their first NUL and escape non-UTF-8 bytes, in place.
+
+    A job's `script` and `environment` are left unchanged.
+    """
     if core is None or not core.is_plain(record, Record):
         transform_strings(record, sanitize_text)
 
@@ -48,12 +51,18 @@ def restore_text(text: _Text) -> _Text:
 
 
 def restore_record(record: Record) -> None:
-    """Restore the escaped bytes in a record's strings, in place, for use as paths or arguments."""
+    """Restore the non-UTF-8 bytes that `sanitize_text` escaped in a record's strings, in place.
+
+    The strings can then be used as paths or arguments.
+    """
     transform_strings(record, restore_text)
 
 
 def transform_strings(record: Record, transform: Callable[[str], str]) -> None:
-    """Apply `transform` in place to a record's strings, including those in lists and nested records."""
+    """Apply `transform` in place to a record's strings, including those in lists and nested records.
+
+    A job's `script` and `environment` are left unchanged.
+    """
     names = _non_integer_fields(type(record))
     for name in compress(names, map(getattr, repeat(record), names)):
         value = getattr(record, name)
@@ -63,6 +72,7 @@ def transform_strings(record: Record, transform: Callable[[str], str]) -> None:
 
 
 def _transform_value(value: Any, transform: Callable[[str], str]) -> Any:
+    """Return a field value with `transform` applied to its strings. Nested records change in place."""
     if isinstance(value, str):
         return transform(value)
     if isinstance(value, Record):
@@ -74,7 +84,10 @@ def _transform_value(value: Any, transform: Callable[[str], str]) -> Any:
 
 @cache
 def _non_integer_fields(record_type: type[Record]) -> tuple[str, ...]:
-    """Return the names of the fields that are not annotated as `int`, except the verbatim fields."""
+    """Return the names of a record type's non-`int` fields, except `script` and `environment`.
+
+    Those two hold user data that must reach the job byte for byte.
+    """
     annotations = {
         name: text for base in reversed(record_type.__mro__) for name, text in inspect.get_annotations(base).items()
     }

@@ -37,6 +37,7 @@ class _UsageView:
     """A cluster's associations and QOS with their accrued usage and current allocations."""
 
     def __init__(self, context: Context) -> None:
+        """Compute the cluster's association and QOS usage, charged and decayed up to the request's time."""
         cluster = charge_and_decay(context.cluster, context.now_s)
         self.context, self.registry = context, cluster.registry if cluster.accounting.is_configured else Registry()
         self.converter = RegistryView(self.registry, context.version)
@@ -61,7 +62,10 @@ class _UsageView:
         return self.shares.factors()
 
     def usage_fields(self, kind: str, row_id: int) -> dict[str, Any]:
-        """Return the wire fields that association usage and QOS usage have in common."""
+        """Return the protocol record fields that association usage and QOS usage have in common.
+
+        `kind` is "association" or "qos", and `row_id` is the ID of that association or QOS.
+        """
         accrued, (allocated, seconds) = self._accrued[kind].get(row_id, {}), self._allocated_tres((kind, row_id, None))
         return {
             "grp_used_tres": allocated,
@@ -72,9 +76,10 @@ class _UsageView:
         }
 
     def _allocated_tres(self, group: UsageGroup) -> tuple[list[int], list[int]]:
-        """Return the group's (allocated amounts, remaining TRES-seconds), each listed by TRES.
+        """Return the (allocated amounts, remaining TRES-seconds) of a group of jobs, each listed by TRES.
 
-        A node shared by several jobs counts once, as it does for limits.
+        `group` selects an association, a QOS, or one user or account within a QOS. A node shared by several jobs counts
+        once, as it does for limits.
         """
         if not self._limit_usage.totals(group, WALL)[0]:
             return [0] * len(self.tres), [0] * len(self.tres)

@@ -177,6 +177,7 @@ def _names_from_base_state(base: int, state: int) -> tuple[tuple[str, str], Suff
 
 
 def _node_base_names(base: int) -> tuple[str, str]:
+    """Return the (long, short) names of a node's base state, or question marks if it is invalid."""
     return _NODE_BASES[NodeState(base)] if base in set(NodeState) else ("?", "?")
 
 

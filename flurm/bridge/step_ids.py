@@ -15,13 +15,16 @@ __all__ = ["format_selected_job", "from_wire", "het_component_of", "to_selected_
 
 
 def to_wire(job_id: int, step_id: int, sluid: int = 0) -> StepId:
-    """Build a wire step ID. slurmd needs both the number and the component to find a heterogeneous step."""
+    """Build a Slurm `StepId` from a `step_id` that packs the number and the heterogeneous component.
+
+    slurmd needs both the number and the component to find a heterogeneous step.
+    """
     component = step_component_of(step_id)
     return StepId(sluid, job_id, step_number_of(step_id), NO_VAL if component is None else component)
 
 
 def from_wire(wire_id: StepId) -> int:
-    """Convert a wire step ID to the core's ID of the step within its job."""
+    """Pack the number and heterogeneous component of a Slurm `StepId` into FLURM's integer step ID."""
     return make_step_id(wire_id.step_id, het_component_of(wire_id))
 
 

@@ -70,7 +70,11 @@ def parse_timestamp(text: str, now_s: float, *, past: bool = False) -> int:
 def _parse_date_and_time(
     text: str, today: tuple[int, int, int], *, past: bool
 ) -> tuple[tuple[int, int, int] | None, tuple[int, int, int] | None, bool]:
-    """Return (date, time of day, whether the year is known). Raises ValueError if `text` is malformed or empty."""
+    """Parse a Slurm time string as (date, time of day, whether the year is known).
+
+    Dates are (year, month, day), times are (hour, minute, second), and a missing part is None. With `past`, a month
+    without a year that is still to come means last year. Raises ValueError if `text` is malformed or empty.
+    """
     day: tuple[int, int, int] | None = None
     clock: tuple[int, int, int] | None = None
     position, has_year = 0, True
@@ -117,6 +121,7 @@ _TOKEN = re.compile(
 
 
 def _to_timestamp(day: tuple[int, int, int], clock: tuple[int, int, int]) -> int:
+    """Convert a local (year, month, day) and (hour, minute, second) to Unix time."""
     return int(time.mktime((*day, *clock, 0, 0, -1)))
 
 

@@ -98,6 +98,7 @@ def get_triggers(record: None, context: Context) -> RpcResponse:
 
 
 def _trigger_to_wire(trigger: Trigger) -> wire.Trigger:
+    """Convert a stored trigger to the record that `strigger --get` lists."""
     return wire.Trigger(
         trigger_array_flags=int(TriggerFlag.PERM) if trigger.permanent else 0,
         trigger_array_trig_id=trigger.id,

@@ -33,6 +33,7 @@ class UnsupportedOption(NamedTuple):
 
 
 def _has_switches(settings: Settings) -> bool:
+    """Return whether the cluster has a network topology, of either switches or blocks."""
     return bool(settings.switches)
 
 
@@ -41,6 +42,7 @@ def _has_block_topology(settings: Settings) -> bool:
 
 
 def _is_set(number: int) -> bool:
+    """Return whether a 16-bit request field has a value other than NO_VAL16."""
     return number != NO_VAL16
 
 

@@ -23,7 +23,7 @@ _NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class ChannelError(OSError):
-    """The peer closed the connection or failed authentication."""
+    """The other end of an executor's worker connection closed it or failed authentication."""
 
 
 class WorkerChannel:
@@ -33,6 +33,10 @@ class WorkerChannel:
     """
 
     def __init__(self, connection: socket.socket, secret: bytes, *, is_worker: bool, timeout_s: float) -> None:
+        """Authenticate the peer of a connected socket with the executor's shared `secret`.
+
+        `is_worker` says which end this is. `timeout_s` limits only this handshake. Raises OSError.
+        """
         self._socket, self._deadline_s = connection, time.monotonic() + timeout_s
         self._sent = self._received = 0
         connection.settimeout(timeout_s)
@@ -86,6 +90,7 @@ class WorkerChannel:
         return data[:length]
 
     def _read_exactly(self, length: int) -> memoryview:
+        """Read exactly `length` unverified bytes from the socket; raise ChannelError if it closes first."""
         buffer = remaining = memoryview(bytearray(length))
         while remaining:
             if self._deadline_s:

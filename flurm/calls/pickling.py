@@ -41,6 +41,10 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
     """A cloudpickle pickler that supports functools wrappers and preserves locally defined classes."""
 
     def reducer_override(self, obj: Any) -> Any:
+        """Tell pickle how to rebuild functools wrappers, leaving other objects to cloudpickle.
+
+        A class that is pickled by value is marked so that a returning copy does not overwrite the original.
+        """
         if type(obj) is _LRU_CACHE_TYPE and not _is_importable(obj):
             return _cached, (obj.__wrapped__, obj.cache_parameters())
         if type(obj) is FunctionType and obj.__code__ is _SINGLEDISPATCH_CODE and not _is_importable(obj):

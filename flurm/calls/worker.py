@@ -78,7 +78,7 @@ def _connect(settings: dict[str, Any]) -> tuple[socket.socket, WorkerChannel]:
 def _register(channel: WorkerChannel, number: int) -> bool:
     """Identify this worker to the executor, and return whether it was accepted.
 
-    Exit with an error if the Python versions differ.
+    `number` is the executor's serial number for the worker's job. Exit with an error if the Python versions differ.
     """
     try:
         channel.send(str(number).encode())
@@ -95,7 +95,7 @@ def _register(channel: WorkerChannel, number: int) -> bool:
 
 
 def _run_child(channel: WorkerChannel) -> int:
-    """Serve calls in a forked child, and return its exit code (negative for a signal)."""
+    """Run an executor's function calls in a forked child; return its exit code (negative for a signal)."""
     if not (child := os.fork()):
         _serve(channel)
 
@@ -118,7 +118,7 @@ def _run_child(channel: WorkerChannel) -> int:
 
 
 def _serve(channel: WorkerChannel) -> NoReturn:
-    """Execute calls until the channel closes, then exit normally so that open files are flushed."""
+    """Run an executor's function calls until it disconnects, then exit normally to flush open files."""
     pickled, function, pid = memoryview(b""), None, os.getpid()
     try:
         while True:

@@ -240,7 +240,10 @@ def _read_offline_history(config: Config) -> Iterator[bytes]:
     """Yield a stopped controller's accounting history, acting as the state directory's owner."""
 
     def fail_incomplete(*_: object) -> None:
-        """Raise an error, because missing history cannot be fetched from other controllers offline."""
+        """Raise AccountingUnavailableError because the local accounting history is incomplete.
+
+        An offline backup cannot fetch the missing history from other controllers.
+        """
         raise AccountingUnavailableError(
             "this controller's accounting history is incomplete: start the controller so that it catches up, or take "
             f"the backup on another controller. If the others are lost, move {store.directory} away during the "
@@ -258,6 +261,7 @@ def _read_offline_history(config: Config) -> Iterator[bytes]:
 
 
 def _is_controller_running(config: Config) -> bool:
+    """Return whether a controller listens on the control socket, even if it does not respond."""
     try:
         control_request(config, "/api/status")
     except NotRunningError as error:
@@ -266,6 +270,10 @@ def _is_controller_running(config: Config) -> bool:
 
 
 def _print_summary(summary: dict[str, object], outcome: str, as_json: bool) -> None:
+    """Print a backup's file name, `outcome` (such as "restored") and contents.
+
+    With `as_json`, print only `summary`, as JSON.
+    """
     if as_json:
         click.echo(json.dumps(summary, indent=2))
         return

@@ -199,6 +199,7 @@ def _create_authority(directory: Path, cluster: str, days: int, force: bool) -> 
 
 
 def _check_controller_name(name: str) -> None:
+    """Raise UsageError if `name` is empty, looks like a hostlist or is unsafe as a directory name."""
     if not name or "/" in name or "," in name or "[" in name[1:] or name.startswith("."):
         raise click.UsageError(f"expected the name of a controller, found {name!r}")
 
@@ -228,6 +229,10 @@ def _load_authority(directory: Path) -> tls.CertificateAuthority:
 
 
 def _write_bundle(directory: Path, bundle: tls.CertificateBundle, force: bool) -> None:
+    """Write certificate and key files to `directory`, overwriting existing ones only with `force`.
+
+    Raises ClickException on failure.
+    """
     try:
         tls.write_bundle(directory, bundle, force=force)
     except tls.CertificateError as error:
@@ -235,6 +240,7 @@ def _write_bundle(directory: Path, bundle: tls.CertificateBundle, force: bool) -
 
 
 def _describe_certificate(path: Path) -> CertificateInfo:
+    """Read a certificate file's subject, issuer and validity period, or raise ClickException."""
     try:
         return tls.describe(path)
     except tls.CertificateError as error:
@@ -242,6 +248,7 @@ def _describe_certificate(path: Path) -> CertificateInfo:
 
 
 def _print_certificate(path: Path) -> None:
+    """Print a certificate's subject, validity period, issuer, fingerprint and any expiry warning."""
     info = _describe_certificate(path)
     subject = {
         "authority": f"certificate authority of cluster {info.cluster}",
@@ -271,4 +278,5 @@ def _warn_about_validity(path: Path, info: CertificateInfo) -> None:
 
 
 def _format_utc(time_s: int) -> str:
+    """Format a Unix time as YYYY-MM-DD HH:MM in UTC."""
     return datetime.fromtimestamp(time_s, UTC).strftime("%Y-%m-%d %H:%M")

@@ -85,6 +85,11 @@ def command(file: str, as_json: bool) -> None:
 
 
 def _check_slurmdbd_conf(file: str) -> _CheckResult:
+    """Validate a slurmdbd.conf.
+
+    Return the errors, the warnings, the settings that differ or have no effect under FLURM, and a sentence on whether
+    FLURM can start.
+    """
     differences = check_file_compatibility(parse_file(file, SLURMDBD_CONF), SLURMDBD_CONF)
     try:
         warnings = load_slurmdbd_conf(file).config.warnings
@@ -94,6 +99,11 @@ def _check_slurmdbd_conf(file: str) -> _CheckResult:
 
 
 def _check_slurm_conf(file: str) -> _CheckResult:
+    """Validate a slurm.conf and the files beside it, such as gres.conf.
+
+    Return the errors, the warnings, the settings that differ or have no effect under FLURM, and a sentence on which
+    daemons can start.
+    """
     conf = read_slurm_conf(file)
     warnings: list[str] = []
     errors: list[ConfigError] = []
@@ -166,6 +176,7 @@ def _load_as_at_startup(path: Path) -> Config:
 
 
 def _json_report(errors: list[ConfigError], warnings: list[str], differences: list[Finding]) -> dict[str, object]:
+    """Build the object that `flurm check-config --json` prints."""
     return {
         "errors": [
             {
@@ -185,6 +196,7 @@ def _json_report(errors: list[ConfigError], warnings: list[str], differences: li
 
 
 def _print_report(errors: list[ConfigError], warnings: list[str], differences: list[Finding]) -> None:
+    """Print the errors, warnings and differences from Slurm that `flurm check-config` found."""
     sections = (
         ("Errors", errors),
         ("Warnings", warnings),

@@ -15,6 +15,7 @@ ADD_TIMEOUT_S = 100.0
 
 
 def _reject_empty_name(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
+    """Return a controller name argument, or raise BadParameter if it is the empty string."""
     if name == "":
         raise click.BadParameter("expected the name of a controller, found an empty string")
     return name
@@ -108,6 +109,7 @@ def force_election(config_path: Path | None) -> None:
 
 
 def _format_status(status: dict[str, Any]) -> str:
+    """Format the Raft leader, term and member table for `flurm cluster status`."""
     leader_text = "there is no leader" if status["leader"] == "none" else f"{status['leader']} is the leader"
     lines = [
         f"{leader_text} in term {status['term']} (reported by {status['asked']}); commit index "

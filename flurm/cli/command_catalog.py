@@ -102,12 +102,14 @@ def describe_options(command: click.Command) -> tuple[OptionInfo, ...]:
 
 
 def _subcommand_summaries(command: click.Command) -> dict[str, str]:
+    """Map each subcommand name of a click group to its one-line help; other commands have none."""
     if isinstance(command, LazyGroup):
         return dict(command.summaries)
     return {name: subcommand.get_short_help_str() for name, subcommand in getattr(command, "commands", {}).items()}
 
 
 def _slurm_command_summaries() -> dict[str, str]:
+    """Map the name of each Slurm client and daemon command to its one-line help."""
     return {name: client_help.COMMAND_INFO[name].summary for name in CLIENT_COMMANDS} | {
         name: f"Run a drop-in replacement for Slurm's {name}, with the same options and signals."
         for name in DAEMON_COMMANDS
@@ -115,12 +117,14 @@ def _slurm_command_summaries() -> dict[str, str]:
 
 
 def _describe_option(option: click.Option, context: click.Context) -> OptionInfo:
+    """Extract a click option's names, help and choices for man pages and shell completion."""
     usage_text, text = option.get_help_record(context) or ("", "")
     needs_value = not (option.is_flag or option.count)
     return OptionInfo((*option.opts, *option.secondary_opts), usage_text, text, needs_value, _choices(option))
 
 
 def _choices(parameter: click.Parameter) -> tuple[str, ...]:
+    """Return the allowed values of a `click.Choice` parameter, or () for any other type."""
     return tuple(map(str, parameter.type.choices)) if isinstance(parameter.type, click.Choice) else ()
 
 

@@ -54,6 +54,7 @@ class _DirectoryType(click.Path):
     """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Convert a directory argument to a path, rejecting the empty string."""
         if value == "":
             self.fail("expected a directory, found an empty string", param, ctx)
         return super().convert(value, param, ctx)
@@ -116,6 +117,7 @@ class _SecondsType(click.ParamType):  # type: ignore[type-arg]  # Not generic in
     name = "seconds"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        """Parse seconds, raising BadParameter unless they are above 0 and at most one day."""
         with contextlib.suppress(ValueError):
             if 0 < (seconds := float(value)) <= MAX_DURATION_S:
                 return seconds
@@ -162,10 +164,12 @@ class _UnixConnection(http.client.HTTPConnection):
     """
 
     def __init__(self, path: Path, timeout_s: float) -> None:
+        """Prepare an HTTP connection to the Unix socket at `path`, without connecting yet."""
         super().__init__("localhost", timeout=timeout_s)
         self._path = path
 
     def connect(self) -> None:
+        """Connect to the controller's Unix socket, raising ControlPermissionError if denied."""
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(self.timeout)
         try:
@@ -300,9 +304,10 @@ def _is_cluster_run_by_root(config: Config) -> bool:
 
 
 def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options: Any) -> dict[str, Any]:
-    """Evaluate a console expression in the running controller and return the response.
+    """Evaluate the Python expression `source` in the running controller and return the response.
 
-    `flurm.web.console` defines the response format. Raises NotRunningError or ControlPermissionError.
+    `options` are added to the request. `flurm.web.console` defines the response, whose keys include "error", "text"
+    and, with `json=True`, "value". Raises NotRunningError or ControlPermissionError.
     """
     body = {"source": source, "timeout_s": timeout_s, **options}
     response: dict[str, Any] = control_request(

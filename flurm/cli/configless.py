@@ -37,7 +37,10 @@ class ConfiglessCache:
     """
 
     def __init__(self, servers: str, directory: Path) -> None:
-        """Use `servers` (HOST[:PORT],...) for the first fetch and when no other controller responds."""
+        """Set up a cache of configuration files in `directory`, without fetching them yet.
+
+        `servers` (HOST[:PORT],...) is used for the first fetch and when no other controller responds.
+        """
         self._initial_servers, self._directory = servers, directory
         self._known_controllers: tuple[str, ...] = ()
         self._was_pushed = False
@@ -52,9 +55,9 @@ class ConfiglessCache:
         self._known_controllers = tuple(f"{controller.host}:{controller.port}" for controller in config.all_controllers)
 
     def refresh(self) -> Path:
-        """Fetch the files unless they were just pushed, and return the path of slurm.conf.
+        """Fetch the configuration files unless a controller has just pushed them.
 
-        Raises DaemonError.
+        Return the path of the cached slurm.conf. Raises DaemonError.
         """
         if self._was_pushed:
             self._was_pushed = False
@@ -63,9 +66,10 @@ class ConfiglessCache:
 
 
 def fetch_config_files(servers: str, directory: Path, *, timeout_s: float = TIMEOUT_S) -> Path:
-    """Download the files from the first controller that responds, and return the slurm.conf path.
+    """Download the configuration files into `directory` and return the path of slurm.conf.
 
-    `servers` has the form HOST[:PORT],... Each file is written atomically. Raises DaemonError on timeout.
+    The first controller in `servers` (HOST[:PORT],...) that responds supplies them. Each file is written atomically.
+    Raises DaemonError on timeout.
     """
     addresses = [_parse_address(server) for server in servers.split(",")]
     deadline_s = time.monotonic() + timeout_s
@@ -82,6 +86,10 @@ def fetch_config_files(servers: str, directory: Path, *, timeout_s: float = TIME
 
 
 def _parse_address(text: str) -> tuple[str, int]:
+    """Parse a --conf-server HOST[:PORT] into (host, port), with 6817 as the default port.
+
+    Raises DaemonError if the port is not a number.
+    """
     # A bare IPv6 address has colons but no port.
     has_port = text.count(":") == 1 or (text.startswith("[") and not text.endswith("]"))
     host, _, port = text.rpartition(":") if has_port else (text, "", "")

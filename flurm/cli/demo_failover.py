@@ -68,6 +68,7 @@ class DemoCluster:
     """Three controllers and one node daemon that keep their files in `directory`."""
 
     def __init__(self, directory: Path) -> None:
+        """Write a MUNGE key and the controllers' configuration to `directory`; start nothing yet."""
         self.directory = directory
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
         self._write_configs()
@@ -76,7 +77,7 @@ class DemoCluster:
         self._environment["FLURM_CONF"] = str(directory / f"{CONTROLLERS[0]}.toml")  # Each file lists all controllers.
 
     def start(self) -> None:
-        """Start the daemons without waiting for an election."""
+        """Create TLS certificates and start the controllers and node, without awaiting an election."""
         self.flurm("cert", "bootstrap", "tls", *CONTROLLERS)
         for name in CONTROLLERS:
             self._spawn(name, "flurm.cli.main", "foreground", f"--config={self.directory}/{name}.toml")
@@ -135,6 +136,7 @@ class DemoCluster:
         return result
 
     def _write_configs(self) -> None:
+        """Write a random MUNGE key and one TOML file per controller, using free loopback ports."""
         key = self.directory / "munge.key"
         key.touch(0o600)
         key.write_bytes(secrets.token_bytes(128))
@@ -150,6 +152,7 @@ class DemoCluster:
             (self.directory / f"{name}.toml").write_text(text)
 
     def _spawn(self, name: str, module: str, *arguments: str) -> None:
+        """Start the daemon `name` as `python -m module`, with its output in NAME.log."""
         with (self.directory / f"{name}.log").open("wb") as log:
             self.daemons[name] = subprocess.Popen(
                 [sys.executable, "-P", "-m", module, *arguments],
@@ -158,7 +161,10 @@ class DemoCluster:
 
 
 def main() -> int:
-    """Run the demo and return its exit status. This kills all child processes, so it needs a process of its own."""
+    """Run the controller failover demo and return its exit status.
+
+    This kills all child processes, so it needs a process of its own.
+    """
     if not IS_LINUX:
         raise SystemExit("The failover demo needs Linux: FLURM supports only one controller on other systems.")
     try:
@@ -190,6 +196,7 @@ def _run_demo(cluster: DemoCluster) -> None:
     (cluster.directory / "job.sh").write_text(_JOB_SCRIPT)
 
     def submit() -> str:
+        """Submit the demo's job script with sbatch and return the job ID."""
         return cluster.flurm("sbatch", "job.sh", show=True).split()[-1]
 
     print(f"1. Start three controllers and one node on 127.0.0.1, in {cluster.directory}.", flush=True)
@@ -223,6 +230,7 @@ def _run_demo(cluster: DemoCluster) -> None:
 
 
 def _report_failure(error: DemoError, directory: Path) -> None:
+    """Print the end of each daemon log in `directory`, then the demo's error, to stderr."""
     for log in sorted(directory.glob("*.log")):
         lines = log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
         print(f"\nLast lines of {log.name}:", *lines, sep="\n", file=sys.stderr)
@@ -249,6 +257,7 @@ def _workspace() -> Iterator[Path]:
 
 
 def _exit_on_signal(number: int, _frame: object) -> None:
+    """Raise SystemExit with status 128 + `number`, and ignore further termination signals."""
     _ignore_stop_signals()
     raise SystemExit(128 + number)
 

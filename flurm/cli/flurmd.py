@@ -159,6 +159,7 @@ def _make_config_loader(
     claims = None if token is None else _join_cluster(token, path, overrides)
 
     def read_config() -> Config:
+        """Load the node daemon's configuration with the command-line and join token overrides."""
         config = file.load(overrides=overrides, role=ConfigRole.NODE)
         return (
             config
@@ -199,6 +200,7 @@ def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, obje
 
 
 def _print_notice(text: str) -> None:
+    """Print `text` to stderr with the prefix "flurmd: "."""
     click.echo(f"flurmd: {text}", err=True)
 
 

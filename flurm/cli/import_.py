@@ -192,7 +192,7 @@ def _warn_if_not_configured(directory: Path, config: Config) -> None:
 
 @contextlib.contextmanager
 def _as_click_errors(suffix: str = "") -> Iterator[None]:
-    """Convert import errors in the block to ClickException, appending `suffix` to the message."""
+    """Convert errors of `flurm import` to ClickException, appending `suffix` to the message."""
     try:
         yield
     except ConfigError as error:
@@ -227,7 +227,10 @@ def _find_slurm_state_dir(config: Config) -> Path | None:
 
 
 def _check_cluster(responses: SlurmSnapshot, config: Config, source: str) -> None:
-    """Reject the import if the cluster names differ or slurmd would disagree about SelectType."""
+    """Raise MigrationError if the slurmctld being imported does not match slurm.conf.
+
+    That is so if the cluster names differ, or if the running slurmd daemons would disagree with FLURM about SelectType.
+    """
     if responses.cluster_name != config.cluster_name:
         raise MigrationError(
             f"{source} controls cluster {responses.cluster_name}, but slurm.conf describes cluster "
@@ -263,6 +266,7 @@ def _count_jobs_by_state(cluster: Cluster) -> dict[str, int]:
 def _print_report(
     address: str, responses: SlurmSnapshot, imported: ImportResult, config_differences: tuple[str, ...], _: Path | None
 ) -> None:
+    """Print what `flurm import` took from the slurmctld at `address`, and what it changed or skipped."""
     cluster = imported.cluster
     counts = ", ".join(f"{count} {state}" for state, count in _count_jobs_by_state(cluster).items()) or "none"
     click.echo(f"source       {address}: slurmctld {responses.release}, protocol {version_name(responses.version)}")
@@ -283,6 +287,11 @@ def _print_report(
 
 
 def _format_next_steps(dry_run: bool, shutdown: bool, directory: Path, controllers: int) -> str:
+    """Return the instructions that end the report of `flurm import`.
+
+    `shutdown` says whether slurmctld was shut down, `directory` is the new state directory, and `controllers` is the
+    number of configured controllers.
+    """
     if dry_run:
         return "Nothing was written."
     slurmctld_status = (
@@ -304,6 +313,7 @@ def _format_next_steps(dry_run: bool, shutdown: bool, directory: Path, controlle
 
 
 def _print_section(title: str, rows: tuple[str, ...] | tuple[ImportNote, ...]) -> None:
+    """Print a title and its indented rows, or nothing if there are no rows."""
     if rows:
         click.echo(f"\n{title}:")
         for row in rows:
@@ -317,6 +327,10 @@ def _print_json_report(
     config_differences: tuple[str, ...],
     directory: Path | None,
 ) -> None:
+    """Print the result of importing from the slurmctld at `address` as one JSON object.
+
+    `directory` is the state directory that was written, or None for a dry run.
+    """
     report = {
         "from": address,
         "release": responses.release,

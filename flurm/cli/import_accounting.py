@@ -20,9 +20,9 @@ __all__ = ["run"]
 
 
 def run(url: str, slurm_conf: str | None, *, dry_run: bool, as_json: bool) -> None:
-    """Import the database at `url` and print a summary. Raises ClickException.
+    """Copy slurmdbd's database at `url` into flurmdbd's database and print a summary.
 
-    The process first switches to SlurmUser, which will use the new database.
+    The process first switches to SlurmUser, which will use the new database. Raises ClickException.
     """
     try:
         config = load_slurmdbd_conf(str(slurm_conf_path(slurm_conf).with_name(SLURMDBD_CONF.file))).config

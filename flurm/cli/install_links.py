@@ -98,6 +98,7 @@ def _check_libexec(libexec: Path, directory: Path, force: bool) -> None:
 
 
 def _write_client_scripts(directory: Path) -> None:
+    """Write launchers named sbatch, squeue and so on to `directory`, and print their paths."""
     flags = "-EPXutf8" if _is_importable_without_env() else "-PXutf8"
     for name in CLIENT_COMMANDS:
         _write_file(directory / name, _client_script(name, flags))
@@ -155,6 +156,7 @@ def _create_venv(libexec: Path) -> None:
 
 
 def _site_directories() -> list[str]:
+    """Return this interpreter's existing site-packages directories, with the user's if enabled."""
     user = [site.getusersitepackages()] if site.ENABLE_USER_SITE else []
     return [path for path in dict.fromkeys([*site.getsitepackages(), *user]) if Path(path).is_dir()]
 
@@ -171,6 +173,7 @@ def _copy_interpreter(libexec: Path, name: str) -> Path:
 
 
 def _write_file(path: Path, text: str, mode: int = 0o755) -> None:
+    """Atomically write a file, executable by default, creating its parent directories."""
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     atomic_write.replace_file(path, os.fsencode(text), mode)
 

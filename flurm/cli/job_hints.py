@@ -35,7 +35,10 @@ def explain_rejection(error: RpcError, controller: ControllerClient) -> None:
 
 
 def after_submission(job_id: int, request: JobDescription, controller: ControllerClient) -> Iterator[str]:
-    """Yield hints about a job that was accepted. The time limit is only mentioned at a terminal, not to scripts."""
+    """Yield a hint if an accepted job is too large for its partitions or got the default time limit.
+
+    The time limit is only mentioned at a terminal, not to scripts.
+    """
     try:
         job = job_monitor.fetch_job_records(str(job_id), controller)[0]
         is_too_large = jobs.is_pending(job) and _exceeds_partitions(job, controller)
@@ -50,7 +53,7 @@ def after_submission(job_id: int, request: JobDescription, controller: Controlle
 
 
 def _exceeds_partitions(job: JobInfo, controller: ControllerClient) -> bool:
-    """Return whether the job needs more CPUs or nodes than any of its partitions has.
+    """Return whether none of the job's partitions has enough CPUs and nodes for it.
 
     The sizes are compared here because the scheduler sets the pending reason only in its next cycle.
     """
@@ -66,7 +69,10 @@ def _exceeds_partitions(job: JobInfo, controller: ControllerClient) -> bool:
 
 
 def _describe_capacity(controller: ControllerClient) -> str:
-    """Describe the nodes that this user may see, or return "" if there are none."""
+    """Return a sentence with the node count and the most CPUs, memory and GPUs per node.
+
+    Only nodes that this user may see count. Return "" if there are none.
+    """
     try:
         nodes = load_nodes(controller, flags=0)
     except RpcError:  # for example, under PrivateData=nodes

@@ -94,6 +94,7 @@ def revoke(config_path: Path | None, token: str) -> None:
 
 
 def _format_tokens(rows: list[dict[str, str]]) -> str:
+    """Format the rows of `flurm nodes token list`, converting expiry times to local time in place."""
     for row in rows:
         row["expires"] = to_local_time(row["expires"] + row.pop("zone", ""), "%Y-%m-%d %H:%M:%S")
     return format_value(rows) if rows else _NO_TOKENS_MESSAGE

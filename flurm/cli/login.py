@@ -84,7 +84,11 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
 
 
 def _verify_web_url(web_url: str, config: Config) -> str:
-    """Return the URL to print. Raises ClickException if a controller on this host is not the one that serves it."""
+    """Check that a login token may safely be sent to `web_url`, and return the URL to print.
+
+    For a personal cluster, "localhost" becomes 127.0.0.1. Raises ClickException if a controller on this host does not
+    serve the URL, or if an untrusted user listens on its port.
+    """
     if personal_owner(config) is not None:
         # Browsers try ::1 first for localhost, and another user can start to listen there at any time.
         web_url = web_url.replace("//localhost:", f"//{LOCALHOST}:", 1)
@@ -109,6 +113,7 @@ def _verify_web_url(web_url: str, config: Config) -> str:
 
 
 def _web_url_from_config(controller: ControllerClient) -> str:
+    """Build the web UI's base URL from http_host, http_port and the first controller's address."""
     config = controller.config
     public_host = advertised_host(controller.addresses[0][0], config)
     # only a dictionary key

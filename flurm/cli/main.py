@@ -100,6 +100,11 @@ class LazyGroup(click.Group):
     def __init__(
         self, *args: Any, commands_by_module: dict[str, str] = COMMANDS, prefix: str = "", **kwargs: Any
     ) -> None:
+        """Create a click group without importing its subcommands.
+
+        `commands_by_module` maps each subcommand name to its one-line help. The subcommand's module is
+        `flurm.cli.<prefix><name>`.
+        """
         super().__init__(*args, **kwargs)
         self.summaries, self._prefix = commands_by_module, prefix
 
@@ -162,7 +167,7 @@ config_option = click.option(
     envvar="FLURM_CONF",
     help="Configuration file (default: $FLURM_CONF, then /etc/flurm/flurm.toml, then built-in defaults).",
 )
-"""The option that every command takes."""
+"""The --config option of the commands that read a flurm.toml."""
 
 
 def main(argv: list[str] | None = None) -> int:

@@ -45,6 +45,7 @@ def command(directory: Path | None) -> None:
 
 
 def _page_name(entry: CommandInfo) -> str:
+    """Return the name of a command's man page, such as "flurm-submit"."""
     return "-".join(("flurm", *entry.path))
 
 
@@ -67,6 +68,7 @@ def _render_page(entry: CommandInfo) -> Iterator[str]:
 
 
 def _render_subcommands(group: CommandInfo) -> Iterator[str]:
+    """Yield the roff lines of a man page subsection for each subcommand, recursively."""
     for entry in (describe_command(*group.path, name) for name in group.subcommands):
         yield from (
             f".SS {_escape_roff(' '.join(entry.path[1:]))}",
@@ -78,11 +80,13 @@ def _render_subcommands(group: CommandInfo) -> Iterator[str]:
 
 
 def _render_synopsis(entry: CommandInfo) -> Iterator[str]:
+    """Yield the roff lines of a command's usage in its man page."""
     yield f".B {_escape_roff(' '.join(('flurm', *entry.path)))}"
     yield _escape_roff(f"[OPTIONS] {entry.operands}".rstrip())
 
 
 def _render_options(entry: CommandInfo) -> Iterator[str]:
+    """Yield the roff lines of a command's option list in its man page."""
     for option in entry.options:
         yield from (".TP", f"\\fB{_escape_roff(option.usage)}\\fR", _escape_roff(option.help) or "\\&")
 

@@ -65,6 +65,7 @@ def available_resources(config_path: Path | None, as_json: bool) -> None:
 
 
 def _format_resources(resources: dict[str, Any]) -> str:
+    """Format the cluster's free resources as totals followed by a table of nodes."""
     totals = {name: value for name, value in resources.items() if name != "by_node"}
     return f"{format_value(totals)}\n\n{format_table(resources['by_node'])}".rstrip()
 

@@ -46,6 +46,7 @@ def command(config_path: Path | None, days: int, as_json: bool) -> None:
 
 
 def _format_forecast(forecast: dict[str, Any]) -> str:
+    """Format the expected start and end times for `flurm plan` as a table, followed by notes."""
     rows = [
         row | {name: to_local_time(row[name], _TIME_FORMAT) for name in ("start", "end")} for row in forecast["rows"]
     ]

@@ -61,9 +61,10 @@ def _configured_programs(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def _uid_to_check(config: Config, key: str, *, on_nodes: bool) -> int:
-    """Return the UID whose permissions to check for the program `key`, or `_ANY_USER`.
+    """Return the UID that must be able to run the program in the slurm.conf setting `key`.
 
-    A caller other than root may not be the daemons' user. In that case only root's requirements are checked.
+    `_ANY_USER` (-1) stands for an arbitrary job owner. A caller other than root may not be the daemons' user. In that
+    case only root's requirements are checked.
     """
     current_uid = os.geteuid()
     if key in _JOB_USER_KEYS:
@@ -90,6 +91,7 @@ def _find_problems(key: str, text: str, uid: int, *, on_nodes: bool) -> Iterator
 
 
 def _find_in_path(name: str) -> str | None:
+    """Return the path of the program `name` in $PATH or the default search path, or None."""
     return shutil.which(name) or shutil.which(name, path=os.defpath)
 
 
@@ -150,6 +152,7 @@ def _has_permission(uid: int, path: Path, permission: int) -> bool:
 
 
 def _group_ids(uid: int) -> list[int]:
+    """Return the user's primary and supplementary group IDs, or [] for an unknown UID."""
     with contextlib.suppress(KeyError):
         entry = pwd.getpwuid(uid)
         return os.getgrouplist(entry.pw_name, entry.pw_gid)
@@ -157,6 +160,7 @@ def _group_ids(uid: int) -> list[int]:
 
 
 def _describe_user(uid: int) -> str:
+    """Name the user who runs a program such as Prolog, for a message about permissions."""
     return "the job owners who run the program" if uid == _ANY_USER else f"uid {uid}, which runs the program"
 
 

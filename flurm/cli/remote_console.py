@@ -78,6 +78,7 @@ def _is_incomplete(source: str) -> bool:
 
 
 def _print_response(response: dict[str, Any]) -> None:
+    """Print the output of a statement evaluated in the controller, then its error or result."""
     click.echo(response.get("printed", ""), nl=False)
     if response["error"]:
         click.echo(response["error"], err=True)

@@ -43,9 +43,10 @@ class UpgradeClient(Protocol):
         """Return the data of `flurm cluster status --json`. Raises MemberError."""
 
     def run(self, member: str, action: str, location: str = "") -> str:
-        """Run a release action on a member and return its reply. Raises MemberError.
+        """Run a step of a software upgrade on the controller `member` and return its reply.
 
-        `action` is "check", "upgrade", "rollback" or "before", which returns the previous release.
+        `action` is "check", "upgrade", "rollback" or "before", which returns the previous release. `location` says
+        where the new release is. Raises MemberError.
         """
 
     def transfer(self, to: str) -> str:
@@ -53,7 +54,10 @@ class UpgradeClient(Protocol):
 
 
 class RollingUpgrade:
-    """One rolling upgrade or rollback. `report` is called with a progress line for each step."""
+    """An upgrade or rollback of all running controllers, one at a time.
+
+    `report` is called with a progress line for each step.
+    """
 
     def __init__(
         self,
@@ -62,6 +66,10 @@ class RollingUpgrade:
         sleep: Callable[[float], None] = time.sleep,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
+        """Prepare to upgrade or roll back the controllers through `cluster`; send nothing yet.
+
+        `report` receives a progress line for each step. `sleep` and `now_s` time the polling.
+        """
         self._cluster, self._report, self._sleep, self._now_s = cluster, report, sleep, now_s
         self._changed: list[str] = []
         self._already_on_target: list[str] = []
@@ -123,7 +131,10 @@ class RollingUpgrade:
             self._report(f"{name} already runs release {version}")
 
     def _change_all_members(self, action: str, location: str) -> None:
-        """Apply `action` to each remaining member in turn. Raises RollingUpgradeError."""
+        """Apply `action` ("upgrade" or "rollback") in turn to each controller that still needs it.
+
+        `location` says where the new release is. Raises RollingUpgradeError, after trying to undo a failed upgrade.
+        """
         try:
             while (member := self._next_member()) is not None:
                 self._change_release(member, action, location, self._target)
@@ -245,7 +256,10 @@ class RollingUpgrade:
 
 
 def _rollback_target(current: dict[str, str], previous: dict[str, str]) -> str:
-    """Return the release that every member runs or can roll back to. Raises RollingUpgradeError."""
+    """Return the release that every controller runs or can roll back to.
+
+    Both arguments map controller names to release versions. Raises RollingUpgradeError if there is no such release.
+    """
     blockers = {
         version: [name for name in current if version not in (current[name], previous[name])]
         for version in filter(None, previous.values())
@@ -266,13 +280,16 @@ def _rollback_target(current: dict[str, str], previous: dict[str, str]) -> str:
 
 
 def _check_all_respond(status: dict[str, Any]) -> None:
+    """Raise MemberError if the data of `flurm cluster status` shows an unreachable controller."""
     if unreachable := [row["member"] for row in status["members"] if row["release"] == "?"]:
         raise MemberError(f"{', '.join(unreachable)} does not answer")
 
 
 def _member_names(status: dict[str, Any]) -> list[str]:
+    """Return the controller names in the data of `flurm cluster status`."""
     return [row["member"] for row in status["members"]]
 
 
 def _member_status(status: dict[str, Any], member: str) -> dict[str, Any]:
+    """Return one controller's row in the data of `flurm cluster status`, or {} if it has none."""
     return next((row for row in status["members"] if row["member"] == member), {})

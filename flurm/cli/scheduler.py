@@ -37,6 +37,7 @@ def status(config_path: Path | None, as_json: bool) -> None:
 
 
 def _format_status(stats: dict[str, Any]) -> str:
+    """Format the scheduler's plugin name and cycle statistics for `flurm scheduler status`."""
     mean_us = stats["total_us"] / max(stats["cycles"], 1)
     times_us = {"last": stats["last_us"], "mean": mean_us, "max": stats["longest_us"]}
     lines = {

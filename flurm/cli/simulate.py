@@ -129,6 +129,7 @@ def command(
 
 
 def _load_plan(path: Path) -> Any:
+    """Read the faults to inject in a simulation from a --plan file, or raise ClickException."""
     from flurm.simulation.tree import plan as plans
 
     try:

@@ -62,6 +62,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _build_options(parsed: list[tuple[str, str]]) -> SlurmctldOptions:
+    """Convert getopt's (flag, value) pairs to slurmctld's options. Raises DaemonUsageError."""
     flags, values = [flag for flag, _ in parsed], dict(parsed)
     return SlurmctldOptions(
         slurm_conf=values.get("-f"),

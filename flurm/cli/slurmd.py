@@ -71,6 +71,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _build_options(parsed: list[tuple[str, str]]) -> SlurmdOptions:
+    """Convert getopt's (flag, value) pairs to slurmd's options. Raises DaemonUsageError."""
     flags, values = [flag for flag, _ in parsed], dict(parsed)
     if "--conf" in values and "-Z" not in values:
         raise DaemonUsageError("--conf defines a dynamic node, so it needs -Z")

@@ -43,6 +43,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _parse_and_run(argv: list[str]) -> int:
+    """Parse slurmdbd's command line, run the accounting daemon and return its exit status."""
     arguments = [arg for arg in argv if not arg.startswith("-R")]
     try:
         parsed = parse_daemon_args(arguments, "Dhn:RsvV", ())

@@ -114,6 +114,11 @@ class _ControllerProcess:
     def __init__(
         self, arguments: list[str], environment: dict[str, str], log_path: Path, lock_fd: int | None = None
     ) -> None:
+        """Start the command line `arguments` in a new session, appending its output to `log_path`.
+
+        The process inherits `lock_fd`, the lock that marks a controller as starting. Raises ClickException if the
+        user's process limit is reached.
+        """
         with os.fdopen(trusted_paths.open_log(log_path), "ab") as log_file:
             self._log_path, self._log_offset = log_path, log_file.tell()
             try:
@@ -151,12 +156,14 @@ class _ControllerProcess:
         return None
 
     def _new_log_lines(self) -> list[str]:
+        """Return the lines logged since the controller was spawned, or since its log was rotated."""
         with self._log_path.open("rb") as file:
             # A shorter file was rotated.
             file.seek(self._log_offset if os.fstat(file.fileno()).st_size >= self._log_offset else 0)
             return file.read().decode(errors="replace").splitlines()
 
     def _explain_empty_log(self) -> str:
+        """Say that the log's disk is full, or else how to see the error that was not logged."""
         fs_stats = os.statvfs(self._log_path.parent)
         return "no space left on the device" if fs_stats.f_bavail == 0 else "run `flurm foreground` to see the error"
 
@@ -175,7 +182,11 @@ def _child_environment(config: Config) -> dict[str, str]:
 def _spawn_controller(
     config: Config, config_path: Path | None, log_path: Path, lock_fd: int | None
 ) -> _ControllerProcess:
-    """Start the controller process. Raises ClickException if its log cannot be opened."""
+    """Start `flurm foreground` in the background, with its output in `log_path`.
+
+    The process inherits `lock_fd`, the lock that marks a controller as starting. Raises ClickException if the log
+    cannot be opened.
+    """
     arguments = [sys.executable, "-P", "-m", "flurm.cli.main", "foreground"]
     if config_path is not None:
         arguments += ["--config", str(config_path.resolve())]
@@ -269,6 +280,7 @@ def _suggested_commands(config_path: Path | None) -> list[str]:
 
 
 def _is_serving(status: dict[str, Any]) -> bool:
+    """Return whether an `/api/status` response shows a healthy controller that serves clients."""
     return bool(status["status"] == "healthy" and status["serves"])
 
 

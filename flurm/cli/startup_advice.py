@@ -44,9 +44,10 @@ def describe_wait(status: dict[str, Any], config: Config) -> str:
 
 
 def certificate_warning(status: dict[str, Any]) -> str:
-    """Return a warning if the controller's certificate has expired or expires soon, or else "".
+    """Return a warning if the controller's TLS certificate has expired or expires soon, or else "".
 
-    There is no warning if `describe_wait` already reports the expiry.
+    `status` is the response of `/api/status`. There is no warning if the controller is waiting for its peers with an
+    expired certificate, because `describe_wait` reports that.
     """
     if (days := _certificate_days_left(status)) >= EXPIRY_WARNING_DAYS or (days < 0 and status.get("waits_for")):
         return ""
@@ -64,14 +65,19 @@ def _format_tls_failures(status: dict[str, Any]) -> str:
 
 
 def _certificate_days_left(status: dict[str, Any]) -> float:
+    """Return the days until the controller's TLS certificate expires, or infinity if unknown.
+
+    `status` is the response of `/api/status`. The result is negative after expiry.
+    """
     until_s: float = status.get("certificate_until_s") or float("inf")
     return (until_s - time.time()) / DAY_S
 
 
 def _advice_if_peers_running(members: dict[str, str], config: Config) -> str:
-    """Return advice for the case that the other controllers are already running.
+    """Return advice for a controller that has no quorum although the others are running.
 
-    `members` maps each controller to the address that the cluster has recorded for it.
+    The text introduces a `flurm cluster add` line. `members` maps each controller to the address that the cluster has
+    recorded for it.
     """
     name = config.member_name
     if members.get(name) in (None, config.members()[name]):
@@ -84,4 +90,5 @@ def _advice_if_peers_running(members: dict[str, str], config: Config) -> str:
 
 
 def _format_add_command(config: Config) -> str:
+    """Return the indented `flurm cluster add` line that adds this controller to a cluster."""
     return f"    flurm cluster add {config.member_name} {config.members()[config.member_name]}"

@@ -86,6 +86,7 @@ def _summarize(runs: list[SacctRow]) -> dict[str, Any]:
 
 
 def _format_row(day: str, summary: dict[str, Any]) -> dict[str, object]:
+    """Format one day's job statistics as a table row of `flurm stats`, keyed by column name."""
     cells = {
         name.removesuffix("_s"): format_full_duration(round(n)) if name.endswith("_s") else n
         for name, n in summary.items()

@@ -65,7 +65,7 @@ def command(config_path: Path | None, as_json: bool) -> None:
 
 
 def _status_lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
-    """Yield the (label, text) lines of the status report."""
+    """Yield the (label, text) lines of `flurm status` for an `/api/status` response."""
     role = status.get("consensus", "unknown")
     yield "cluster", f"{status['cluster']} ({status['status']})"
     yield "controller", f"{status['controller']} on {status['address']}, pid {status['pid']}, {role}"

@@ -61,6 +61,10 @@ def _wait_for_pid(config: Config) -> int | None:
 
 
 def _stop_controller(config: Config, pid: int) -> None:
+    """Request shutdown through the control socket and wait for the controller to exit.
+
+    Raises ClickException on timeout. `pid` is used only in that message.
+    """
     exit_fd = _open_exit_fd(config)
     control_request(config, "/control/stop", method="POST")
     if not (_wait_for_socket_removal(config) if exit_fd is None else _wait_for_exit(exit_fd)):
@@ -81,7 +85,7 @@ def _open_exit_fd(config: Config) -> int | None:
 
 
 def _wait_for_exit(exit_fd: int) -> bool:
-    """Wait for the process to exit. Return False on timeout."""
+    """Wait until `exit_fd` signals the controller's exit. Return False on timeout."""
     poller = select.poll()
     poller.register(exit_fd, select.POLLIN)
     return bool(poller.poll(TIMEOUT_S * 1000))

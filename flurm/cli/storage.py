@@ -189,6 +189,7 @@ def _lock_state_dir(directory: Path, running: bool) -> Iterator[None]:
 
 
 def _print_snapshot(summary: dict[str, Any] | None, as_json: bool) -> None:
+    """Print a Raft snapshot's summary on one line; None means that there is no snapshot."""
     if as_json:
         click.echo(json.dumps({"snapshot": summary}))
     elif summary is None:
@@ -198,6 +199,7 @@ def _print_snapshot(summary: dict[str, Any] | None, as_json: bool) -> None:
 
 
 def _print_report(report: check.CheckReport) -> None:
+    """Print the findings, details and number of damaged items for `flurm storage check`."""
     for finding in report.findings:
         location = f"{finding.file}: offset {finding.offset}" if finding.offset else finding.file
         click.echo(f"{finding.severity.value}: {location}: {finding.problem}. {finding.advice}".rstrip())

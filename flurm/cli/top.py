@@ -66,7 +66,11 @@ def fetch_process_stats(config: Config) -> dict[str, dict[str, Any]]:
 def compute_rates(
     before: dict[str, dict[str, Any]], after: dict[str, dict[str, Any]], seconds: float
 ) -> dict[str, dict[str, Any]]:
-    """Return the rows of `after` with the CPU percentage and messages per second since `before`."""
+    """Return the actor statistics `after`, adding CPU percentage and messages per second.
+
+    `before` and `after` are samples taken `seconds` apart, keyed by process ID. The added keys are "cpu" and
+    "messages".
+    """
     rows = {}
     for pid, current in after.items():
         previous = before.get(pid, {"cpu_s": current["cpu_s"], "handled": current["handled"]})
@@ -80,6 +84,7 @@ def compute_rates(
 
 
 def _build_table(rows: list[dict[str, Any]]) -> Table:
+    """Build the table of `flurm top`, with one row of statistics per actor."""
     table = Table("PROCESS", "PID", "STATUS", box=None, pad_edge=False)
     for name in ("MAILBOX", "MSG/S", "CPU%", "MEMORY"):
         table.add_column(name, justify="right")

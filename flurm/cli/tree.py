@@ -68,21 +68,22 @@ def _poll_tree(config: Config) -> Iterator[list[dict[str, Any]]]:
 
 
 def _watch(console: Console, snapshots: Iterator[list[dict[str, Any]]]) -> None:
-    """Redraw the full terminal screen for each snapshot of the tree."""
+    """Redraw the full terminal screen for each snapshot of the controller's supervision tree."""
     with console.screen() as display:
         for roots in snapshots:
             display.update(Text("\n".join(render_screen(roots, *console.size)), no_wrap=True))
 
 
 def _fetch_tree(config: Config) -> list[dict[str, Any]]:
+    """Return the roots of the running controller's supervision tree, with nested "children"."""
     roots: list[dict[str, Any]] = control_request(config, "/api/tree")
     return roots
 
 
 def _add_usage(rows: list[dict[str, Any]], stats: dict[str, dict[str, Any]]) -> None:
-    """Add memory use and messages per second to each row, recursively.
+    """Add memory use and messages per second to each actor of a supervision tree, in place.
 
-    Without an earlier sample, the rate is the average over the process's lifetime.
+    `stats` is keyed by process ID. If it has no rate for an actor, the average over the actor's lifetime is used.
     """
     for row in rows:
         usage = stats.get(row["pid"], {})
@@ -104,6 +105,7 @@ def _build_tree(row: dict[str, Any], parent: Tree | None) -> Tree:
 
 
 def _format_process(row: dict[str, Any]) -> str:
+    """Format an actor's name, ID, uptime and statistics as one line of `flurm tree`."""
     fields = [row["pid"]]
     if row["strategy"]:
         fields.append(row["strategy"])

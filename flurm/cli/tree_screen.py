@@ -20,7 +20,10 @@ _MAX_NAME_WIDTH = 50
 
 
 def render_screen(roots: list[Row], width: int, height: int) -> list[str]:
-    """Render the tree as at most `height` lines of `width` characters, starting with a header."""
+    """Render a supervision tree as at most `height` lines of `width` characters, with a header.
+
+    Branches are collapsed until it fits.
+    """
     branches = [row for root in roots for row in _walk(root) if row["children"]]
     pools = [row for row in branches if row["strategy"] == "simple_one_for_one"]
     order = [*sorted(pools, key=lambda row: -len(row["children"])), *reversed(branches)]
@@ -51,19 +54,22 @@ def format_uptime(seconds: float) -> str:
 
 
 def _walk(row: Row) -> Iterator[Row]:
-    """Yield the row and all its descendants."""
+    """Yield an actor of the supervision tree and all its descendants."""
     yield row
     for child in row["children"]:
         yield from _walk(child)
 
 
 def _has_problem(branch: Row) -> bool:
-    """Return whether any process in the branch has restarted or is not running."""
+    """Return whether any actor in a supervision subtree has restarted or is not running."""
     return any(row["restarts"] or row["status"] != "running" for row in _walk(branch))
 
 
 def _visible_rows(rows: list[Row], collapsed: set[int], parent_prefix: str | None = None) -> Iterator[tuple[str, Row]]:
-    """Yield (tree-drawing prefix, row) for each row that is not inside a collapsed branch."""
+    """Yield (tree-drawing prefix, row) for each actor outside a collapsed supervision subtree.
+
+    `collapsed` holds the `id()` of each row whose children are hidden.
+    """
     for row in rows:
         is_last = row is rows[-1]
         yield ("" if parent_prefix is None else parent_prefix + ("└ " if is_last else "├ ")), row
@@ -74,7 +80,7 @@ def _visible_rows(rows: list[Row], collapsed: set[int], parent_prefix: str | Non
 
 
 def _format_totals(rows: list[Row]) -> str:
-    """Format the first row's uptime and the summed statistics of all rows."""
+    """Format the first actor's uptime and the summed statistics of all, for `flurm tree --watch`."""
     restarts, mailbox, rate, memory = (
         sum(row[name] for row in rows) for name in ("restarts", "mailbox", "messages_per_s", "memory")
     )

@@ -57,7 +57,10 @@ def command(config_path: Path | None, whole_cluster: bool, rollback: bool, dry_r
 
 
 def _switch_local(config: Config, expression: str) -> None:
-    """Change the release of the local controller. A timeout ends only the wait, not the change."""
+    """Evaluate the upgrade or rollback call `expression` in the local controller; print the result.
+
+    A timeout ends only the wait, not the change of release.
+    """
     try:
         evaluate_and_print(config, expression, False, timeout_s=TIMEOUT_S)
     except click.ClickException as error:
@@ -81,6 +84,10 @@ def resolve_release(release: str, releases_dir: Path) -> str:
 
 
 def _run_rolling_upgrade(rolling: RollingUpgrade, location: str, rollback: bool, dry_run: bool) -> None:
+    """Upgrade all controllers to the release at `location`, only check it, or roll them back.
+
+    Raises ClickException on failure.
+    """
     try:
         if rollback:
             rolling.rollback()
@@ -96,14 +103,20 @@ class _ControlSocketClient:
     """An `UpgradeClient` that works through the local controller's control socket."""
 
     def __init__(self, config: Config) -> None:
+        """Keep the configuration that locates the local controller's socket, without connecting."""
         self._config = config
 
     def status(self) -> dict[str, Any]:
+        """Return the data of `flurm cluster status --json`. Raises MemberError."""
         result: dict[str, Any] = self._evaluate("consensus.cluster_status()", TIMEOUT_S)
         return result
 
     def run(self, member: str, action: str, location: str = "") -> str:
-        """Run a release action on a member. Any failure but a rejection has an unknown outcome."""
+        """Run an upgrade step on the controller `member` and return its reply.
+
+        `action` is "check", "upgrade", "rollback" or "before", which returns the previous release. `location` says
+        where the new release is. Raises MemberError for a rejection, and OutcomeUnknownError for any other failure.
+        """
         try:
             return str(self._evaluate(f"fleet.run({member!r}, {action!r}, {location!r})", TIMEOUT_S))
         except MemberError as error:
@@ -112,6 +125,7 @@ class _ControlSocketClient:
             raise error_class(f"{member}: {reason.removeprefix(REJECTED)}") from None
 
     def transfer(self, to: str) -> str:
+        """Transfer Raft leadership to the controller `to` and return the reply. Raises MemberError."""
         return str(self._evaluate(f"consensus.transfer_leadership({to!r})", TRANSFER_TIMEOUT_S))
 
     def _evaluate(self, source: str, timeout_s: float) -> Any:

@@ -40,7 +40,11 @@ def print_view(
     view: Callable[[ControllerClient], Any],
     to_text: Callable[[Any], str] | None,
 ) -> None:
-    """Print a view, as JSON if `to_text` is None. Raise `denied` if the cluster does not serve this user at all."""
+    """Print what `view` fetches through Slurm RPCs, for a user without control socket access.
+
+    The output is JSON if `to_text` is None. `denied`, the control socket's error, is raised for root and if the cluster
+    does not serve this user at all.
+    """
     if os.geteuid() == 0:  # Root's scripts rely on the error to learn that no controller runs on this host.
         raise denied
     try:
@@ -72,7 +76,7 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
 
 
 def format_status(result: dict[str, Any]) -> str:
-    """Format the result of `fetch_status`."""
+    """Format `flurm status` for an ordinary user: the controllers and the node and job counts."""
     nodes = result.get("nodes")
     lines = {
         "cluster": f"{result['cluster']} (responding)",
@@ -154,6 +158,7 @@ def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:
 
 
 def _visible_jobs(controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch the jobs that the controller lets this user see."""
     return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest()).jobs
 
 
@@ -168,17 +173,20 @@ def _visible_nodes(controller: ControllerClient) -> list[wire.NodeInfo] | None:
 
 
 def _is_down(node: wire.NodeInfo) -> bool:
+    """Return whether a node is DOWN, UNKNOWN, or not responding while it is not powering up."""
     is_unresponsive = node.node_state & NodeStateFlag.NO_RESPOND and not node.node_state & NodeStateFlag.POWERING_UP
     return bool(is_unresponsive) or node.node_state & NODE_STATE_BASE in (NodeState.DOWN, NodeState.UNKNOWN)
 
 
 def _format_node_state(state: int) -> str:
+    """Format a Slurm node state with its flags, such as "IDLE+DRAIN"."""
     flags = [str(flag.name) for flag in NodeFlag if state & flag]
     is_reserved = state & NodeStateFlag.RES and not state & NodeStateFlag.MAINT
     return "+".join([NodeState(state & NODE_STATE_BASE).name, *flags, *(["RESERVED"] if is_reserved else [])])
 
 
 def _format_end_time(job: wire.JobInfo) -> str:
+    """Format a job's expected end, or return "suspended", or "none" if it has no time limit."""
     if jobs.base_state(job) == JobState.SUSPENDED:
         return "suspended"
     if job.time_limit in (INFINITE, NO_VAL):
@@ -187,4 +195,5 @@ def _format_end_time(job: wire.JobInfo) -> str:
 
 
 def _format_timestamp(time_s: int) -> str:
+    """Format a Unix time as a local ISO timestamp, to the minute and with its UTC offset."""
     return datetime.fromtimestamp(time_s).astimezone().isoformat(" ", "minutes")

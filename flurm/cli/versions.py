@@ -28,6 +28,7 @@ def command(config_path: Path | None, as_json: bool) -> None:
 
 
 def _format_releases(rows: list[dict[str, str]]) -> str:
+    """Format the rows of `flurm versions`, converting their timestamps to local time in place."""
     for row in rows:
         row["since"] = to_local_time(row["since"] + row.pop("zone", ""))
     return format_value(rows)

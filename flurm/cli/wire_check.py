@@ -47,6 +47,7 @@ def command(paths: tuple[Path, ...], as_json: bool, quiet: bool, everything: boo
 
 
 def _print_table(results: RoundTripReport) -> None:
+    """Print the counts of re-encoding outcomes by protocol version and message type."""
     outcomes = [outcome for outcome in VERDICTS if outcome == "exact" or results.totals[outcome]]
     width = max((len(message) for _, message in results.counts), default=7)
     click.echo(f"{'version':8}{'message':{width}}{'frames':>8}" + "".join(f"{outcome:>11}" for outcome in outcomes))
@@ -61,6 +62,7 @@ def _print_table(results: RoundTripReport) -> None:
 
 
 def _print_problems(results: RoundTripReport, show_all: bool) -> None:
+    """Print the problems that `flurm wire check` found, only the first ones unless `show_all`."""
     shown = results.problems if show_all else results.problems[:MAX_PROBLEMS_SHOWN]
     for problem in shown:
         click.echo(problem.text())
@@ -69,6 +71,7 @@ def _print_problems(results: RoundTripReport, show_all: bool) -> None:
 
 
 def _format_totals(results: RoundTripReport) -> str:
+    """Format the number of messages that `flurm wire check` read, and of each outcome, as one line."""
     totals = results.totals
     parts = [f"{name} {totals[name]}" for name in ("frames", "exact")]
     parts += [f"{name} {totals[name]}" for name in (*VERDICTS[1:], "raw") if totals[name]]
@@ -76,6 +79,7 @@ def _format_totals(results: RoundTripReport) -> str:
 
 
 def _json_report(results: RoundTripReport) -> dict[str, object]:
+    """Build the object that `flurm wire check --json` prints."""
     rows = [
         {"version": version, "message": message, "frames": counts.total(), **{item: counts[item] for item in VERDICTS}}
         for (version, message), counts in sorted(results.counts.items())

@@ -79,6 +79,10 @@ def _read_messages(file: Path, version: int | None) -> Iterable[RecordingItem]:
 
 
 def _parse_version(release: str | None) -> int | None:
+    """Return the protocol version of a Slurm release such as "24.11", or None if none is given.
+
+    Raises UsageError for an unknown release.
+    """
     try:
         return None if release is None else versions.by_name(release)
     except KeyError as error:
@@ -87,7 +91,10 @@ def _parse_version(release: str | None) -> int | None:
 
 
 def _print_text(item: RecordingItem, key: bytes | None, show_all: bool) -> bool:
-    """Print one message as text and return False if it cannot be decoded."""
+    """Print a recorded Slurm message as text and return False if it cannot be decoded.
+
+    `key` is the cluster key that decodes credentials. `show_all` prints long values in full.
+    """
     heading = f"message {item.number}, {len(item.data)} bytes at {item.offset}"
     if item.direction:
         heading += f", connection {item.conn} {item.direction}"
@@ -116,12 +123,14 @@ def _print_text(item: RecordingItem, key: bytes | None, show_all: bool) -> bool:
 
 
 def _print_fields(nodes: list[DisplayNode], show_all: bool) -> None:
+    """Print a decoded message's fields as a tree, shortening long values unless `show_all`."""
     for node in nodes:
         for line in format_tree(node, show_all=show_all, indent=1):
             click.echo(line)
 
 
 def _print_hexdump(heading: str, text: str, data: bytes, show_all: bool) -> None:
+    """Print `text [heading]`, then a hex dump that stops after 256 bytes unless `show_all`."""
     click.echo(f"{text}  [{heading}]")
     shown = data if show_all else data[:256]
     for line in hexdump(shown):
@@ -132,7 +141,10 @@ def _print_hexdump(heading: str, text: str, data: bytes, show_all: bool) -> None
 
 
 def _print_json(item: RecordingItem, key: bytes | None) -> bool:
-    """Print one message as a line of JSON and return False if it cannot be decoded."""
+    """Print a recorded Slurm message as a line of JSON and return False if it cannot be decoded.
+
+    `key` is the cluster key that decodes credentials.
+    """
     out: dict[str, Any] = {"number": item.number, "offset": item.offset, "length": len(item.data), "kind": item.kind}
     out |= {name: getattr(item, name) for name in ("direction", "conn", "step") if getattr(item, name)}
     is_ok = True
@@ -154,5 +166,6 @@ def _print_json(item: RecordingItem, key: bytes | None) -> bool:
 
 
 def _header_fields(message: RecordedMessage) -> dict[str, Any]:
+    """Return a recorded message's type name, type number and Slurm release, for JSON output."""
     version = versions.name(message.version) if message.version else None
     return {"message": message.name, "type": message.number, "version": version}

@@ -61,6 +61,7 @@ def command(listen: tuple[str, int], target: tuple[str, int], out: Path | None) 
 
 
 async def _serve_until_signal(proxy: Proxy, listen: tuple[str, int], target: tuple[str, int]) -> None:
+    """Run the Slurm protocol proxy on `listen` until SIGINT or SIGTERM; `target` is only printed."""
     stop_requested = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop_requested.set)

@@ -64,6 +64,7 @@ def _parse_version(release: str) -> int | None:
 
 
 def _format_title(subject: SchemaInfo, release: str) -> str:
+    """Format the heading of `flurm wire show`: a message's name, number and description."""
     name = subject.name if subject.number is None else f"{subject.name} ({subject.number})"
     if not subject.known:
         return f"{name}: FLURM has no layout for this message type"
@@ -75,6 +76,7 @@ def _format_title(subject: SchemaInfo, release: str) -> str:
 
 
 def _print_rows(field_rows: list[LayoutRow]) -> None:
+    """Print the fields of a Slurm message's wire layout as an aligned table."""
     if not field_rows:
         click.echo("  no fields in this version")
         return
@@ -107,11 +109,16 @@ def _collect_enums(entries: tuple[Entry, ...]) -> set[type[Enum]]:
 
 
 def _print_sources(record: type[Record], version: int) -> None:
+    """Print the generated code that encodes and decodes `record` in a protocol version."""
     for text in codec_sources(record, version).values():
         click.echo(f"\n{text}".rstrip())
 
 
 def _layout_as_json(subject: SchemaInfo, version: int | None, source: bool) -> dict[str, Any]:
+    """Build the object that `flurm wire show --json` prints for a message's wire layout.
+
+    A `version` of None means all protocol versions. `source` adds the generated codec code.
+    """
     out: dict[str, Any] = {
         "name": subject.name,
         "number": subject.number,

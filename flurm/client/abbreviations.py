@@ -23,18 +23,25 @@ class Keyword(NamedTuple):
 
 
 def parse_keywords(text: str) -> Iterator[Keyword]:
-    """Yield the keywords in a space-separated specification such as `al[l] d[etails]`."""
+    """Yield the keywords in a space-separated specification such as `al[l] d[etails]`.
+
+    The letters in brackets may be left out when the keyword is typed.
+    """
     for spec in text.split():
         yield Keyword(re.sub(r"[\[\]]", "", spec), len(spec.partition("[")[0]))
 
 
 def primary_keywords(*tables: Iterable[str]) -> list[str]:
-    """Return the first keyword of each table row, spelled in full."""
+    """Return the first keyword of each row in full: `all` for the row `al[l] ev[erything]`."""
     return [next(parse_keywords(text)).full for table in tables for text in table]
 
 
 def lookup_keyword(typed: str, table: Mapping[str, _T]) -> tuple[str, _T] | None:
-    """Return (full keyword, value) for the first table entry that `typed` abbreviates, or None."""
+    """Return (full keyword, value) for the first table entry that `typed` abbreviates, or None.
+
+    Each key lists keywords such as `TimeL[imit]`, with the optional letters in brackets. A shorter prefix also matches
+    if it is unique and has at least three letters.
+    """
     for text, value in table.items():
         for keyword in parse_keywords(text):
             if keyword.matches(typed):

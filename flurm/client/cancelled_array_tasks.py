@@ -37,6 +37,7 @@ class ArrayTaskTracker:
     """
 
     def __init__(self, pending: Iterable[int] = ()) -> None:
+        """Start tracking a job array whose tasks with the IDs in `pending` are pending now."""
         self._waiting, self._since_s = set(pending), time.time()
         self._struck: set[int] = set()
 
@@ -47,7 +48,10 @@ class ArrayTaskTracker:
         return tracker
 
     def poll(self, name: str, controller: ControllerClient, fetch: FetchRecords) -> list[wire.JobInfo]:
-        """Fetch the job's records and add a placeholder for tasks cancelled while pending. Raises RpcError."""
+        """Fetch the records of job `name` and add a CANCELLED one for tasks cancelled while pending.
+
+        `name` is an ID such as `12` or `12_3`. The pending tasks are remembered for the next poll. Raises RpcError.
+        """
         array, poll_s = name.partition("_")[0], time.time()
         try:
             records = templates = fetch(name, controller)
@@ -68,7 +72,11 @@ class ArrayTaskTracker:
         ]
 
     def _find_never_started(self, missing: set[int], array_id: int, controller: ControllerClient) -> set[int]:
-        """Return the missing tasks that cannot have run, judging by accounting or else by MinJobAge."""
+        """Return the `missing` array tasks that cannot have run, judging by accounting or MinJobAge.
+
+        `missing` holds the IDs of tasks that were pending at the last poll and now have no record. MinJobAge is used
+        only if accounting has no history of the array.
+        """
         from flurm.client.purged_jobs import fetch_job_history
 
         if history := fetch_job_history(array_id, controller):
@@ -103,6 +111,7 @@ def requested_task_ids(job: wire.JobDescription) -> list[int]:
 
 
 def _task_ids(records: Iterable[wire.JobInfo]) -> set[int]:
+    """Return the IDs of all array tasks that the job records represent."""
     return {
         task
         for job in records

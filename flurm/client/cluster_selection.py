@@ -207,6 +207,10 @@ def _earliest_start_cluster(
 
 
 def _fetch_registered_clusters(program: str, text: str, local: ControllerClient) -> list[DbCluster]:
+    """Fetch the accounting records of the clusters in `text`, a comma-separated list or `all`.
+
+    Unknown names are reported on stderr. Clusters without a registered controller are omitted.
+    """
     from flurm.client.accounting.connection import open_accounting, split_commas
     from protocol.constants import DbdMessageType
 
@@ -219,6 +223,10 @@ def _fetch_registered_clusters(program: str, text: str, local: ControllerClient)
 
 
 def _unreachable_error(program: str, text: str, is_option: bool) -> CommandError:
+    """Build the error for cluster names in `text` that are unknown or cannot be reached.
+
+    `is_option` says that they came from the command line rather than from SLURM_CLUSTERS.
+    """
     return CommandError(
         f"{program}: error: '{text}' can't be reached now, or it is an invalid entry for "
         f"{'--cluster' if is_option else _CLUSTERS_ENV_VAR}.  Use 'sacctmgr list clusters' to see available clusters."

@@ -55,6 +55,11 @@ class ControllerClient:
         credential_source: str | None = None,
         config: Config | None = None,
     ) -> None:
+        """Set up a client for the controllers at `addresses`, without connecting.
+
+        `names` are the controllers' display names, by default their hosts. `credential_source` describes the key, token
+        or daemon behind `signer` for the message printed when a controller rejects the credential; None suppresses it.
+        """
         self.config = config or Config()
         self.addresses = list(addresses)
         self.names = list(names or (host for host, _ in self.addresses))
@@ -91,7 +96,7 @@ class ControllerClient:
         self.cluster = name
 
     def check_server(self, connection: socket.socket) -> None:
-        """Raise OSError if another user has taken a port of this personal cluster."""
+        """Raise OSError if the peer is another user's process on a port of the user's own cluster."""
         if not self.is_remote and self.config.state_dir:
             check_server(self.config, connection)
 
@@ -249,7 +254,10 @@ def current_user_signer(config: Config) -> FrameSigner:
 
 
 def _mark_in_doubt(rpc_error: RpcError, msg_type: MessageType) -> RpcError:
-    """Mark and return the error of a request that a controller received but never responded to."""
+    """Set `may_have_executed` on the error of a request that was sent but not answered.
+
+    For a job submission, also adds advice to check squeue before resubmitting. Returns the same error.
+    """
     rpc_error.may_have_executed = True
     if msg_type in _SUBMISSIONS:
         rpc_error.message = _SUBMISSION_IN_DOUBT_MESSAGE
@@ -257,6 +265,7 @@ def _mark_in_doubt(rpc_error: RpcError, msg_type: MessageType) -> RpcError:
 
 
 def _to_int32(number: int) -> int:
+    """Reinterpret an unsigned 32-bit value as signed."""
     return number - (1 << 32) if number >= 1 << 31 else number
 
 

@@ -89,6 +89,10 @@ def _munge_credentials(config: Config, uid: int, gid: int) -> Credentials:
 
 
 def _no_credentials_message(config: Config, key: str, sockets: Sequence[str]) -> str:
+    """Explain that neither the MUNGE key file `key` nor a munged on `sockets` is usable.
+
+    If there is no configuration file, the message says instead that no cluster was found.
+    """
     config_path = config.slurm_conf or config.source
     if config_path is None:
         directories = dict.fromkeys((config.state_dir, SYSTEM_STATE_DIR))
@@ -108,6 +112,7 @@ def _no_credentials_message(config: Config, key: str, sockets: Sequence[str]) ->
 
 
 def _unreadable_reason(path: str) -> str:
+    """Try to open a file that was found unreadable, and return the reason for an error message."""
     try:
         Path(path).open("rb").close()
     except OSError as error:

@@ -23,6 +23,10 @@ class RpcError(Exception):
     """
 
     def __init__(self, number: int, text: str | None = None, *, display_code: int = 0) -> None:
+        """Create the error for Slurm error code `number`, keeping any extra `text` as `message`.
+
+        The exception prints as Slurm's standard text for `display_code`, or for `number` if that is 0.
+        """
         self.number = number
         self.message = text
         self.may_have_executed = False
@@ -49,6 +53,7 @@ class CommandError(Exception):
     """A fatal error whose text is printed to stderr unchanged before the command exits with `status`."""
 
     def __init__(self, text: str, status: int = 1) -> None:
+        """Store the complete `text` to print to stderr and the command's exit `status`."""
         super().__init__(text)
         self.status = status
 

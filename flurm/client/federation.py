@@ -59,15 +59,17 @@ def format_federation_state(state: int) -> str:
 def query_members(
     members: Sequence[ControllerClient], load: Callable[[ControllerClient], T]
 ) -> list[tuple[ControllerClient, T]]:
-    """Query all members concurrently and return (member, result) pairs.
+    """Call `load` on all federation members concurrently and return (member, result) pairs.
 
-    Members that fail are reported on stderr and omitted. Raises RpcError if all fail.
+    Members that fail are omitted, and reported on stderr unless the error is an invalid job ID. Raises RpcError if all
+    fail.
     """
     if len(members) == 1:
         return [(members[0], load(members[0]))]
     from flurm.util.threads import create_thread_pool
 
     def load_or_error(member: ControllerClient) -> T | RpcError:
+        """Query one federation member, returning an RpcError instead of raising it."""
         try:
             return load(member)
         except RpcError as error:
@@ -156,7 +158,10 @@ def locate_job(selected: SelectedStep, controller: ControllerClient) -> tuple[in
 
 
 def find_sibling(name: str | None, controller: ControllerClient) -> ControllerClient | None:
-    """Return a client for the named sibling, or None if it is unknown or has no address."""
+    """Return a client for the named federation sibling, or None if it is unknown or has no address.
+
+    Also returns None if `name` is empty, lists several clusters or is the cluster of `controller`.
+    """
     if not name or "," in name or ascii_lower(name) == ascii_lower(controller.cluster or ""):
         return None
     return next((client for client in federation_members(controller) if client.cluster == name), None)
@@ -183,12 +188,14 @@ def show_federation(controller: ControllerClient) -> int:
 
 
 def _format_member(member: DbCluster) -> str:
+    """Format a cluster's address, ID, state and features for `scontrol show federation`."""
     endpoint = f"{member.name}:{member.control_host or ''}:{member.control_port}"
     features = ",".join(sorted(filter(None, member.fed_feature_list or ())))
     return f"{endpoint} ID:{member.fed_id} FedState:{format_federation_state(member.fed_state)} Features:{features}"
 
 
 def _format_connection_state(member: DbCluster) -> str:
+    """Format a federation sibling's `PersistConnSend/Recv` and `Synced` fields."""
     sends, receives, synced = (
         "Yes" if flag else "No" for flag in (member.fed_send_open, member.fed_recv_open, member.fed_sync_recvd)
     )

@@ -28,10 +28,11 @@ Truncation = Literal["all", "heading", "text", "reason", "nothing"]
 
 
 class FormatField(NamedTuple):
-    """An output field: its header and the function that formats it from an item and a context.
+    """An output field of squeue or sinfo: its header and a function that formats an item's value.
 
-    `truncation` selects what is truncated in a right-aligned column; "reason" means only text in parentheses.
-    `trailing_mark` survives truncation. `min_version` is the first protocol version with the field, if 22.05 lacks it.
+    `text` takes the item, such as a job, and the command's formatting context. `truncation` selects what is truncated
+    in a right-aligned column; "reason" means only text in parentheses. `trailing_mark` survives truncation.
+    `min_version` is the first protocol version with the field, if 22.05 lacks it.
     """
 
     header: str
@@ -42,7 +43,10 @@ class FormatField(NamedTuple):
 
 
 class Column(NamedTuple):
-    """A field with its width, alignment and suffix, or only a literal suffix if `field` is None."""
+    """An output column of squeue or sinfo: a field with its width, alignment and suffix.
+
+    If `field` is None, the column is only the literal suffix.
+    """
 
     field: FormatField | None
     width: int = 0
@@ -54,7 +58,10 @@ class Column(NamedTuple):
         return self._fit(self.field.header, self.field.truncation in ("all", "heading")) if self.field else self.suffix
 
     def text(self, item: Any, view: Any) -> str:
-        """Return the item's value, padded or truncated to the column width."""
+        """Return the item's value, padded or truncated to the column width.
+
+        `view` is the command's formatting context, which is passed to the field's function.
+        """
         if not self.field:
             return self.suffix
         text, truncation = self.field.text(item, view), self.field.truncation
@@ -63,6 +70,10 @@ class Column(NamedTuple):
         )
 
     def _fit(self, text: str | None, truncate: bool) -> str:
+        """Pad or cut `text` to the column width and append the suffix.
+
+        A right-aligned column is cut only if `truncate` is set.
+        """
         if text is None:  # Match how glibc prints a NULL string.
             text = "" if 0 < self.width < len(_NULL) and not self.right else _NULL
         if not self.width:
@@ -89,7 +100,10 @@ def print_to_stderr(text: str) -> None:
 def parse_short_format(
     text: str, fields: Mapping[str, FormatField], error_prefix: str, on_error: Callable[[str], None] = print_to_stderr
 ) -> list[Column]:
-    """Parse a `-o` format into columns. An unknown letter is reported and kept as literal text."""
+    """Parse a `-o` format of squeue or sinfo into columns.
+
+    An unknown letter is reported and kept as literal text.
+    """
     prefix, _, rest = text.partition("%")
     columns = [Column(None, suffix=prefix)] if prefix else []
     if rest.startswith("all"):
@@ -116,9 +130,9 @@ def all_columns(fields: Mapping[str, FormatField], separator: str) -> list[Colum
 def parse_long_format(
     text: str, fields: Mapping[str, FormatField], error_prefix: str, on_error: Callable[[str], None] = print_to_stderr
 ) -> list[Column]:
-    """Parse a `-O` format into columns. An unknown name is reported and omitted.
+    """Parse a `-O` format of squeue or sinfo into columns.
 
-    The keys of `fields` must be lowercase.
+    An unknown name is reported and omitted. The keys of `fields` must be lowercase.
     """
     columns: list[Column] = []
     for token in filter(None, text.split(",")):
@@ -137,11 +151,15 @@ def required_version(columns: Iterable[Column]) -> int:
 
 
 def _parse_width(digits: str) -> int:
+    """Parse a column width, capped at `_MAX_WIDTH`. No digits give 0, which means no fixed width."""
     return min(int(digits[:9] or 0), _MAX_WIDTH)
 
 
 def render(columns: Sequence[Column], items: Iterable[Any], view: Any, *, header: bool = True) -> Iterable[str]:
-    """Yield the header line, if requested, and then one line per item."""
+    """Yield the header line of a table, if requested, and then one line per item.
+
+    `view` is the command's formatting context, which is passed to each field's function.
+    """
     if header:
         yield "".join(column.heading() for column in columns)
     for item in items:

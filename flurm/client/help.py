@@ -163,6 +163,7 @@ def _subcommand_keywords(name: str) -> Mapping[str, Iterable[str]]:
 
 
 def _subcommand_help_lines(name: str) -> Iterator[str]:
+    """Yield the `--help` lines on the named command's interactive mode and subcommands, if any."""
     import textwrap
 
     if vocabulary := _subcommand_keywords(name):

@@ -11,7 +11,10 @@ __all__ = ["HelpList", "help_list_options", "print_if_requested"]
 
 
 class HelpList(NamedTuple):
-    """A list of valid names, the option that prints it, and its layout."""
+    """A list of valid names that an option such as `--helpformat` prints, and its layout.
+
+    `letter` is the option's short form, if it has one.
+    """
 
     option: str
     names: Collection[str]
@@ -26,7 +29,10 @@ def help_list_options(lists: Iterable[HelpList]) -> list[Option]:
 
 
 def print_if_requested(lists: Iterable[HelpList], options: Container[str]) -> bool:
-    """Print the list that the options request, if any. Return True if the command should now exit."""
+    """Print the names that an option such as `--helpformat` requests, if one was given.
+
+    Returns True if a list was printed and the command should now exit.
+    """
     if (requested := next((entry for entry in lists if entry.option in options), None)) is None:
         return False
     names = [name.ljust(requested.width) for name in requested.names]

@@ -14,7 +14,10 @@ def terminal_hint(line: str) -> str:
 
 
 def did_you_mean(typed: str, known: Iterable[str]) -> str:
-    """Return a terminal hint that suggests the closest known word, or an empty string."""
+    """Return a "Did you mean" line with the closest known word, to append to an error message.
+
+    The result is empty if no word is close or stderr is not a terminal.
+    """
     from flurm.config.errors import closest_match
 
     suggestion = closest_match(typed, known)

@@ -70,6 +70,10 @@ def read_hostfile(path: str, program: str, option: str) -> str:
 
 
 def _parse_line(line: str, location: str) -> list[str]:
+    """Return the node names on a host file line, expanding ranges and repeats such as `n7*4`.
+
+    Raises ValueError with a message that starts with `location`, the file and line number.
+    """
     names: list[str] = []
     for token in _TOKEN.findall(line.partition("#")[0]):
         if not (match := _REPEATED.fullmatch(token)):

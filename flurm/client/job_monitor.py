@@ -213,6 +213,7 @@ def _show_or_explain(name: str, controller: ControllerClient, log: Callable[[str
 
 
 def _log_previous_output_path(job: wire.JobInfo, log: Callable[[str], None]) -> None:
+    """Log the stdout path of a requeued job's previous run, if that file exists locally."""
     if job.restart_cnt and os.access(path := stream_path(job, "stdout"), os.F_OK):
         log(f"the job was requeued; the output of its previous run is in {path}")
 
@@ -245,6 +246,11 @@ def _lookup_records(name: str, *sources: Callable[[int], list[wire.JobInfo]]) ->
 
 
 def _fetch_from_controller(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch a job's records from the controller, or [] if it does not know the job.
+
+    The request includes array tasks cancelled while pending. A revoked federated record is replaced by that of the
+    sibling that runs the job. Raises RpcError.
+    """
     request = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL | ShowFlag.STRUCK_OUT))
     try:
         records = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, request).jobs
@@ -256,6 +262,7 @@ def _fetch_from_controller(job_id: int, controller: ControllerClient) -> list[wi
 
 
 def _fetch_from_accounting(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch the finished records of a job from accounting, for when the controller has purged it."""
     from flurm.client.purged_jobs import fetch_finished_history
 
     return fetch_finished_history(job_id, controller)
@@ -264,10 +271,11 @@ def _fetch_from_accounting(job_id: int, controller: ControllerClient) -> list[wi
 def _poll_jobs(
     names: list[str], controller: ControllerClient, log: Callable[[str], None]
 ) -> Iterator[dict[str, list[wire.JobInfo]]]:
-    """Yield job records by name at growing intervals until the caller has deleted every entry.
+    """Poll the job IDs in `names` at growing intervals and yield their records by ID.
 
-    Polling continues through controller outages. A failure of the first poll is logged, since the cluster may not be
-    running at all.
+    The caller deletes an entry from the yielded dict to stop polling that job, and the iteration ends when none is
+    left. Polling continues through controller outages. A failure of the first poll is logged, since the cluster may not
+    be running at all.
     """
     trackers = {name: ArrayTaskTracker() for name in names}
     records_by_name: dict[str, list[wire.JobInfo]] = {name: [] for name in names}

@@ -49,6 +49,7 @@ class OutputMissingError(CommandError):
     """The job's output file does not exist, for example because the job deleted it or never started."""
 
     def __init__(self, text: str, job: wire.JobInfo) -> None:
+        """Store the error message and the record of the job whose output file is missing."""
         super().__init__(text)
         self.job = job
 
@@ -62,6 +63,11 @@ class OutputReader:
     """
 
     def __init__(self, controller: ControllerClient, submission: wire.JobDescription | None = None) -> None:
+        """Prepare to read a batch job's stdout and stderr incrementally.
+
+        If `submission`, a job about to be submitted, appends to its files, their current local contents will be
+        skipped.
+        """
         self._controller = controller
         self._restart_count: int | None = None
         self._positions = dict.fromkeys(STREAMS, (0, b""))
@@ -74,9 +80,10 @@ class OutputReader:
         """Like `_positions`, for the content that preceded this run."""
 
     def read_new(self, job: wire.JobInfo, stream: str, *, must_exist: bool) -> Iterator[bytes]:
-        """Yield new output from a stream that has its own file.
+        """Yield what the job has written to `stream` ("stdout" or "stderr") since the last call.
 
-        A missing file raises CommandError if `must_exist` is set.
+        Yields nothing for stderr if it shares the stdout file. A missing file raises CommandError if `must_exist` is
+        set.
         """
         if jobs.is_pending(job) or is_configuring(job) or (stream == "stderr" and job.std_err in (None, job.std_out)):
             return
@@ -110,12 +117,14 @@ class OutputReader:
                 return
 
     def _sibling_client(self, job: wire.JobInfo) -> ControllerClient | None:
+        """Return a client for the other federation cluster that runs the job, or None."""
         return federation.find_sibling(job.cluster, self._controller) if federation.is_federated(job.job_id) else None
 
     def _read_chunk(self, job: wire.JobInfo, stream: str, offset: int, must_exist: bool) -> tuple[bytes, bool]:
-        """Read from the node, or else locally, and return (data, whether the data is up to date).
+        """Read job output from the batch node, or else locally, and return (data, is up to date).
 
-        The local view of the file may lag behind what the node has already served.
+        The local view of the file may lag behind what the node has already served. An unreadable file raises
+        CommandError if `must_exist` is set or access to another user's output is denied.
         """
         (node,) = self._nodes.names
         request = wire.ForwardData(JobOutputRequest(job.job_id, stream, offset).address)
@@ -180,9 +189,9 @@ def stream_path(job: wire.JobInfo, stream: str, nodes: NodeClient | None = None)
 
 
 def _existing_file_tails(submission: wire.JobDescription) -> dict[str, tuple[int, bytes]]:
-    """Return the offset and content of the last bytes of each stream's existing file.
+    """Return the offset and content of the last bytes of a new job's existing output files.
 
-    A pattern that contains the job ID or node name matches no file.
+    The keys are "stdout" and "stderr". A filename pattern that contains the job ID or node name matches no file.
     """
     uid = os.geteuid() if submission.user_id == NO_VAL else submission.user_id
     gid = os.getegid() if submission.group_id == NO_VAL else submission.group_id

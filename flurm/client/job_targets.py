@@ -57,5 +57,6 @@ def filter_by_target(records: list[JobInfo], target: Target) -> list[JobInfo]:
 
 
 def _with_tasks(job: JobInfo, tasks: list[int]) -> JobInfo:
+    """Return a copy of a job array record that represents only the given task IDs."""
     task_id, task_ranges = (tasks[0], None) if len(tasks) == 1 else (NO_VAL, jobs.format_id_ranges(tasks))
     return msgspec.structs.replace(job, array_task_id=task_id, array_task_str=task_ranges)

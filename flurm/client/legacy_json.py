@@ -31,6 +31,7 @@ def print_document(document: Mapping[str, Any], *, as_yaml: bool = False) -> Non
 
 
 def _format_json(value: Any, depth: int) -> str:
+    """Format a value as JSON in Slurm 22.05's layout, indented for nesting level `depth`."""
     inner, outer = "  " * (depth + 1), "  " * depth
     if isinstance(value, Mapping):
         items = [f"{inner}{_quote_string(str(key))}: {_format_json(item, depth + 1)}" for key, item in value.items()]

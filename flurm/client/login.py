@@ -26,7 +26,7 @@ LIFESPAN_CAPPED_MESSAGE = "the new token expires with the token in SLURM_JWT; un
 
 
 class NoTokenError(Exception):
-    """The controller did not issue a token. The message gives the reason."""
+    """The controller did not issue a JWT for web UI login. The message gives the reason."""
 
 
 def login_lifespan_s(config: Config) -> int:
@@ -35,7 +35,10 @@ def login_lifespan_s(config: Config) -> int:
 
 
 def request_login_token(send_request: Callable[[TokenRequest], TokenResponse], config: Config, seconds: int = 0) -> str:
-    """Request a token for the caller. Raises NoTokenError, and propagates errors from `send_request`."""
+    """Request a JWT for web UI login that lasts `seconds`, or the default lifespan if that is 0.
+
+    Raises NoTokenError, and propagates errors from `send_request`.
+    """
     if not (token := send_request(TokenRequest(lifespan=seconds or login_lifespan_s(config))).token):
         raise NoTokenError(f"cannot create a token: {JWT_REQUIRED_MESSAGE}")
     return token

@@ -37,7 +37,7 @@ _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
 
 def run(name: str, argv: list[str]) -> int:
-    """Run a command with its arguments (without its name) and return its exit status."""
+    """Run a client command such as squeue and return its exit status. `argv` excludes `name`."""
     if name not in COMMANDS:
         raise ValueError(f"unknown command {name!r}; valid commands are {', '.join(COMMANDS)}")
     controller = _LazyController()
@@ -129,6 +129,7 @@ def _extract_config_option(name: str, argv: list[str]) -> list[str]:
 
 
 def _warn_unsupported_env_vars(name: str) -> None:
+    """Warn on stderr about enabled Slurm environment variables that the named command ignores."""
     for variable in UNSUPPORTED_ENV_VARS.get(name, ()):
         if not is_false_value(os.environ.get(variable) or "no"):
             print(
@@ -137,6 +138,7 @@ def _warn_unsupported_env_vars(name: str) -> None:
 
 
 def _check_time_format(name: str, time_format: str) -> None:
+    """Print an error from the command `name` if the SLURM_TIME_FORMAT value is invalid."""
     from flurm.client.formatting import is_time_format
 
     if not is_time_format(time_format):
@@ -147,11 +149,15 @@ class _LazyController:
     """A callable that creates the controller client on first use, so usage errors need no cluster."""
 
     def __init__(self) -> None:
+        """Start with no configuration loaded and no controller client."""
         self.client: ControllerClient | None = None
         self._config: Config | None = None
 
     def config(self) -> Config | None:
-        """Load the configuration, or return None if it is invalid. The error is reported on first use."""
+        """Load the configuration, or return None if it is invalid.
+
+        The error is reported later, when the controller client is first needed.
+        """
         from flurm.config import ConfigError
         from flurm.config.discovery import discover_config
 
@@ -160,6 +166,7 @@ class _LazyController:
         return self._config
 
     def __call__(self) -> ControllerClient:
+        """Return the controller client, creating it on the first call. Raises NotConfiguredError."""
         if self.client is None:
             from flurm.client.connection import client_from_config
             from flurm.client.version_negotiation import NegotiatingClient

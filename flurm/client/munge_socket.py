@@ -89,6 +89,11 @@ def encode(path: str, payload: bytes, reader_uid: int = ANY) -> str:
 
 
 def _call_munged(path: str, request: EncodeRequest | DecodeRequest) -> EncodeResponse | DecodeResponse:
+    """Send a request to the munged socket at `path` and return the response.
+
+    Raises MungeUnavailableError if the socket belongs to a FLURM controller that is not responding, and
+    NotConfiguredError for other failures.
+    """
     try:
         return call_munged(path, request)
     except (OSError, DecodeError) as error:

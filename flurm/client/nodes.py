@@ -42,4 +42,5 @@ def fetch_node(controller: ControllerClient, name: str) -> NodeInfo:
 
 
 def _configured_host(node: NodeConfig, for_bcast: bool) -> str:
+    """Return the first that is set of BcastAddr (if `for_bcast`), NodeAddr, hostname and name."""
     return (for_bcast and node.bcast_address) or node.address or node.hostname or node.name

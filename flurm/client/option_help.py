@@ -29,9 +29,9 @@ _LIST_HELP = (
 def handle_option_help(
     name: str, options: Sequence[Option], argv: list[str], controller: Callable[[], ControllerClient]
 ) -> int | None:
-    """Print option value help or completions if `argv` requests them.
+    """Print help for a request such as `--hint=help`, or completions for `--autocomplete`.
 
-    Returns the exit status that Slurm's command would, or None if no help was requested. Raises CommandError.
+    Returns the exit status that Slurm's command `name` would, or None if no help was requested. Raises CommandError.
     """
     first, _, partial_option = "=".join(argv[:2]).partition("=")
     if first == "--autocomplete":
@@ -96,11 +96,13 @@ def _help_for_option(
 
 
 def _format_choices(purpose: str, choices: Iterable[str]) -> Iterator[str]:
+    """Yield help lines for an option: the sentence `purpose`, then one accepted value per line."""
     yield f"{purpose}. It accepts a comma-separated list of:"
     yield from (f"  {choice}:LIST" if choice.startswith(("map_", "mask_")) else f"  {choice}" for choice in choices)
 
 
 def _completions(options: Sequence[Option], partial_option: str) -> list[str]:
+    """Return the option spellings that contain `partial_option`, for bash completion."""
     argument_by_flag = {
         f"-{letter}": Argument.NONE for option in options for letter in option.short if partial_option == "-"
     }

@@ -121,6 +121,11 @@ class _Parser:
     def __init__(
         self, program: str, options: Sequence[Option], stop_at_operand: bool, dash_operands_after: str
     ) -> None:
+        """Index `options` by short letter and long name to parse one command line of `program`.
+
+        With `stop_at_operand`, the first operand ends option parsing. If the first operand starts with
+        `dash_operands_after`, a later `-word` is an operand too.
+        """
         self.program, self.stop_at_operand, self.dash_operands_after = program, stop_at_operand, dash_operands_after
         self.shorts = {letter: option for option in options for letter in option.short}
         self.longs = {name: option for option in options for name in option.longs}
@@ -128,6 +133,7 @@ class _Parser:
         self.operands: list[str] = []
 
     def run(self, args: list[str]) -> tuple[ParsedOptions, list[str]]:
+        """Consume `args` and return ordered (dest, argument) pairs and the operands. Raises UsageError."""
         while args:
             arg = args.pop(0)
             if arg == "--":
@@ -145,10 +151,12 @@ class _Parser:
         return self.parsed, self.operands
 
     def _is_dash_operand(self, arg: str) -> bool:
+        """Return whether `-word` is an operand, because the subcommand takes operands with a dash."""
         first = "".join(self.operands[:1]).lower()
         return bool(self.dash_operands_after) and first.startswith(self.dash_operands_after) and len(arg) > 2
 
     def _parse_long(self, text: str, args: list[str]) -> None:
+        """Record the long option in `text`, given without `--`, popping a separate value from `args`."""
         name, equals, value = text.partition("=")
         option = self.longs.get(name) or self._resolve_abbreviation(name, text)
         full = next(long_name for long_name in option.longs if long_name.startswith(name))
@@ -163,6 +171,10 @@ class _Parser:
         self.parsed.append((option.dest, value if equals else None))
 
     def _resolve_abbreviation(self, name: str, text: str) -> Option:
+        """Return the long option of which `name` is a prefix. `text` includes any `=value`, for errors.
+
+        Raises UsageError if the option is unknown, ambiguous or not supported by FLURM.
+        """
         if name in UNSUPPORTED_OPTIONS.get(self.program, ()):
             raise self._unsupported_error(f"--{name}")
         matches = [long_name for long_name in self.longs if long_name.startswith(name)]
@@ -175,6 +187,7 @@ class _Parser:
         return self.longs[matches[0]]
 
     def _parse_short(self, letters: str, args: list[str]) -> None:
+        """Record the bundled short options in `letters`, popping a separate value from `args`."""
         while letters:
             letter, letters = letters[0], letters[1:]
             option = self.shorts.get(letter)
@@ -194,7 +207,9 @@ class _Parser:
             return
 
     def _unsupported_error(self, option: str) -> UsageError:
+        """Build the error for a valid Slurm option that FLURM's command does not implement."""
         return self._error(f"Slurm option '{option}' is not supported by FLURM's {self.program}")
 
     def _error(self, text: str) -> UsageError:
+        """Build a usage error that starts with the program name and ends by suggesting `--help`."""
         return UsageError(f'{self.program}: {text}\nTry "{self.program} --help" for more information')

@@ -87,7 +87,11 @@ def _read_lines(prompt: str) -> Iterator[str]:
 
 
 def _expand_shorthand(program: str, line: str) -> str:
-    """Rewrite a setting as an option (`cluster far` to `-M far`), or expand a keyword such as `one`."""
+    """Expand shorthand in an interactive input line of scontrol, sacctmgr or sreport.
+
+    A setting becomes an option (`cluster far` to `-M far`), and a lone keyword is spelled in full (`one` to
+    `oneliner`). Raises CommandError if a setting does not have exactly one value.
+    """
     name, *values = _QUOTED_OR_COMMENT.sub(r"\1", line).split() or [""]
     if not values and (
         keyword := next(

@@ -38,6 +38,7 @@ def fetch_job_history(job_id: int, controller: ControllerClient) -> list[wire.Jo
 
 
 def _query_accounting(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch a job's accounting records, without steps, as JobInfo records. Raises CommandError."""
     with open_accounting("sacct", controller) as session:
         cond = wire.DbJobCond(
             cluster_list=[session.cluster],
@@ -48,6 +49,7 @@ def _query_accounting(job_id: int, controller: ControllerClient) -> list[wire.Jo
 
 
 def _to_job_info(job: wire.DbJob, session: AccountingClient) -> wire.JobInfo:
+    """Convert an accounting record to a JobInfo, assuming a batch job run from its first node."""
     restore_record(job)
     nodes = expand(job.nodes) if job.nodes and job.nodes != "None assigned" else []
     return wire.JobInfo(

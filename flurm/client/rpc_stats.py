@@ -20,6 +20,7 @@ class RpcStats(NamedTuple):
         return self.total_us // (self.calls or 1)
 
     def __str__(self) -> str:
+        """Format the `count`, `ave_time` and `total_time` fields, with times in microseconds."""
         return f"count:{self.calls:<6} ave_time:{self.mean_us:<6} total_time:{self.total_us}"
 
 

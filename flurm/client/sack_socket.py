@@ -19,7 +19,10 @@ __all__ = ["SackSigner", "sack_socket_paths"]
 
 
 class SackUnavailableError(NotConfiguredError, NotConnectedError):
-    """The token daemon is unreachable, as during a restart. Handled like an unreachable peer."""
+    """The local SACK daemon, which issues auth/slurm tokens, is unreachable, as during a restart.
+
+    Handled like an unreachable peer.
+    """
 
 
 def sack_socket_paths(cluster: str) -> tuple[str, ...]:
@@ -29,7 +32,7 @@ def sack_socket_paths(cluster: str) -> tuple[str, ...]:
 
 
 class SackSigner(TokenSigner, frozen=True):
-    """A signer that has no key and delegates to the first daemon that responds."""
+    """An auth/slurm signer that has no key and asks the first SACK socket in `paths` that responds."""
 
     paths: Sequence[str] = ()
 
@@ -63,6 +66,10 @@ class SackSigner(TokenSigner, frozen=True):
         return claims.uid
 
     def _call_daemon(self, request: bytes, decode: Callable[[bytes], str]) -> str:
+        """Send `request` to each SACK socket in turn and return the first response that decodes.
+
+        Raises SackUnavailableError if all fail.
+        """
         problems = []
         for path in self.paths:
             try:

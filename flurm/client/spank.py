@@ -57,6 +57,10 @@ class _LoadedSpankHooks(SpankHooks):
     """Hooks that call a loaded SPANK plugin stack."""
 
     def __init__(self, command: str, plugin_stack: stack.PluginStack) -> None:
+        """Wrap the initialized SPANK plugin stack of `command` and collect the plugins' options.
+
+        An option with the name of a built-in one is reported and ignored.
+        """
         self._command, self._stack, self._context = command, plugin_stack, plugin_stack.state
         builtin_names = {name for option in command_options(command) for name in option.longs}
         for option in plugin_stack.options:
@@ -73,6 +77,7 @@ class _LoadedSpankHooks(SpankHooks):
         )
 
     def help_lines(self) -> list[str]:
+        """Return the `--help` section for the SPANK plugins' options, or [] if they have none."""
         lines = ["Options provided by plugins:"] if self._by_dest else []
         for option in self._by_dest.values():
             value = ("", "={}", "[={}]")[option.has_arg].format(option.argument or "VALUE")
@@ -82,6 +87,11 @@ class _LoadedSpankHooks(SpankHooks):
         return lines
 
     def apply_options(self, given: ParsedOptions) -> None:
+        """Pass the SPANK plugins their options, then call `slurm_spank_init_post_opt`.
+
+        Options inherited through the environment are applied before those in `given`. Raises CommandError if a plugin
+        rejects a value or fails.
+        """
         from flurm.node.spank.library import INFO
         from flurm.node.spank.stack import LogTarget
 
@@ -101,6 +111,7 @@ class _LoadedSpankHooks(SpankHooks):
         _sync_environ()
 
     def add_to_job(self, job: wire.JobDescription) -> None:
+        """Add the SPANK option variables and job control environment to a job submission."""
         job.spank_job_env = self._job_control_env()
         spank_env = {name: value for name, value in os.environ.items() if name.startswith(OPTION_PREFIX)}
         if self._command != "srun":
@@ -109,6 +120,10 @@ class _LoadedSpankHooks(SpankHooks):
         job.environment = [*others, *(f"{name}={value}" for name, value in spank_env.items())]
 
     def before_launch(self, request: wire.LaunchTasks, argv: Sequence[str]) -> dict[str, str | None]:
+        """Call `slurm_spank_local_user_init`, then add SPANK options and variables to `request`.
+
+        Returns the environment variables that the plugins changed, with None for removed ones. Raises CommandError.
+        """
         from protocol.messages.stepmgr import JobOptionInfo
 
         step, old_env = request.step_id, dict(os.environ)
@@ -132,6 +147,7 @@ class _LoadedSpankHooks(SpankHooks):
         return {name: os.environ.get(name) for name in changed}
 
     def finish(self) -> None:
+        """Call each plugin's `slurm_spank_exit` as the command ends."""
         self._stack.call("exit")
 
     def _set_option(self, option: stack.PluginOption, argument: str | None) -> bool:
@@ -141,14 +157,16 @@ class _LoadedSpankHooks(SpankHooks):
         return self._stack.apply_option(option, argument)
 
     def _job_control_env(self) -> list[str | None]:
+        """Return the SPANK job control environment as `NAME=value` entries for `spank_job_env`."""
         return [f"{name}={value}" for name, value in self._context.control.items()]
 
     def _error(self, text: str, status: int = 1) -> CommandError:
+        """Build a `COMMAND: error: TEXT` error with the given exit status."""
         return CommandError(f"{self._command}: error: {text}", status)
 
 
 def _sync_environ() -> None:
-    """Update `os.environ` with changes that plugins made through setenv(3) and related functions."""
+    """Update `os.environ` with changes that SPANK plugins made through setenv(3) and the like."""
     environ = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
     items = takewhile(lambda entry: entry is not None, (environ[index] for index in count())) if environ else ()
     c_env = {name: value for name, equals, value in (entry.partition(b"=") for entry in items) if name and equals}

@@ -41,6 +41,10 @@ class StructuredPrinter:
     """
 
     def __init__(self, program: str, options: Mapping[str, str | None], controller: ControllerClient) -> None:
+        """Select the output format and data_parser version from the `--json` or `--yaml` option.
+
+        Raises CommandError for an unknown version, or with status 0 after printing the versions for `list`.
+        """
         self._program, self._is_yaml, self._controller = program, "yaml" in options, controller
         version_name = (options.get("yaml") or options.get("json") or "latest").removeprefix("data_parser/")
         if version_name == "list":
@@ -55,9 +59,9 @@ class StructuredPrinter:
         self._call.check_server = controller.check_server
 
     def print_resource(self, path: str, query: Mapping[str, Any] | None = None, name: str | None = None) -> int:
-        """Print the result of GET /slurm/VERSION/`path` and return the exit status.
+        """Print the result of the REST API's GET /slurm/VERSION/`path` and return the exit status.
 
-        An unknown name produces an empty list, not an error.
+        `name` identifies a single job, node or other object. An unknown name produces an empty list, not an error.
         """
         operation = self._find_operation(path)
         self._call.name = name or ""
@@ -100,6 +104,10 @@ class StructuredPrinter:
         return int(bool(self._call.context.errors))
 
     def _find_operation(self, path: str, area: str = "slurm") -> Operation:
+        """Return the REST API operation for GET `path` in `area`, such as "slurm" or "slurmdb".
+
+        Raises CommandError if the selected data_parser version is too old for it.
+        """
         operation = next(candidate for candidate in operations.AREAS[area] if candidate.route == f"GET {path}")
         if operation.since > self._call.context.version:
             raise CommandError(
@@ -109,6 +117,10 @@ class StructuredPrinter:
         return operation
 
     def _request(self, msg_type: int, record: Record | None, release: int) -> Record:
+        """Send a controller RPC in protocol version `release` on behalf of a REST API operation.
+
+        An RpcError is raised as PersistentRpcError.
+        """
         try:
             return self._controller.request(MessageType(msg_type), record, version=release)
         except RpcError as error:

@@ -70,6 +70,10 @@ class NegotiatingClient(ControllerClient):
     """
 
     def __init__(self, client: ControllerClient, *, prints_auth_errors: bool = False) -> None:
+        """Take over the settings of `client`, with the protocol version not yet negotiated.
+
+        With `prints_auth_errors`, the likely reason for a rejected credential is printed to stderr.
+        """
         vars(self).update(vars(client))
         self._prints_auth_errors = prints_auth_errors
         self.version: int | None = None
@@ -102,6 +106,11 @@ class NegotiatingClient(ControllerClient):
         raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
 
     def _request_from_stepmgr(self, node: str, msg_type: MessageType, record: Record | None, version: int) -> Record:
+        """Send a request to the node that runs a job's stepmgr and return the response.
+
+        A step creation is retried for up to the client's timeout while the node does not know the job yet. Raises
+        RpcError.
+        """
         from flurm.client.nodes import resolve_node_address
 
         wire_version, deadline_s = max(version, self.version or VERSION), time.monotonic() + self.timeout_s
@@ -227,6 +236,7 @@ class NegotiatingClient(ControllerClient):
         return self.addresses != old_addresses
 
     def _on_controller_failure(self, address: tuple[str, int], error: Exception) -> None:
+        """Exclude a failed controller from version probes, unless it hung up or sent an invalid reply."""
         if not _is_hangup_or_bad_reply(error):
             self._unreachable.add(address)
 
@@ -260,7 +270,7 @@ def _is_hangup_or_bad_reply(error: Exception) -> bool:
 def _without_owner(record: Record | None) -> Record | None:
     """Return the current user's submission with uid and gid unset, or None for any other request.
 
-    The credential then determines the owner. A token's user can differ from the process's, as in a container. slurmctld
+    The credential then determines the owner. A JWT's user can differ from the process's, as in a container. slurmctld
     22.05 requires an explicit owner.
     """
     if isinstance(record, JobDescriptionList):

@@ -39,6 +39,7 @@ def accounting_backend(config: Config) -> str:
 
 
 def _storage_port(config: Config) -> int:
+    """Return AccountingStoragePort, or slurmdbd's default port if it is not set."""
     return config.accounting_storage_port or SLURMDBD_PORT
 
 

@@ -178,10 +178,10 @@ def load_provider_keys(config: Config) -> ProviderKeyFile | None:
 
 
 def _derive_jwt_key(config: Config, signer: Signer | TokenSigner | NoneSigner) -> TokenKey | None:
-    """Derive a JWT key from the main plugin's key. Return None if the cluster has a slurm.conf.
+    """Derive a JWT key from the MUNGE or auth/slurm key. Return None if the cluster has a slurm.conf.
 
     This lets the web UI and REST API work from the first start. All controllers derive the same key without an extra
-    file, and it reveals nothing about the main key. With auth_type none, the key is random.
+    file, and it reveals nothing about the original key. With auth_type none, the key is random.
     """
     if config.slurm_conf is not None:
         return None
@@ -224,6 +224,7 @@ def _prefer_jwks(key: Path) -> str:
 
 
 def _generated_slurm_key_path(config: Config) -> str:
+    """Return the path in the state directory where FLURM creates an auth/slurm key if it needs one."""
     return f"{config.state_dir}/slurm.key"
 
 

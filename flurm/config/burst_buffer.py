@@ -88,4 +88,5 @@ def _parse_setting(setting: Setting) -> dict[str, object]:
 
 
 def _split_commas(text: str) -> tuple[str, ...]:
+    """Split a comma-separated list, stripping whitespace and dropping empty items."""
     return tuple(item.strip() for item in text.split(",") if item.strip())

@@ -128,7 +128,7 @@ def is_configless_enabled(config: Config) -> bool:
 
 
 def _absent_standard_files() -> tuple[ServedFile, ...]:
-    """Return an entry for each standard file that marks it as nonexistent."""
+    """Return configless entries that mark gres.conf and Slurm's other auxiliary files as nonexistent."""
     return tuple(
         ServedFile(name, None, since=int(since or 0), before=int(before or 1 << 16))
         for name, since, before in _STANDARD_FILES

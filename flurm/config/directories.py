@@ -44,6 +44,7 @@ def _is_owned(directory: str) -> bool:
 
 
 def _has_entries(directory: str) -> bool:
+    """Return whether a directory is non-empty. A missing or unreadable one gives False."""
     try:
         return any(Path(directory).iterdir())
     except OSError:

@@ -173,7 +173,7 @@ def find_shadowed_site(config: Config) -> Config | None:
 
 
 def find_uninitialized_site(config: Config) -> Config | None:
-    """Return the site configuration if this host is its controller and the user can create its state.
+    """Load the site's slurm.conf if it names this host as controller and the user can create its state.
 
     Return None otherwise, or if `config` was chosen explicitly or has run before.
     """
@@ -222,7 +222,7 @@ def load_host_config(config_path: Path | None = None) -> Config:
 
 
 def find_slurmctld_config(config: Config) -> Config | None:
-    """Return the site configuration if `slurmctld` last used flurm.toml's state directory, or else None.
+    """Load the site's slurm.conf if `slurmctld` last used flurm.toml's state directory, or return None.
 
     `slurmctld` also reads slurm.conf, so it writes the site's cluster name there instead of the one in flurm.toml.
     """
@@ -243,7 +243,10 @@ def _try_load_site() -> Config | None:
 
 
 def other_cluster_slurm_conf(config: Config) -> Path | None:
-    """Return the slurm.conf of the discovered cluster if it is not the cluster of `config`, or else None."""
+    """Return the slurm.conf that the user's commands would use, or None if it is `config`'s cluster.
+
+    The result is also None if no slurm.conf is found.
+    """
     if identifies_cluster(config) or config.slurm_conf is not None:
         return None
     try:
@@ -293,9 +296,9 @@ def _discover_slurm_conf(state_dir: str) -> Path | None:
 
 
 def _is_in_other_cluster_job(state_dir: str) -> bool:
-    """Return whether this process is in a job that may belong to a cluster other than the personal one.
+    """Return whether this process is in a job that may not belong to the user's personal cluster.
 
-    The job that started the personal cluster does not count.
+    That is the cluster that the user runs from `state_dir`. The job that started it does not count.
     """
     if not is_inside_job() or state_dir == SYSTEM_STATE_DIR:
         return False
@@ -334,6 +337,7 @@ def _is_in_use(state_dir: str) -> bool:
     """
 
     def has_entry(name: str) -> bool:
+        """Return whether the relative path `name` exists in the state directory."""
         return os.access(f"{state_dir}/{name}", os.F_OK)
 
     return (

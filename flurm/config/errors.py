@@ -33,6 +33,11 @@ class ConfigError(Exception):
         value: object = None,
         suggestion: str | None = None,
     ) -> None:
+        """Describe one configuration mistake and format its message.
+
+        `expected` says what is wrong or which values are valid. `file` and `line` locate the `key` and its `value`, and
+        `suggestion` is the valid name closest to a misspelled one.
+        """
         self.expected, self.file, self.line = expected, file, line
         self.key, self.value, self.suggestion = key, value, suggestion
         self.all: tuple[ConfigError, ...] = (self,)
@@ -57,6 +62,7 @@ class ConfigError(Exception):
         return combined
 
     def _format_message(self) -> str:
+        """Format the error as `file:line: key = value: expected; did you mean X?`, without unknown parts."""
         location = self.file if self.line is None else f"{self.file}:{self.line}"
         subject = (
             ""
@@ -69,7 +75,7 @@ class ConfigError(Exception):
         return f"{location}: {subject}{self.expected}{hint}"
 
     def _format_value(self) -> str:
-        """Return the repr of the value, shortened to 80 characters."""
+        """Return the repr of the invalid configuration value, shortened to 80 characters."""
         text = repr(self.value)
         return text if len(text) <= 80 else f"{text[:30]}...{text[-47:]}"  # The end of a path is the most useful part.
 

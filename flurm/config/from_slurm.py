@@ -121,7 +121,7 @@ def _find_local_controller(controllers: Sequence[ControllerAddress], machine: Ma
 
 
 def raw_settings(conf: ParsedFile) -> dict[str, str]:
-    """Return the effective text of each key, joining the values of repeatable keys with commas."""
+    """Return the effective text of each slurm.conf key, joining a repeatable key's values with commas."""
     repeated = [key.name for key in SLURM_CONF.keys if key.repeated]
     joined = {key: ",".join(setting.value for setting in conf.occurrences(key)) for key in repeated}
     return {key: joined.get(key, setting.value) for key, setting in conf.effective_settings().items()}
@@ -158,11 +158,14 @@ class ErrorCollector:
     """A reusable context manager that collects ConfigErrors so that they can be raised together."""
 
     def __init__(self, errors: Sequence[ConfigError]) -> None:
+        """Start the collection with the configuration errors that were already found."""
         self.errors = list(errors)
 
-    def __enter__(self) -> None: ...
+    def __enter__(self) -> None:
+        """Begin a block whose ConfigError, if any, is collected instead of propagated."""
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
+        """Collect and suppress a ConfigError. Any other exception propagates."""
         if isinstance(error, ConfigError):
             self.errors.append(error)
         return isinstance(error, ConfigError)
@@ -268,7 +271,10 @@ def _parse_controllers(conf: ParsedFile, default_port: int) -> tuple[ControllerA
 
 
 def _parse_record(record: Record, parsers: Mapping[str, Parser], per_host: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Return a record's parsed values by attribute. Those in `per_host` are host lists and remain text."""
+    """Parse the values of a slurm.conf node or partition line, keyed by configuration attribute.
+
+    The attributes in `per_host` are host lists and remain text.
+    """
     values: dict[str, Any] = {}
     for key in SLURM_CONF.records[record.name.key].keys:
         setting = record.settings.get(key.name)

@@ -47,6 +47,7 @@ def read_cluster_name(slurm_conf: str) -> str | None:
 
 
 def _job_id_from_env() -> str:
+    """Return $SLURM_JOB_ID, else $SLURM_JOBID, else an empty string."""
     return os.environ.get("SLURM_JOB_ID") or os.environ.get("SLURM_JOBID", "")
 
 

@@ -36,12 +36,13 @@ class KeySet(TokenKey):
     __slots__ = ("_keys", "_path")
 
     def __init__(self, path: str) -> None:
+        """Load the auth/slurm keys from the slurm.jwks file at `path`. Raises ConfigError."""
         self._path = path
         self.reload()
         super().__init__(self.get_signing_key().secret)
 
     def reload(self) -> None:
-        """Reload the keys from the file. On failure, keep the old keys and raise ConfigError."""
+        """Reload the auth/slurm keys from slurm.jwks. On failure, keep the old keys and raise ConfigError."""
         text = read_key(self._path, "slurm_key", min_bytes=0, forbidden=DENY_OTHERS)
         try:
             self._keys = _parse_jwks(text)
@@ -69,12 +70,13 @@ class ProviderKeyFile(ProviderKeys):
     """An identity provider's public keys, as last loaded from a JWKS file. Raises ConfigError."""
 
     def __init__(self, path: str) -> None:
+        """Load an identity provider's public keys from the JWKS file at `path`. Raises ConfigError."""
         super().__init__()
         self._path = path
         self.reload()
 
     def reload(self) -> None:
-        """Reload the keys from the file. On failure, keep the old keys and raise ConfigError."""
+        """Reload the identity provider's JWKS file. On failure, keep the old keys and raise ConfigError."""
         try:
             with Path(self._path).open("rb") as file:
                 if os.fstat(file.fileno()).st_mode & stat.S_IWOTH:

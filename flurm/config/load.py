@@ -54,10 +54,11 @@ class ConfigFile:
     """
 
     def __init__(self, path: str | Path | None) -> None:
+        """Remember the path of a daemon's flurm.toml without reading it. With None, `load` searches for it."""
         self._path = path
 
     def load(self, **options: Any) -> Config:
-        """Read the file with the options of `load`. Raises ConfigError."""
+        """Load the daemon's flurm.toml, passing `options` to `flurm.config.load`. Raises ConfigError."""
         config = load(self._path or find_config_file(), **options)
         self._path = config.source
         return config
@@ -89,11 +90,15 @@ class _ConfigBuilder:
     """A single-use builder that holds the inputs and warnings while a `Config` is assembled."""
 
     def __init__(self, file: TomlSource, machine: Machine, role: ConfigRole) -> None:
+        """Prepare to build a `Config` from a flurm.toml (`file`) and this host's defaults (`machine`).
+
+        `role` is the kind of program that reads the configuration.
+        """
         self.file, self.machine, self.role = file, machine, role
         self.warnings: list[str] = []
 
     def build(self) -> Config:
-        """Merge all sources and return the validated configuration."""
+        """Merge the machine's defaults, slurm.conf, flurm.toml and overrides into a validated `Config`."""
         explicit = self.file.parse_table(self.file.table, settings.CLUSTER, (), tuple(settings.CLUSTER_TABLES))
         slurm_table.check_option_lists(explicit, self.file, self.warnings)
         site = self._load_slurm_conf()
@@ -193,6 +198,7 @@ class _ConfigBuilder:
         return self._parse_addresses(self.file.table["controllers"], ("controllers",), base.get("slurmctld_port", 6817))
 
     def _parse_addresses(self, entries: object, key_path: KeyPath, default_port: int) -> tuple[ControllerAddress, ...]:
+        """Parse the list of controller addresses at `key_path` in flurm.toml. Raises ConfigError."""
         expected = 'expected a list of ["host", port], "host:port" or { name, host, port, raft_port } with host = "..."'
         if not isinstance(entries, list | tuple):
             raise self.file.error(expected, key_path, display_value(entries))
@@ -223,7 +229,11 @@ class _ConfigBuilder:
     def _with_nodes_and_partitions(
         self, config: Config, site: "from_slurm.SiteConfig | None", embedded_is_set: bool
     ) -> Config:
-        """Return `config` with its nodes and partitions, including the embedded node if it is enabled."""
+        """Return `config` with its nodes and partitions, from slurm.conf (`site`) or else from flurm.toml.
+
+        If `embedded_node` is enabled, the controller's own host is one of the nodes. `embedded_is_set` says whether
+        that key was set explicitly.
+        """
         declared = site.nodes if site else self._build_nodes(config)
         embedded = (
             config.embedded_node
@@ -272,6 +282,7 @@ class _ConfigBuilder:
         )
 
     def _build_local_node(self, config: Config) -> NodeConfig:
+        """Build the compute node for the controller's own host from its hardware and [flurm.slurmd]."""
         machine = self.machine
         if "TmpFS" in config.slurm:
             directory = config.node_tmp_fs(config.slurmd.node_name, machine.hostname)
@@ -298,6 +309,7 @@ class _ConfigBuilder:
         return tuple(by_name.values())
 
     def _expand_hostlist(self, value: object, key_path: KeyPath) -> list[str]:
+        """Expand the host lists at `key_path` in flurm.toml. Raises ConfigError if missing or invalid."""
         if value is None:
             raise self.file.error("expected a name", key_path)
         try:

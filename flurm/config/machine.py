@@ -80,6 +80,7 @@ def _home_directory() -> str:
 
 
 def _user_name(uid: int) -> str:
+    """Return the login name for a uid, or the uid as text if it has no passwd entry."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -66,10 +66,12 @@ def _check_membership(config: Config) -> None:
 
 
 def _format_controllers(controllers: tuple[ControllerAddress, ...]) -> str:
+    """List controllers as `name host:port` for an error message, with "-" for a missing name."""
     return ", ".join(f"{entry.name or '-'} {entry.host}:{entry.port}" for entry in controllers)
 
 
 def _unreadable_reason(path: str) -> str:
+    """Return the error text for an unreadable file: either it is missing or access is denied."""
     return "the current user cannot read this file" if Path(path).exists() else "the file does not exist"
 
 
@@ -84,4 +86,5 @@ def _certificate_hint(config: Config) -> str:
 
 
 def _config_error(config: Config, expected: str, key: str, value: object) -> ConfigError:
+    """Build a ConfigError for `key` in the file that `config` came from. `expected` is the message."""
     return ConfigError(expected, file=config.source or "defaults", key=key, value=value)

@@ -106,7 +106,10 @@ def read_key(path: str, name: str, *, min_bytes: int = MIN_KEY_BYTES, forbidden:
 
 
 def create_key(path: str, name: str) -> None:
-    """Atomically create a random key file. If another process creates it first, keep that key."""
+    """Atomically create a random key file. If another process creates it first, keep that key.
+
+    `name` is the key's setting, such as "munge_key", for the ConfigError that is raised on failure.
+    """
     try:
         Path(path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with temp_path_for(Path(path)) as temp_path:

@@ -66,9 +66,10 @@ def _resolve_cpu_topology(name: str, values: Mapping[str, Any], warnings: list[s
 
 
 def without_detected_topology(slurmd: SlurmdConfig, machine: Machine) -> SlurmdConfig:
-    """Unset socket, core and thread counts that only repeat the hardware, so that the omitted ones are still detected.
+    """Unset the socket, core and thread counts of [flurm.slurmd] if they only repeat the hardware.
 
-    `cpus` always declares a topology of its own, as CPUs= does in slurm.conf.
+    The omitted counts are then still detected. `cpus` always declares a topology of its own, as CPUs= does in
+    slurm.conf.
     """
     keys = ("sockets", "cores_per_socket", "threads_per_core")
     if slurmd.cpus is None and all(getattr(slurmd, key) in (None, getattr(machine, key)) for key in keys):

@@ -9,13 +9,13 @@ MEM_PER_CPU = 1 << 63
 
 
 class FlagCodes(msgspec.Struct, frozen=True):
-    """The bit mask of each option in a comma-separated flag list."""
+    """The protocol bit mask of each option in a slurm.conf flag list, such as PrologFlags."""
 
     codes: Mapping[str, int]
 
 
 class ChoiceCodes(msgspec.Struct, frozen=True):
-    """The number of each option of a setting that takes exactly one."""
+    """The protocol number of each option of a slurm.conf setting that takes exactly one option."""
 
     codes: Mapping[str, int]
 

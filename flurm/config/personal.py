@@ -19,7 +19,7 @@ __all__ = ["ForeignListenerError", "check_server", "personal_owner", "trusted_ui
 
 
 class ForeignListenerError(ConnectionError):
-    """Another user's process listens on a port of a personal cluster."""
+    """Another user's process listens on a port of a cluster that an ordinary user runs for themselves."""
 
 
 def personal_owner(config: Config) -> int | None:
@@ -44,7 +44,10 @@ def trusted_uids(config: Config, owner: int) -> set[int]:
 
 
 def check_server(config: Config, connection: socket.socket) -> None:
-    """Raise OSError if a new connection to a personal cluster on this host may lead to another user."""
+    """Raise OSError if a client's new connection to a local port may lead to an untrusted user.
+
+    Only clusters that an ordinary user runs are checked, because other users can take their unprivileged ports.
+    """
     uids = server_uids(connection)
     if uids is None or uids in ({0}, {os.geteuid()}) or (owner := personal_owner(config)) is None:
         return

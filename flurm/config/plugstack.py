@@ -54,7 +54,10 @@ def read_plugstack(config: Config) -> Plugstack:
 
 
 def _parse_file(path: str, plugin_dir: str | None, stack: Plugstack, depth: int) -> None:
-    """Add the plugins and warnings of one file and its includes to `stack`."""
+    """Add the SPANK plugins and warnings of one plugstack.conf file and its includes to `stack`.
+
+    `depth` is the current nesting level of includes.
+    """
     for number, line in enumerate(_read_lines(path), 1):
         location = f"{path}:{number}"
         match line.partition("#")[0].split():
@@ -82,6 +85,7 @@ def _parse_file(path: str, plugin_dir: str | None, stack: Plugstack, depth: int)
 
 
 def _read_lines(path: str) -> list[str]:
+    """Return the lines of a plugstack.conf file. Raises ConfigError if it is unreadable or has NULs."""
     try:
         with open(path, encoding="utf-8-sig", errors="surrogateescape") as file:
             text = file.read()
@@ -93,6 +97,7 @@ def _read_lines(path: str) -> list[str]:
 
 
 def _expand_globs(patterns: list[str] | tuple[str, ...], directory: str) -> list[str]:
+    """Return the sorted matches of each glob pattern, resolving relative ones against `directory`."""
     import glob
 
     full_patterns = (os.path.join(glob.escape(directory), pattern) for pattern in patterns)  # noqa: PTH118
@@ -100,7 +105,7 @@ def _expand_globs(patterns: list[str] | tuple[str, ...], directory: str) -> list
 
 
 def _resolve_plugin_path(name: str, plugin_dir: str | None) -> str:
-    """Return a plugin's path, searching PluginDir or the default directories."""
+    """Return a SPANK plugin's path, searching PluginDir or else Slurm's default plugin directories."""
     if name.startswith("/"):
         return name
     directories = (

@@ -37,7 +37,7 @@ def parse_purge_age(value: object) -> int:
 
 
 def parse_purge_ages(value: object) -> dict[str, int]:
-    """Parse a table of retention periods by record kind. Raises ValueError if it is invalid."""
+    """Parse flurm.toml's accounting retention periods by record kind. Raises ValueError if invalid."""
     if not isinstance(value, dict) or value.keys() - PURGE_KINDS.keys():
         raise ValueError(
             f'expected a table such as {{ job = "12 months, archive" }} with any of the keys {", ".join(PURGE_KINDS)}'

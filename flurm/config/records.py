@@ -415,6 +415,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
 
 
 def _expand_node_path(path: str, node_name: str, hostname: str) -> str:
+    """Replace %n in a path with the node name and %h with the host name."""
     return path.replace("%n", node_name).replace("%h", hostname)
 
 

@@ -44,7 +44,11 @@ def render_slurm_conf(config: Config, *, for_client: bool = True) -> str:
 
 
 def _cluster_settings(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:
-    """Yield (key, text) for each setting other than the cluster name, controllers, nodes and partitions."""
+    """Yield (key, text) for each cluster-wide setting to write to a generated slurm.conf.
+
+    The cluster name, controllers, nodes and partitions are left out. `for_client` selects the file for client commands
+    instead of the one for slurmd.
+    """
     addresses = [host.rpartition("(")[2].rstrip(")") for host in _slurmctld_hosts(config)]
     overrides = (
         _composite_settings(config)
@@ -71,7 +75,7 @@ def _cluster_settings(config: Config, *, for_client: bool) -> Iterator[tuple[str
 
 
 def _slurmd_defaults(config: Config) -> dict[str, str]:
-    """Return the values to write for slurmd if the site does not set them."""
+    """Return the values for a slurm.conf generated for Slurm's slurmd, used if the site sets none."""
     defaults = _SLURMD_DEFAULTS | {"SlurmdSpoolDir": f"{config.spool_dir}/slurmd.%n"}
     if "x11" in config.prolog_flags:
         # Slurm's programs exit if PrologFlags=X11 is combined with proctrack/linuxproc, so keep their default.
@@ -99,7 +103,7 @@ def _format_slurmctld_host(config: Config, controller: ControllerAddress) -> str
 
 
 def _composite_settings(config: Config) -> dict[str, str | None]:
-    """Return the values of the keys that are computed from several settings."""
+    """Return the slurm.conf values, such as AuthInfo, that are computed from several FLURM settings."""
     socket = munge_socket_path(config)
     munge = config.auth_type == "munge"
     first, last = config.slurmctld_port, config.slurmctld_port + config.slurmctld_port_count - 1
@@ -137,9 +141,10 @@ def _format_setting(key: str, value: str) -> str:
 
 
 def _format_record(kind: RecordKind, name: str, values: Mapping[str, object], defaults: object) -> str:
-    """Format a record line with the keys that are always written and those that differ from `defaults`.
+    """Format a NodeName or PartitionName line of slurm.conf from `values`, keyed by attribute.
 
-    Keys that older Slurm releases do not know are omitted.
+    The line has the keys that are always written and those that differ from `defaults`. Keys that older Slurm releases
+    do not know are omitted.
     """
     settings: dict[str, str] = {}
     for key in kind.keys:
@@ -184,6 +189,7 @@ _DEFAULT_NODE, _DEFAULT_PARTITION = NodeConfig(name=""), PartitionConfig(name=""
 
 
 def _format_node_set(feature: str) -> str:
+    """Format the slurm.conf line that defines the NodeSet `feature_<feature>` of nodes with a feature."""
     return f"NodeSet=feature_{feature} Feature={feature}"
 
 
@@ -194,6 +200,7 @@ def _format_partition_nodes(partition: PartitionConfig) -> str:
 
 
 def _format_partition_line(partition: PartitionConfig) -> str:
+    """Format a partition as a PartitionName line of slurm.conf."""
     overrides = {"nodes": "ALL" if partition.all_nodes else _format_partition_nodes(partition)}
     return _format_record(
         PARTITION_NAME, partition.name, msgspec.structs.asdict(partition) | overrides, _DEFAULT_PARTITION

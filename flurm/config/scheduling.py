@@ -28,6 +28,10 @@ def build_scheduling_settings(config: Config) -> SchedulingSettings:
 
 
 def _priority_settings(config: Config) -> PrioritySettings:
+    """Convert the Priority* configuration keys to the scheduler's settings, with times in seconds.
+
+    The weights are None unless priority/multifactor is selected and at least one weight is set.
+    """
     weights = PriorityWeights(
         config.priority_weight_age, config.priority_weight_assoc, config.priority_weight_fair_share,
         config.priority_weight_job_size, config.priority_weight_partition, config.priority_weight_qos,
@@ -45,6 +49,7 @@ def _priority_settings(config: Config) -> PrioritySettings:
 
 
 def _preemption_settings(config: Config) -> PreemptSettings:
+    """Convert the Preempt* keys and SchedulerTimeSlice (at least 5 s) to the scheduler's settings."""
     return PreemptSettings(
         by=(config.preempt_type or "none").lower().removeprefix("preempt/"),
         modes=tuple(sorted(parse_option_set(config.preempt_mode) - {"off"})),
@@ -57,6 +62,7 @@ def _preemption_settings(config: Config) -> PreemptSettings:
 
 
 def _backfill_settings(config: Config) -> BackfillSettings:
+    """Convert the bf_* and related SchedulerParameters options to the backfill scheduler's settings."""
     depth = config.bf_job_part_count_reserve
     return BackfillSettings(
         depth=(config.bf_max_job_test or MAX_BACKFILL_RESERVATIONS) if depth == 0 else depth,

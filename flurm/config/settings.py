@@ -27,7 +27,7 @@ class Key(msgspec.Struct, frozen=True):
 
     @property
     def target(self) -> str:
-        """The name of the attribute that receives the parsed value."""
+        """The name of the configuration attribute that receives this flurm.toml key's parsed value."""
         return self.attribute or self.name
 
 

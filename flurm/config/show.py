@@ -30,11 +30,10 @@ def config_fields(
     next_job_id: int | None = None,
     release: str | None = None,
 ) -> dict[str, Any]:
-    """Return the value of every configuration field that exists in any release from 22.05 to 26.05.
+    """Return the `scontrol show config` response fields of all releases from 22.05 to 26.05, by name.
 
-    Args:
-        version_name: The client's release, such as "22.05".
-        release: The value shown as SLURM_VERSION. Defaults to `version_name` followed by ".0".
+    `version_name` is the client's release, such as "22.05". `release` is the value shown as SLURM_VERSION, and defaults
+    to `version_name` followed by ".0".
     """
     overrides = (
         {}
@@ -58,7 +57,10 @@ def config_fields(
 
 
 def _encode_field(config: Config, key: Key, release: str, override: str | None) -> Any:
-    """Return a key's protocol value, from `override`, the configuration or the release's default."""
+    """Encode a slurm.conf key's value for the `scontrol show config` response.
+
+    The value comes from `override`, else from the configuration, else from the default in the client's `release`.
+    """
     text = override or effective_text(config, key)
     if text is None:
         text = key.default_in(release)

@@ -54,7 +54,10 @@ def cgroup_conf_errors(slurm_conf: str) -> list[str]:
 
 
 def format_cgroup_settings(settings: Mapping[str, str], version_name: str) -> list[tuple[str, str | None]]:
-    """Return the (name, value) pairs shown to a client of the given release, in that release's order."""
+    """Return the cgroup.conf (name, value) pairs that `scontrol show config` prints in a release.
+
+    They are in that release's order, with its defaults for the keys that `settings` lacks.
+    """
     new_format = version_name >= _NEW_FORMAT_RELEASE
     defaults: Mapping[str, str | None] = _NEW_DEFAULTS if new_format else _OLD_DEFAULTS
     return [
@@ -69,7 +72,7 @@ def is_yes(text: str) -> bool:
 
 
 def _format_value(name: str, text: str | None, *, new_format: bool) -> str | None:
-    """Format a cgroup.conf value with its unit, as scontrol does."""
+    """Format a cgroup.conf value with its unit, as scontrol does. `new_format` means 23.11 or later."""
     if text is None:
         return None
     if name in _YES_NO:

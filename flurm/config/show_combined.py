@@ -28,9 +28,9 @@ CPU_GOVERNORS = 2256535552
 
 
 def combined_fields(config: Config, key_fields: Mapping[str, Any], release: str) -> dict[str, Any]:
-    """Return the configuration fields that derive from several settings or from none.
+    """Return the `scontrol show config` fields that derive from several settings or from none.
 
-    `key_fields` holds the fields that map directly to one key.
+    `key_fields` holds the fields that map directly to one slurm.conf key.
     """
     return {
         **_NOT_CONFIGURED,
@@ -53,7 +53,7 @@ _NOT_CONFIGURED: dict[str, Any] = {
 
 
 def _controller_fields(config: Config) -> dict[str, Any]:
-    """Return the fields for controller addresses, ports, directories and daemon users."""
+    """Return the `scontrol show config` fields for controllers, ports, directories and daemon users."""
     controllers, raw = config.all_controllers, config.slurm
     state, spool = ("/var/spool", "/var/spool/slurmd") if config.slurm_conf is not None else ("", "")
     first, last = _parse_port_range(raw.get("SrunPortRange"))
@@ -73,7 +73,10 @@ def _controller_fields(config: Config) -> dict[str, Any]:
 
 
 def _accounting_fields(config: Config, key_fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the accounting fields: standard TRES followed by the site's, and slurmdbd's port and user."""
+    """Return the `scontrol show config` fields for the tracked TRES and slurmdbd's port and user.
+
+    The standard TRES precede the site's. `key_fields` holds the fields that map directly to one slurm.conf key.
+    """
     key = SLURM_CONF.key("AccountingStorageTRES")
     assert key is not None
     names = [*(config.slurm.get(key.name) or "").split(","), *tracked_tres(config)]
@@ -86,6 +89,7 @@ def _accounting_fields(config: Config, key_fields: Mapping[str, Any]) -> dict[st
 
 
 def _auth_fields(config: Config) -> dict[str, Any]:
+    """Return the AuthInfo and CredType fields of the `scontrol show config` response."""
     socket = munge_socket_path(config)
     auth_info = f"socket={socket}" if config.auth_type == "munge" and socket != SYSTEM_SOCKET else None
     cred_type = config.implied_cred_type or "cred/munge"
@@ -93,7 +97,7 @@ def _auth_fields(config: Config) -> dict[str, Any]:
 
 
 def _limit_fields(config: Config, release: str) -> dict[str, Any]:
-    """Return the limits that share a field or derive from other settings."""
+    """Return the `scontrol show config` limits that share a field or derive from other settings."""
     width = SLURM_CONF.key("TreeWidth")
     assert width is not None
     is_default = "TreeWidth" not in config.slurm and config.tree_width == Config().tree_width
@@ -127,7 +131,7 @@ def _health_check_fields(config: Config, release: str) -> dict[str, Any]:
 
 
 def _process_tracking_fields(config: Config, release: str) -> dict[str, Any]:
-    """Return the fields for process tracking, cgroups, namespaces and resource limit propagation.
+    """Return the `scontrol show config` fields for process tracking, cgroups, namespaces and rlimits.
 
     With a slurm.conf, ProctrackType defaults to proctrack/cgroup.
     """
@@ -147,7 +151,7 @@ def _process_tracking_fields(config: Config, release: str) -> dict[str, Any]:
 
 
 def _conf_flags(config: Config) -> int:
-    """Return the `conf_flags` bit field, which combines several boolean settings."""
+    """Return the `conf_flags` bit field of `scontrol show config`, which combines boolean settings."""
     raw = config.slurm
     bits = {
         1: config.config_overrides,
@@ -169,6 +173,7 @@ def _conf_flags(config: Config) -> int:
 
 
 def _is_yes(text: str | None) -> bool:
+    """Parse a slurm.conf boolean, treating an unset value as false."""
     return text is not None and parse_yes_no(text)
 
 

@@ -68,7 +68,10 @@ def check_option_lists(values: Mapping[str, object], file: TomlSource, warnings:
 
 
 def _validate_value(key: Key, value: object, file: TomlSource, key_path: KeyPath, warnings: list[str]) -> str:
-    """Validate a TOML value and return it as slurm.conf text, warning about options that fall back."""
+    """Validate a TOML value for a slurm.conf key and return it as slurm.conf text. Raises ConfigError.
+
+    An invalid option within the value only adds to `warnings` if a default can apply instead.
+    """
     text, problems = key.qualify_plugins(_to_slurm_text(value)), list[str]()
     try:
         parse_key_settings(key, text, problems)
@@ -88,6 +91,7 @@ def _toml_equivalents(key: Key) -> str:
 
 
 def _to_slurm_text(value: object) -> str:
+    """Format a TOML value for slurm.conf: booleans as YES or NO, and lists joined with commas."""
     if isinstance(value, bool):
         return "YES" if value else "NO"
     return ",".join(str(item) for item in value) if isinstance(value, list) else str(value)

@@ -43,9 +43,10 @@ def parse_key_value(key: Key, text: str, parsers: Mapping[str, Parser] = CLUSTER
 
 
 def parse_key_settings(key: Key, text: str, warnings: list[str]) -> dict[str, object]:
-    """Return all settings that a key's text defines, including those from its options, by setting name.
+    """Return the `Config` attributes that a slurm.conf key's text sets, including through its options.
 
-    Invalid options that have a fallback are added to `warnings`. Otherwise raises ValueError with the expected format.
+    An invalid option is added to `warnings` if a default can apply instead. Otherwise raises ValueError with the
+    expected format.
     """
     value = parse_key_value(key, text)
     values = {key.setting: value} if key.setting else {}

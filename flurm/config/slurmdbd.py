@@ -54,7 +54,7 @@ _DISABLED_VALUES = ("", "no", "false", "down", "0", "none", "tls/none")
 
 
 def _text_keys(names: str) -> list[Key]:
-    """Return a string-valued key for each of the space-separated names."""
+    """Define a string-valued slurmdbd.conf key for each of the space-separated names."""
     return [Key(name, TEXT, compatible=_DISABLED_VALUES) for name in names.split()]
 
 
@@ -166,7 +166,11 @@ def load_slurmdbd_conf(explicit_path: str | None = None) -> DbdConfig:
 
 
 def _daemon_settings(values: dict[str, Any], shared: dict[str, Any]) -> dict[str, Any]:
-    """Return the `Config` attributes for the daemon's listener, database, archive and purging."""
+    """Return the `Config` attributes for flurmdbd's listener, database, archive and purging.
+
+    `values` holds the parsed slurmdbd.conf by key. `shared` holds the `Config` attributes already set by the keys that
+    slurm.conf also has.
+    """
     wildcard = "::" if shared.get("enable_ipv6") else "0.0.0.0"  # noqa: S104  # slurmdbd's default
     return {
         "controller_name": socket.gethostname().partition(".")[0],
@@ -183,7 +187,10 @@ def _daemon_settings(values: dict[str, Any], shared: dict[str, Any]) -> dict[str
 
 
 def _database_url(values: dict[str, Any]) -> str:
-    """Build the database URL. StorageLoc is either a complete URL or the name of a MariaDB database."""
+    """Build the accounting database's URL from the parsed Storage* keys of slurmdbd.conf.
+
+    StorageLoc is either a complete URL or the name of a MariaDB database.
+    """
     name: str = values.get("StorageLoc", "slurm_acct_db")
     host = values.get("StorageHost", "localhost")
     if "://" in name:

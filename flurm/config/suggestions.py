@@ -21,7 +21,10 @@ _UNQUOTED_ASSIGNMENT = re.compile(r"\s*(\w+)\s*=\s*([\w/][\w:./,\[\]-]*)\s*(?:#.
 
 
 def suggest_key(name: str, keys: tuple[settings.Key, ...], extra_names: Collection[str]) -> str | None:
-    """Suggest a replacement for a name that is in neither `keys` nor `extra_names`, or return None."""
+    """Suggest a replacement for an unknown flurm.toml key, or return None.
+
+    `keys` and `extra_names` are the valid keys of the table in which it appears.
+    """
     name = _ALIASES.get(name, name)
     matches = {table: match for table, schemas in _TABLES.items() if (match := _find_toml_key(name, *schemas))}
     if in_same_table := next((match for table, match in matches.items() if _TABLES[table][0] is keys), None):

@@ -16,7 +16,7 @@ _TOKEN = re.compile(r"""\"\"\"|'{3}|"(?:\\.|[^"\\])*"|'[^']*'|\#.*|[\[\]{}]""")
 
 
 def locate_keys(text: str) -> dict[Path, int]:
-    """Return the 1-based line of each key and table by path. Arrays of tables are indexed from 0."""
+    """Return the 1-based line of each TOML key and table by path. Arrays of tables are indexed from 0."""
     lines: dict[Path, int] = {}
     counts: dict[Path, int] = {}
     table: Path = ()
@@ -30,7 +30,7 @@ def locate_keys(text: str) -> dict[Path, int]:
 
 
 def nearest_line(lines: dict[Path, int], path: Path) -> int | None:
-    """Return the line of `path`, or else of its first descendant or closest ancestor, or else None."""
+    """Return the line of a TOML key path, else of its first descendant or closest ancestor, else None."""
     if path not in lines and (within := [line for key, line in lines.items() if key[: len(path)] == path]):
         return min(within)
     while path and path not in lines:
@@ -39,11 +39,12 @@ def nearest_line(lines: dict[Path, int], path: Path) -> int | None:
 
 
 def _split_dotted_key(dotted: str) -> Path:
+    """Split a dotted TOML key such as `a."b.c"` into its unquoted parts."""
     return tuple(part.strip("\"'") for part in _PART.findall(dotted))
 
 
 def _open_table(is_array: bool, parts: Path, counts: dict[Path, int]) -> Path:
-    """Return the path of the table that a header opens, updating the array lengths in `counts`.
+    """Return the key path of the table that a TOML header opens, updating array lengths in `counts`.
 
     A table nested in an array of tables belongs to the array's last element.
     """
@@ -60,7 +61,7 @@ def _open_table(is_array: bool, parts: Path, counts: dict[Path, int]) -> Path:
 
 
 def _statement_lines(text: str) -> Iterator[tuple[int, str]]:
-    """Yield (line number, line) for each line that is not inside a multi-line string or bracket."""
+    """Yield (line number, line) for each TOML line that is not inside a multi-line string or bracket."""
     depth, quote = 0, ""
     for number, line in enumerate(text.splitlines(), 1):
         if not depth and not quote:
@@ -71,7 +72,10 @@ def _statement_lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _scan_line(line: str, depth: int, quote: str) -> tuple[int, str]:
-    """Return the bracket depth and any open multi-line quote at the end of `line`."""
+    """Return the bracket depth and any open multi-line quote at the end of a TOML line.
+
+    `depth` and `quote` are those at its start.
+    """
     position = 0
     while position < len(line):
         if quote:

@@ -20,12 +20,13 @@ class TomlSource:
     """The [flurm] table of a configuration file, with the line of each key for error messages."""
 
     def __init__(self, name: str, table: dict[str, Any], lines: dict[KeyPath, int]) -> None:
+        """Wrap the parsed [flurm] table of the file `name`. `lines` maps key paths to line numbers."""
         self.name, self.table, self.lines = name, table, lines
         self.overridden: set[KeyPath] = set()
 
     @classmethod
     def read(cls, path: str | Path | None) -> "TomlSource":
-        """Read and parse the file at `path`, or return an empty table for None. Raises ConfigError."""
+        """Parse the flurm.toml at `path`, or return an empty source for None. Raises ConfigError."""
         if path is None:
             return cls("defaults", {}, {})
         text = _read_text(path)
@@ -40,7 +41,7 @@ class TomlSource:
         return cls(str(path), _flurm_table(document, str(path), locate_keys(text)), locate_keys(text))
 
     def override(self, overrides: Mapping[str, object]) -> None:
-        """Apply overrides, given by dotted key, to the table."""
+        """Overwrite values in flurm.toml's [flurm] table, given by dotted key such as "slurmd.cpus"."""
         for dotted, value in overrides.items():
             *parents, last = dotted.split(".")
             table = self.table
@@ -101,6 +102,7 @@ def display_value(value: object) -> object:
 
 
 def _read_text(path: str | Path) -> str:
+    """Read a TOML file as UTF-8 without its byte order mark. Raises ConfigError on failure."""
     try:
         return Path(path).read_text(encoding="utf-8-sig")
     except OSError as error:

@@ -101,6 +101,10 @@ class _SwitchTreeBuilder:
     """A single-use builder that validates SwitchName records and converts them to switches."""
 
     def __init__(self, records: list[Record], nodes: list[str], warnings: list[str]) -> None:
+        """Index topology.conf's SwitchName records by name. Raises ConfigError for a duplicate.
+
+        `nodes` lists all configured node names in order. Later problems that are not fatal are appended to `warnings`.
+        """
         self._records: dict[str, Record] = {}
         self._node_order = {name: index for index, name in enumerate(nodes)}
         self._warnings = warnings
@@ -117,6 +121,7 @@ class _SwitchTreeBuilder:
         return switches
 
     def _build_switch(self, name: str) -> Switch:
+        """Convert the named SwitchName record to a `Switch` with its level and all nodes below it."""
         record = self._records[name]
         level, descendants = self._resolve_subtree(name, ())
         nodes, children = record.text("Nodes"), record.text("Switches")
@@ -178,6 +183,7 @@ class _SwitchTreeBuilder:
 
 
 def _expand_hostlist(text: str, record: Record) -> list[str]:
+    """Expand a host list of a topology.conf record. Raises ConfigError with the record's location."""
     try:
         return expand(text)
     except HostlistError as error:

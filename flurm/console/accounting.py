@@ -21,13 +21,18 @@ class Accounting:
     """The console's `accounting` object, which queries the audit log and repairs the history."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Bind the admin console's `accounting` calls to the running controller."""
         self._system = system
 
     def __repr__(self) -> str:
+        """List the available calls, for display in the admin console."""
         return "<Accounting: audit, status, repair_history>"
 
     def _embedded_backend(self) -> EmbeddedBackend:
-        """Return the embedded accounting backend, or reject the call if another storage type is used."""
+        """Return the controllers' built-in accounting storage.
+
+        Raises CallRefusedError if another AccountingStorageType is used.
+        """
         if not isinstance(backend := self._system.env.accounts, EmbeddedBackend):
             raise CallRefusedError("the controllers do not store accounting data with this AccountingStorageType")
         return backend

@@ -25,9 +25,11 @@ class Backups:
     """The console's `backup` object, which creates and verifies backups of the cluster state."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Bind the admin console's `backup` calls to the running controller."""
         self._system = system
 
     def __repr__(self) -> str:
+        """List the available calls, for display in the admin console."""
         return "<Backups: check, create, restore, writes_to>"
 
     def create(self, file: str) -> dict[str, object]:

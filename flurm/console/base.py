@@ -19,14 +19,17 @@ class ConsoleObject:
     """Base class for a group of console calls with access to the running controller."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Bind a group of admin console calls to the running controller."""
         self._system = system
 
     def __repr__(self) -> str:
+        """List the object's public methods, for display in the admin console."""
         calls = [name for name, _ in inspect.getmembers(self, callable) if not name.startswith("_")]
         return f"<{type(self).__name__}: {', '.join(calls)}>"
 
     @property
     def _cluster(self) -> Cluster:
+        """This controller's latest snapshot of the cluster state."""
         return self._system.env.published.cluster
 
     def _commit(self, command: c.AnyCommand) -> Any:
@@ -45,4 +48,5 @@ class ConsoleObject:
         return reply
 
     def _now_s(self) -> int:
+        """Return the controller's current Unix time in whole seconds."""
         return int(self._system.now_s())

@@ -305,6 +305,7 @@ def _queue_row(job: Job, now_s: int) -> dict[str, Any]:
 
 
 def _format_help(names: dict[str, Any]) -> str:
+    """Build the console's `help()` text, with one line per call in the namespace `names`."""
     lines = [
         (
             "The console evaluates Python, and also Erlang-style calls such as `flurm_scheduler:status().` Available "
@@ -326,6 +327,7 @@ def _format_help(names: dict[str, Any]) -> str:
 
 
 def _format_help_line(name: str, function: Callable[..., Any]) -> str:
+    """Format a console call's name, parameters and first docstring line for `help()`."""
     summary = (inspect.getdoc(function) or "").splitlines()[0]
     parameters = inspect.signature(function).parameters.values()
     signature = ", ".join(str(parameter.replace(annotation=inspect.Parameter.empty)) for parameter in parameters)

@@ -61,6 +61,7 @@ class ClockSkewMonitor:
     """A monitor that queries the other controllers' clocks and publishes the skew."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Prepare to compare the controllers' clocks. No query is sent before the first `tick`."""
         self._system, self._member = system, system.env.config.member_name
         self._origins_s: dict[str, float] = {}
         """Each member's time minus the local monotonic clock. It stays valid when the local time is set."""
@@ -100,6 +101,11 @@ class ClockSkewMonitor:
             self._query_lock.release()
 
     def _transfer_leadership_if_skewed(self, others: list[str]) -> None:
+        """If this leader's clock differs from most controllers', hand Raft leadership to one of those.
+
+        `others` names the other controllers. Non-voters, unreachable controllers and recent transfer targets are
+        skipped.
+        """
         published, (_, majority) = (
             self._system.env.published,
             _largest_agreeing_group(self._ahead_s(others), self._member),
@@ -126,7 +132,7 @@ class ClockSkewMonitor:
         return info.time_s - (before_s + after_s) / 2
 
     def _publish(self, clocks: ClockSkew) -> None:
-        """Publish the result, and log when a skew appears or disappears."""
+        """Share the measured clock skew with the rest of the controller; log when it appears or ends."""
         published = self._system.env.published
         if clocks.warning and not published.clocks.warning:
             log.warning("the controllers' clocks differ", how=clocks.warning)
@@ -136,9 +142,9 @@ class ClockSkewMonitor:
 
 
 def _largest_agreeing_group(ahead_s: Mapping[str, float], local_member: str) -> tuple[str, list[str]]:
-    """Return the member whose clock agrees with the most members, and those members.
+    """Return the controller whose clock agrees with the most controllers, and those controllers.
 
-    A tie is resolved in favor of `local_member`.
+    `ahead_s` maps each name to its clock's offset. A tie is resolved in favor of `local_member`.
     """
     near = {
         name: [other for other in sorted(ahead_s) if abs(ahead_s[other] - ahead_s[name]) <= MAX_SKEW_S]

@@ -22,9 +22,11 @@ class Consensus:
     """The console's `consensus` object, which inspects and changes the set of controllers."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Bind the admin console's `consensus` calls to the running controller."""
         self._system = system
 
     def __repr__(self) -> str:
+        """List the available calls, for display in the admin console."""
         return "<Consensus: status, cluster_status, transfer_leadership, force_election, add_member, remove_member>"
 
     def status(self) -> dict[str, Any]:
@@ -86,10 +88,12 @@ class Consensus:
 
     @property
     def _members(self) -> Membership:
+        """The interface that queries and changes Raft membership and leadership."""
         return Membership(self._system)
 
     @property
     def _fleet(self) -> Fleet:
+        """The interface that asks each controller for its software release."""
         return Fleet(self._system)
 
     def _describe_new_leader(self, member: str) -> str:

@@ -36,7 +36,7 @@ THREAD_PURPOSE = "evaluates a console expression"
 
 
 class EvalResult(msgspec.Struct):
-    """The value or error of an evaluation, and the output that it printed."""
+    """The value or error of an admin console expression, and the output that it printed."""
 
     value: Any = None
     error: str | None = None
@@ -51,6 +51,7 @@ class Evaluator:
     """An evaluator of console input that keeps a namespace per session, created by `make_namespace`."""
 
     def __init__(self, make_namespace: Callable[[], dict[str, Any]]) -> None:
+        """Start with no console sessions. `make_namespace` returns a new session's global names."""
         self._make_namespace = make_namespace
         self._sessions: OrderedDict[str, dict[str, Any]] = OrderedDict()
         self._lock = threading.Lock()
@@ -109,9 +110,13 @@ class Evaluator:
 
 
 class _Evaluation:
-    """One evaluation, which starts in its own thread on construction."""
+    """The execution of one admin console input, which starts in its own thread on construction."""
 
     def __init__(self, statements: CodeType | None, value: CodeType | None, names: dict[str, Any]) -> None:
+        """Start a thread that runs the console input `statements`, then evaluates `value`.
+
+        `names` holds their global variables.
+        """
         self.result = EvalResult()
         self._code, self._value, self._names = statements, value, names
         self._output = _BoundedOutput()
@@ -124,6 +129,7 @@ class _Evaluation:
         return self._done.wait(timeout_s)
 
     def printed(self) -> str:
+        """Return the output that the console code has printed so far."""
         return self._output.getvalue()
 
     def interrupt(self) -> bool:
@@ -155,6 +161,7 @@ class _Evaluation:
             self._done.set()
 
     def _print(self, *values: Any, sep: str = " ", end: str = "\n", **_: Any) -> None:
+        """Stand in for `print` in console code, capturing the output and ignoring `file` and `flush`."""
         self._output.write(sep.join(map(str, values)) + end)
 
 
@@ -162,6 +169,7 @@ class _BoundedOutput(io.StringIO):
     """A text buffer that keeps only the first `MAX_OUTPUT` characters."""
 
     def write(self, text: str, /) -> int:
+        """Append as much of `text` as fits under the size limit, and return that length."""
         return super().write(text[: max(0, MAX_OUTPUT - self.tell())])
 
 
@@ -175,6 +183,7 @@ def _format_error(error: BaseException, names: Iterable[str]) -> str:
 
 
 def _trailing_dotted_name(text: str) -> str:
+    """Return the dotted Python name at the end of `text`, such as "scheduler.sta", or ""."""
     end = len(text)
     start = end
     while start and (text[start - 1].isalnum() or text[start - 1] in "._"):

@@ -27,7 +27,7 @@ REJECTED = "rejected: "
 
 
 class ReleaseRequest(msgspec.Struct, frozen=True):
-    """A request to query or change a controller's release.
+    """A request to query or change the FLURM software release that a controller runs.
 
     `what` is "about" (get its `ControllerInfo`), "before" (get the previous release), "check", "upgrade" or "rollback".
     `where` is the release to check or upgrade to.
@@ -53,7 +53,10 @@ class ControllerInfo(msgspec.Struct, frozen=True):
 
 
 class ReleaseReply(msgspec.Struct, frozen=True):
-    """The reply to a `ReleaseRequest`: a message (`said`), an error or controller information (`about`)."""
+    """A controller's reply to a software version query, upgrade or rollback.
+
+    It holds a message (`said`), an error or information on the controller (`about`).
+    """
 
     said: str = ""
     error: str = ""
@@ -69,9 +72,11 @@ class Fleet:
     """The console's `fleet` object, which queries and changes any controller's release. Thread-safe."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Set up software version queries and upgrades over this controller's peer connections."""
         self._system, self._member, self._peers = system, system.env.config.member_name, system.env.peers
 
     def __repr__(self) -> str:
+        """List the available calls, for display in the admin console."""
         return "<Fleet: about_all, run>"
 
     def about_all(self, names: Iterable[str]) -> dict[str, ControllerInfo | None]:
@@ -116,7 +121,10 @@ class Fleet:
         ).start()
 
     def _execute(self, request: ReleaseRequest) -> ReleaseReply:
-        """Execute a release request on this controller. An upgrade failure is returned in the reply."""
+        """Execute a software version query, upgrade check, upgrade or rollback on this controller.
+
+        An upgrade failure is returned in the reply.
+        """
         releases = Releases(self._system)
         try:
             match request.what:
@@ -137,6 +145,7 @@ class Fleet:
         )
 
     def _local_info(self, releases: Releases) -> ControllerInfo:
+        """Return this controller's release, state machine versions, applied Raft index and time."""
         published = self._system.env.published
         cluster = published.known_cluster
         active_version = cluster.machine_version if cluster is not None else 0

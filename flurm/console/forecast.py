@@ -65,7 +65,10 @@ def forecast_schedule(
 
 
 def _end_s(job: Job) -> int:
-    """Return the job's end time, or a key of `_END_LABELS` if it is suspended or has no time limit."""
+    """Return the job's forecast end time, or a sentinel if it is suspended or has no time limit.
+
+    The two sentinels are far in the future, and `_END_LABELS` maps them to display text.
+    """
     end_s = run_end_s(job)
     return _ENDLESS_S if end_s != NO_END_S and has_unlimited_time(job) else end_s
 

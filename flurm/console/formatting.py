@@ -65,10 +65,12 @@ def _is_table(value: Any) -> bool:
 
 
 def _is_scalar(value: Any) -> bool:
+    """Return whether `value` is None, a string or a number."""
     return value is None or isinstance(value, str | int | float)
 
 
 def _format_table(rows: list[dict[str, Any]]) -> str:
+    """Format rows as aligned columns, headed by the keys of the first row."""
     columns = list(rows[0])
     cells = [columns, *([_format_cell(row[name]) for name in columns] for row in rows)]
     widths = [max(len(line[i]) for line in cells) for i in range(len(columns))]
@@ -78,11 +80,13 @@ def _format_table(rows: list[dict[str, Any]]) -> str:
 
 
 def _format_cell(value: Any) -> str:
+    """Format a value for a console table, replacing control characters and shortening long text."""
     rendered = "" if value is None else value.name if isinstance(value, Enum) else sanitize_text(str(value))
     return rendered if len(rendered) <= MAX_CELL else rendered[: MAX_CELL - 1] + "…"
 
 
 def _truncate(rendered: str) -> str:
+    """Cut console output to `MAX_TEXT` characters, noting how many were left out."""
     return (
         rendered
         if len(rendered) <= MAX_TEXT

@@ -31,9 +31,11 @@ class JoinTokens:
     """The console's `join_tokens` object, which manages the tokens that give nodes the cluster key."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Bind the admin console's `join_tokens` calls to the running controller."""
         self._system = system
 
     def __repr__(self) -> str:
+        """List the available calls, for display in the admin console."""
         return "<JoinTokens: create, list, revoke>"
 
     def create(self, ttl_s: int = 3600, uses: int = 1) -> str:

@@ -109,6 +109,7 @@ class NodeManagerCalls(ConsoleObject):
 
 
 def _free_outside_reservations(cluster: Cluster) -> FreeResources:
+    """Return the unallocated resources, minus the nodes, cores and GRES of started reservations."""
     free = FreeResources.from_cluster(cluster)
     for reservation in (reservation for reservation in cluster.reservations.values() if reservation.has_begun):
         if not reservation.cores:
@@ -132,6 +133,7 @@ def _free_row(free: FreeResources, index: int) -> dict[str, Any]:
 
 
 def _unresponsive_node_advice(node: Node) -> str:
+    """Return what an administrator should check when a node's daemon does not answer."""
     advice = (
         "Check that flurmd or slurmd is running on the node, its name resolves, its port is open, and it has the same "
         "munge.key."
@@ -141,6 +143,10 @@ def _unresponsive_node_advice(node: Node) -> str:
 
 
 def _format_state(node: Node, extra_flags: int) -> str:
+    """Format a node's state and flags, such as "IDLE+DRAIN".
+
+    `extra_flags` holds Slurm's MAINT, RES and PLANNED bits, which are derived from the cluster state.
+    """
     reservation = (
         "MAINT" if extra_flags & NodeStateFlag.MAINT else "RESERVED" if extra_flags & NodeStateFlag.RES else None
     )
@@ -149,6 +155,10 @@ def _format_state(node: Node, extra_flags: int) -> str:
 
 
 def _node_row(node: Node, extra_flags: int) -> dict[str, Any]:
+    """Return a node's row for `flurm nodes list`.
+
+    `extra_flags` holds Slurm's MAINT, RES and PLANNED bits, which are derived from the cluster state.
+    """
     return {
         "node": node.name,
         "state": _format_state(node, extra_flags),

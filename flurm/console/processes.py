@@ -36,6 +36,7 @@ class Sys:
     """The console's `sys` object, which inspects or suspends an actor between messages, as in OTP."""
 
     def __init__(self, system: Any) -> None:
+        """Bind the admin console's `sys` calls to the actor system that they inspect."""
         self._system = system
 
     def get_state(self, name: str) -> Any:
@@ -85,6 +86,7 @@ class Recon:
     _ALIASES: ClassVar[dict[str, str]] = {"message_queue_len": "mailbox", "reductions": "cpu_s"}
 
     def __init__(self, system: Any) -> None:
+        """Bind the admin console's `recon` calls to the actor system whose resource use they report."""
         self._system = system
 
     def proc_count(self, attribute: str = "mailbox", most: int = 10) -> list[dict[str, Any]]:
@@ -158,6 +160,7 @@ def _short_repr(value: Any) -> str:
 
 
 def _display_name(process: Any) -> str:
+    """Return an actor's registered name, or else the name of the class that implements it."""
     return process.name or type(process.module).__name__
 
 

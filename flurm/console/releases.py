@@ -41,6 +41,7 @@ class Releases:
     """The console's `releases` object, which manages the code that this controller runs."""
 
     def __init__(self, system: ControllerSystem) -> None:
+        """Bind the admin console's `releases` calls to the controller's code upgrader, which must exist."""
         self._system = system
         assert system.env.upgrader is not None
         self._upgrader = system.env.upgrader
@@ -146,7 +147,11 @@ class Releases:
             log.warning("could not run a scheduling cycle after the code upgrade", reason=str(error))
 
     def _prepare_layout(self, location: str) -> Path:
-        """Return the release's directory, or a converted copy if its package layout differs from ours."""
+        """Return the directory from which to load the release at `location`, a version or path.
+
+        If it has a checkout's package layout and the running code has a wheel's, or the reverse, make a converted copy
+        and return that. Raises UpgradeError.
+        """
         directory = self._find_directory(location)
         if nesting.is_nested(directory) == nesting.IS_NESTED:
             return directory
@@ -156,7 +161,7 @@ class Releases:
             raise UpgradeError(str(error)) from error
 
     def _remove_unused_copies(self) -> None:
-        """Delete the converted release copies that are no longer on the import path."""
+        """Delete release copies made to convert the package layout, once they are off the import path."""
         used = {Path(path).parent for path in flurm.__path__}
         for path in set((self._releases_dir / RESHAPED).glob("*")) - used:
             shutil.rmtree(path, ignore_errors=True)

@@ -78,6 +78,7 @@ class _GuardTransformer(ast.NodeTransformer):
     _FUNCTIONS: dict[type[ast.operator], str] = {ast.Pow: "__power", ast.LShift: "__shifted", ast.Mult: "__times"}
 
     def visit_BinOp(self, node: ast.BinOp) -> ast.AST:
+        """Replace `**`, `<<` or `*` in console input with a call that limits the result's size."""
         self.generic_visit(node)
         name = self._FUNCTIONS.get(type(node.op))
         if name is None:
@@ -86,6 +87,10 @@ class _GuardTransformer(ast.NodeTransformer):
         return ast.copy_location(call, node)
 
     def visit_AugAssign(self, node: ast.AugAssign) -> ast.AST:
+        """Replace `**=`, `<<=` or `*=` in console input with a call that limits the result's size.
+
+        Raises ConsoleSyntaxError if the target is not a plain name.
+        """
         self.generic_visit(node)
         name = self._FUNCTIONS.get(type(node.op))
         if name is None:
@@ -97,18 +102,21 @@ class _GuardTransformer(ast.NodeTransformer):
 
 
 def _checked_power(base: Any, exponent: Any) -> Any:
+    """Return `base ** exponent`, raising OverflowError if an integer result would be huge."""
     if isinstance(base, int) and isinstance(exponent, int) and base.bit_length() * exponent > MAX_BITS:
         raise OverflowError(f"{base} ** {exponent} would have more than {MAX_BITS} bits")
     return base**exponent
 
 
 def _checked_shift(value: Any, bits: Any) -> Any:
+    """Return `value << bits`, raising OverflowError if an integer result would be huge."""
     if isinstance(value, int) and isinstance(bits, int) and value.bit_length() + bits > MAX_BITS:
         raise OverflowError(f"the result would have more than {MAX_BITS} bits")
     return value << bits
 
 
 def _checked_multiply(left: Any, right: Any) -> Any:
+    """Return `left * right`, raising OverflowError if that would be a huge integer or sequence."""
     if isinstance(left, int) and isinstance(right, int):
         if left.bit_length() + right.bit_length() > MAX_BITS:
             raise OverflowError(f"the result would have more than {MAX_BITS} bits")
@@ -128,6 +136,7 @@ def _checked_range(*bounds: int) -> range:
 
 
 def _checked_builtin_pow(base: Any, exponent: Any, modulus: Any = None) -> Any:
+    """Stand in for `pow` in console code, raising OverflowError for a huge integer result."""
     return pow(base, exponent, modulus) if modulus is not None else _checked_power(base, exponent)
 
 

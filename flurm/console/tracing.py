@@ -37,10 +37,14 @@ class _TraceHook:
     """A debug hook that queues events. It runs in the traced actor and must not block."""
 
     def __init__(self, events: queue.Queue[tuple[float, str]]) -> None:
+        """Keep the queue that receives (monotonic time, text) for each event of a traced actor."""
         self._events = events
 
     def __call__(self, lost: int, event: Any, _process: str) -> int:
-        """Queue the event, and return the number of events dropped since the last one that was queued."""
+        """Queue a traced actor's event, or drop it if the queue is full.
+
+        `lost` counts the events dropped since the last one that was queued. Return the new count.
+        """
         text = describe_event(event)
         try:
             self._events.put_nowait(
@@ -54,7 +58,10 @@ class _TraceHook:
 def _trace_lines(
     system: Any, process: Any, events: queue.Queue[tuple[float, str]], key: object, max_events: int
 ) -> Iterator[str]:
-    """Yield queued events as lines until the limit or the actor's exit, then remove the hook."""
+    """Yield a traced actor's queued events as lines, until `max_events` or the actor's exit.
+
+    Empty lines are yielded while it is idle. Finally, remove the debug hook that was installed under `key`.
+    """
     started_s = previous_s = time.monotonic()
     try:
         for _ in range(max_events):

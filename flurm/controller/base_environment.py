@@ -44,7 +44,7 @@ class Clock(Protocol):
 
 
 class RequestIdSource(Protocol):
-    """A generator of request IDs."""
+    """A generator of unique IDs for client requests that may be forwarded between controllers."""
 
     def next(self) -> str:
         """Return an ID that is unique among all requests of the cluster."""

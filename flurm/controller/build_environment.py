@@ -44,7 +44,10 @@ def attach_environment(
     clock: Clock = time,
     call_node: Callable[..., rpc.RpcResponse] = rpc.call,
 ) -> ControllerEnvironment:
-    """Create a controller environment, attach it to `system` and return it."""
+    """Create the dependencies that the controller's actors share, set them as `system.env`, return them.
+
+    With `peers`, this includes request forwarding and the exchange of job scripts between controllers.
+    """
     published = published or Published()
     authority.is_revoked = partial(_is_revoked, published)
     member, now_s = config.member_name, int(clock.time())

@@ -44,16 +44,19 @@ log = structlog.get_logger(__name__)
 class BackgroundRunner(Protocol):
     """A callable that runs a function on a new thread, named after its purpose."""
 
-    def __call__(self, function: Callable[[], object], purpose: str) -> None: ...
+    def __call__(self, function: Callable[[], object], purpose: str) -> None:
+        """Start `function` on a new thread whose name describes `purpose`, without waiting for it."""
+        ...
 
 
 class CheckpointSchedule:
-    """The timing of checkpoints: at most one per interval, using about 1% of the time at most.
+    """The timing of automatic state backups: at most one per interval, and about 1% of the time.
 
     All times are seconds on the same clock.
     """
 
     def __init__(self, now_s: float) -> None:
+        """Start the schedule at `now_s`, so that the first checkpoint is due one interval later."""
         self._started_s = now_s
         self._duration_s = 0.0
 
@@ -75,17 +78,18 @@ class CheckpointedState:
     """
 
     def __init__(self, cluster: Cluster) -> None:
+        """Remember `cluster` for later comparison, holding only weak references to its tables."""
         self._tables = {name: weakref.ref(getattr(cluster, name)) for name in snapshot.TABLES.keys() - VOLATILE_FIELDS}
         self._fields = _non_table_fields(cluster)
 
     def matches(self, cluster: Cluster) -> bool:
-        """Return whether `cluster` equals the checkpointed state, apart from volatile fields."""
+        """Return whether `cluster` equals the checkpointed state, ignoring fields that heartbeats change."""
         same_tables = all(table() is getattr(cluster, name) for name, table in self._tables.items())
         return same_tables and self._fields == _non_table_fields(cluster)
 
 
 def _non_table_fields(cluster: Cluster) -> dict[str, object]:
-    """Return the cluster's stored fields that are neither tables nor volatile."""
+    """Return the cluster state's persisted fields by name, except tables and what heartbeats change."""
     return {
         name: getattr(cluster, name)
         for name in snapshot.STORED_FIELDS.keys() - snapshot.TABLES.keys() - VOLATILE_FIELDS
@@ -93,12 +97,13 @@ def _non_table_fields(cluster: Cluster) -> dict[str, object]:
 
 
 class CheckpointWriter:
-    """The writer of this controller's checkpoint.
+    """The writer of this controller's checkpoint, a periodic automatic backup of the cluster state.
 
     It outlives the state manager, so that two checkpoints are never written at once.
     """
 
     def __init__(self, env: BaseEnvironment) -> None:
+        """Set up periodic backups of the cluster state in `env`. Nothing is written until `start_if_due`."""
         self._env = env
         self._schedule = CheckpointSchedule(env.clock.monotonic())
         self._last_written = CheckpointedState(Cluster())

@@ -27,9 +27,13 @@ log = structlog.get_logger(__name__)
 
 
 class FailureTracker:
-    """A record of stalled and recently failed tasks, shared by all actors and kept across their restarts."""
+    """A record of the daemon's internal tasks that have stalled or recently failed.
+
+    It is shared by all actors and kept across their restarts.
+    """
 
     def __init__(self, monotonic_s: Callable[[], float]) -> None:
+        """Start with no failed or stalled tasks. `monotonic_s` is the clock that times them."""
         self._now_s = monotonic_s
         self._failed: dict[str, tuple[float, str]] = {}
         self._persistent: set[str] = set()
@@ -97,7 +101,8 @@ class _TaskGuard(msgspec.Struct):
     name: str
 
     def __enter__(self) -> None:
-        pass
+        """Do nothing. The guard acts only when the block raises."""
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        """Record an exception from the block, and suppress it if the same task also failed recently."""
         return isinstance(error, Exception) and self.failures.record_exception(self.name, error)

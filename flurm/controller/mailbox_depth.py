@@ -17,9 +17,9 @@ MAX_BACKLOG = 1000
 
 
 def is_keeping_up(system: SystemPort[object], name: str) -> bool:
-    """Return whether a process has at most MAX_BACKLOG queued messages, or does not exist.
+    """Return whether the actor `name` has at most MAX_BACKLOG queued messages, or does not exist.
 
-    Periodic checks skip a lagging process, because they would only queue duplicates. Client requests are bounded
+    Periodic checks skip a lagging actor, because they would only queue duplicates. Client requests are bounded
     elsewhere and never fill the mailbox.
     """
     process = system.find(name)
@@ -27,7 +27,7 @@ def is_keeping_up(system: SystemPort[object], name: str) -> bool:
 
 
 def check_not_overloaded(system: SystemPort[object], name: str) -> None:
-    """Raise Overloaded if the process's mailbox is full, as a call to it would."""
+    """Raise Overloaded if the mailbox of the actor `name` is full, as a call to it would."""
     process = system.find(name)
     if process is not None and process.mailbox > process.max_mailbox:
         raise Overloaded(name, process.mailbox)
@@ -52,10 +52,12 @@ class OverloadCounter:
     """
 
     def __init__(self) -> None:
+        """Start with no mailbox overloads or restarts counted for any actor."""
         self.counts: Counter[str] = Counter()
         self.restarts: Counter[str] = Counter()
 
     def __call__(self, event: RuntimeEvent) -> None:
+        """Count an actor's mailbox overload or restart, and ignore other runtime events."""
         if event.kind == "overloaded":
             self.counts[event.name or ""] += 1
         elif event.kind == "restarted":

@@ -21,21 +21,24 @@ from flurm.storage.errors import BlobsLostError
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A call that asks a manager to execute a command. The reply is a core Reply or Unavailable."""
+    """A call that asks a manager actor to commit a command that changes the cluster state.
+
+    The reply is the state machine's Reply, or Unavailable.
+    """
 
     command: AnyCommand
 
 
 class CallerToken(msgspec.Struct, frozen=True):
-    """A Raft token that identifies the caller to which consensus replies directly."""
+    """A tag on a Raft request that names the caller to which the consensus actor replies directly."""
 
     sender: Sender
 
 
 class Unavailable(msgspec.Struct, frozen=True):
-    """The reply to a Request that could not be committed.
+    """The reply to a command that could not be committed to the Raft log.
 
-    The request had no effect, unless the reason is a loss of leadership.
+    The command had no effect, unless the reason is a loss of leadership.
     """
 
     reason: RejectReason
@@ -43,21 +46,27 @@ class Unavailable(msgspec.Struct, frozen=True):
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """The token of a proposed entry: its command, which saves decoding it, and the waiting caller."""
+    """The local data that accompanies a proposed Raft entry: its command and the waiting caller.
+
+    Keeping the command saves decoding it after the commit.
+    """
 
     command: AnyCommand
     reply_to: Sender | None = None
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """A cast that asks consensus to append `data` to the log. `token` is returned with the commit."""
+    """A message that asks the consensus actor to append `data` to the Raft log.
+
+    `token` is any local value, and is handed back with the commit.
+    """
 
     data: bytes
     token: Any = None
 
 
 def propose(command: AnyCommand, reply_to: Sender | None = None) -> Propose:
-    """Build the Propose message for a command. `reply_to` gets the reply after the commit."""
+    """Build the message that proposes a command to Raft. `reply_to` gets the reply after the commit."""
     return Propose(encode(command), Proposal(command, reply_to))
 
 
@@ -111,7 +120,10 @@ class SnapshotInstalled(msgspec.Struct, frozen=True):
 
 
 class DivergenceChanged(msgspec.Struct, frozen=True):
-    """A cast from the replica verifier to the state manager when `Published.is_diverged` changes."""
+    """Tells the state manager that this controller's state now differs from, or matches, the majority's.
+
+    The replica verifier casts it when `Published.is_diverged` changes.
+    """
 
 
 class Reload(msgspec.Struct, frozen=True):
@@ -158,7 +170,7 @@ class SnapshotFinished(msgspec.Struct, frozen=True):
 
 
 class ExecuteEffects(msgspec.Struct, frozen=True):
-    """A cast from the state manager with committed effects for the responsible actor to execute."""
+    """A message from the state manager with side effects of committed commands, for an actor to execute."""
 
     effects: tuple[Effect, ...]
 
@@ -186,7 +198,10 @@ class QueueOrder(msgspec.Struct, frozen=True):
 
 
 class MakePlan(msgspec.Struct, frozen=True):
-    """A call that asks a scheduler plugin to plan on a cluster state. The reply is a Plan or PlanFailed."""
+    """A call that asks a scheduler plugin which of the pending job IDs in `order` to start.
+
+    The reply is a Plan, PlanFailed, or None if the plugin declines.
+    """
 
     cluster: Cluster
     order: tuple[int, ...]

@@ -29,7 +29,7 @@ __all__ = ["ClockSkew", "Published", "PublishedState", "WebUiStatus"]
 
 
 class Decoder(Protocol):
-    """A thread-safe decoder of request bodies."""
+    """A thread-safe decoder of the bodies of Slurm RPC requests."""
 
     def decode(self, msg_type: int, body: bytes, version: int) -> Record | None:
         """Decode a request body into its record. Raises DecodeError."""
@@ -82,9 +82,10 @@ class ClockSkew(NamedTuple):
     """The wall-clock time minus the monotonic time at the comparison."""
 
     def current_ahead_s(self, origin_s: float) -> int:
-        """Return `ahead_s` plus any forward jump of the wall clock since the comparison.
+        """Return how many seconds this controller's wall clock is ahead of the majority's.
 
-        `origin_s` is the current wall-clock time minus the monotonic time.
+        Any forward jump since the last comparison is included. `origin_s` is the current wall-clock time minus the
+        monotonic time.
         """
         return self.ahead_s + (0 if self.origin_s is None else max(0, int(origin_s - self.origin_s)))
 
@@ -177,6 +178,10 @@ class Published:
     """Set by the Prometheus exporter."""
 
     def __init__(self) -> None:
+        """Create empty log writer counters and tables of node loads, registrations and sibling status.
+
+        The cluster state, the decoder and the response cache stay unset until their actors start.
+        """
         self.written = WriterStats()
         self.loads = {}
         self.registered_s = {}

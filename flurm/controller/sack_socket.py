@@ -39,13 +39,19 @@ class SackSocket(CredentialSocket):
     NAME = "SACK"
 
     def __init__(self, path: str, signer: TokenSigner, use_client_ids: Callable[[], bool]) -> None:
+        """Start serving auth/slurm tokens, signed by `signer`, on the Unix socket at `path`.
+
+        Tokens include the user's name and groups while `use_client_ids()` is true.
+        """
         self._signer, self._use_client_ids = signer, use_client_ids
         super().__init__(path)
 
     def make_reader(self) -> sack.SackReader:
+        """Return a new parser for the SACK requests of one connection."""
         return sack.SackReader()
 
     def handle_request(self, request: bytes, peer: PeerProcess) -> bytes:
+        """Create an auth/slurm token for the process `peer`, or verify one, and return the encoded reply."""
         identity = _token_identity(peer.uid) if self._use_client_ids() else None
         return sack.handle_request(request, self._signer, Identity(peer.uid, peer.gid, identity), time.time())
 
@@ -81,7 +87,10 @@ def _token_identity(uid: int) -> TokenIdentity | None:
 
 
 def _create_socket_directory(directory: Path, signer: TokenSigner) -> None:
-    """Create the directory for the user that the daemon will switch to, who must later remove the socket."""
+    """Create the SACK socket's directory if it is missing, owned by the signer's user.
+
+    The daemon will switch to that user, who must later remove the socket.
+    """
     if not directory.exists():
         directory.mkdir(exist_ok=True)
         directory.chmod(0o755)

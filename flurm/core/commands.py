@@ -34,7 +34,7 @@ from flurm.core.records.triggers import Trigger
 
 
 class Command(Record, frozen=True, tag=True, kw_only=True):
-    """Base of all commands."""
+    """Base of all commands: the Raft log entries that change the replicated cluster state."""
 
     now_s: int
     request_id: str = ""
@@ -68,7 +68,7 @@ class SubmitJob(Command, frozen=True):
 
     @property
     def task_count(self) -> int:
-        """The number of jobs that this submission creates."""
+        """The number of array tasks that this submission creates, or 1 if it is not a job array."""
         return 1 if self.array is None else self.array.tasks.bit_count()
 
 
@@ -271,6 +271,7 @@ class PendingUpdate(Record, frozen=True, metaclass=AcceptsOldFields):
     """If set, the job is held, unless it was updated since this revision. Used from machine version 3."""
 
     def __post_init__(self) -> None:
+        """Convert `nodes` to a `Mask` if it was given as a plain integer."""
         if type(self.nodes) is not Mask:
             coerce_mask_field(self, "nodes")
 
@@ -470,7 +471,7 @@ class WakeJobs(Command, frozen=True, tag="Wake"):
 
 
 class RegisterNode(Command, frozen=True):
-    """Register a node with its hardware, its jobs and the GRES devices that it `found`. Reply: Done or Rejected."""
+    """Register a node with its hardware, its jobs and its GRES devices. Reply: Done or Rejected."""
 
     name: str
     facts: NodeFacts
@@ -605,7 +606,10 @@ class DeletePartition(Command, frozen=True):
 
 
 class ProgramDone(Command, frozen=True):
-    """Record the result of a program in `Cluster.programs`. Reply: Done."""
+    """Record the result of an external program run by the controller. Reply: Done.
+
+    `id` is the key of the run in `Cluster.programs`.
+    """
 
     id: int
     status: int = 0
@@ -730,9 +734,9 @@ class Configure(Command, frozen=True):
 
 
 class ChangeRegistry(Command, frozen=True):
-    """Apply registry changes committed by sacctmgr or sent by the accounting daemon.
+    """Apply account, user and QOS changes committed by sacctmgr or sent by the accounting daemon.
 
-    Reply: Done, or Rejected if the changes must be recomputed against a newer registry.
+    Reply: Done, or Rejected if the changes must be recomputed against a newer version of those records (the registry).
     """
 
     base_version: int = msgspec.field(name="based_on")
@@ -757,7 +761,7 @@ class AccountingAcked(Command, frozen=True, tag="Reported"):
 
 
 class ReceivedOffer(SiblingMessage, frozen=True, tag="Offered"):
-    """A received `Offer`, converted to the sibling job's submission or to this cluster's rejection."""
+    """A job offered by a federation sibling, as a local submission or as this cluster's rejection."""
 
     job: SubmitJob | Rejected
     viable: int = 0
@@ -765,7 +769,7 @@ class ReceivedOffer(SiblingMessage, frozen=True, tag="Offered"):
 
 
 class ReceivedUpdate(SiblingMessage, frozen=True, tag="Updated"):
-    """A received `UpdateCopy`, converted to a job update or to this cluster's rejection."""
+    """A federation sibling's job update, as a local update command or as this cluster's rejection."""
 
     change: UpdateJob | Rejected
     viable: int = 0
@@ -795,7 +799,7 @@ class SiblingAcked(Command, frozen=True, tag="Delivered"):
 
 
 class FederationTick(Command, frozen=True, tag="TendFederation"):
-    """Expire overdue lock claims and report changes to watched dependencies. Reply: Done."""
+    """Expire overdue lock claims on federated jobs and report dependency changes. Reply: Done."""
 
 
 FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
@@ -824,7 +828,10 @@ _decoder: msgspec.msgpack.Decoder[AnyCommand] = encoding.make_decoder(AnyCommand
 def build_receive_command(
     sibling: int, messages: list[tuple[int, InboundMessage]], now_s: int
 ) -> ReceiveSiblingMessages:
-    """Build the command for a sibling's messages, storing each offered job script only once."""
+    """Build the command for a federation sibling's (sequence number, message) pairs.
+
+    The script of each offered job is stored only once.
+    """
     blobs: dict[str, bytes] = {}
     stripped: list[tuple[int, InboundMessage]] = []
     for sequence, message in messages:

@@ -76,7 +76,7 @@ def _count_unfinished_jobs(cluster: Cluster) -> int:
 
 
 def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
-    """Apply a configuration without the safety checks of `configure`."""
+    """Apply new settings, nodes and partitions without checking for a rename or a truncated file."""
     cluster = apply_job_id_range(cluster, command.settings)
     changed = (
         _cluster_fingerprint(command.fingerprint) != _cluster_fingerprint(cluster.fingerprint)

@@ -39,13 +39,16 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Digester:
-    """Computes the digests of successive states. It keeps the last state, and is not thread-safe.
+    """Hashes successive cluster states incrementally, so that controllers can compare replicas.
 
-    Args:
-        pause: Called after every few hashed rows, so that the caller can let other threads run.
+    It keeps the last state, and is not thread-safe.
     """
 
     def __init__(self, pause: Callable[[], object] = lambda: None) -> None:
+        """Start from an empty cluster state.
+
+        `pause` is called after every few hashed rows, so that the caller can let other threads run.
+        """
         self._pause = pause
         self.reset()
 
@@ -72,7 +75,10 @@ def digest_of(cluster: Cluster) -> bytes:
 
 
 def _changed_rows(before: Cluster, after: Cluster) -> Iterator[tuple[int, tuple[object, ...]]]:
-    """Yield each row that was removed with the sign -1, and each row that was added with +1."""
+    """Yield (sign, row) for each stored table row or field that differs between two cluster states.
+
+    The sign is -1 for a row that was removed and +1 for one that was added.
+    """
     for name, stored_name in snapshot.STORED_NAMES.items():
         old, new = getattr(before, name), getattr(after, name)
         if old is new:
@@ -108,7 +114,7 @@ def canonical(value: Any) -> Any:
 
 @functools.cache
 def _converter(kind: type) -> Callable[[Any], Any]:
-    """Return the function that converts values of a type to canonical form."""
+    """Return the function that converts values of a type to the form that the state digest hashes."""
     if issubclass(kind, msgspec.Struct):
         return _record_converter(kind)
     if issubclass(kind, enum.Enum):

@@ -142,7 +142,10 @@ class RebootNode(msgspec.Struct, frozen=True):
 
 
 class ProgramsChanged(msgspec.Struct, frozen=True):
-    """`Cluster.programs` changed: start the added programs and kill the removed ones."""
+    """The queue of external programs changed: start the added ones and kill the removed ones.
+
+    The queue is `Cluster.programs`.
+    """
 
 
 class SiblingsChanged(msgspec.Struct, frozen=True):
@@ -150,7 +153,7 @@ class SiblingsChanged(msgspec.Struct, frozen=True):
 
 
 class RuleFailed(msgspec.Struct, frozen=True):
-    """A rule raised an exception, which must be reported as a bug."""
+    """A state machine rule raised an exception on a command, which must be reported as a bug."""
 
     command: str
     traceback: str

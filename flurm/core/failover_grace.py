@@ -24,7 +24,7 @@ CLIENT_GRACE_S = 60
 
 
 def is_in_grace_period(since_s: int, leader_since_s: int, now_s: int, grace_s: int = NODE_GRACE_S) -> bool:
-    """Return whether `since_s` predates the current leader and that leader's grace period is still running."""
+    """Return whether `since_s` predates a leader change that happened less than `grace_s` ago."""
     return since_s < leader_since_s <= now_s < leader_since_s + grace_s
 
 
@@ -60,4 +60,5 @@ def is_report_delayed(node: Node, start_s: int, due_s: int, now_s: int) -> bool:
 
 
 def _is_flurmd(node: Node) -> bool:
+    """Return whether the node registered with FLURM's own node daemon rather than Slurm's slurmd."""
     return node.facts is not None and node.facts.is_flurm

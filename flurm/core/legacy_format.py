@@ -41,7 +41,10 @@ def may_be_legacy(data: bytes) -> bool:
 
 
 def convert_command(data: bytes) -> bytes:
-    """Re-encode a legacy command in the current format. Raises msgspec.DecodeError."""
+    """Re-encode a log entry of FLURM's first release in the current format.
+
+    Raises msgspec.DecodeError.
+    """
     command = msgspec.msgpack.decode(data)
     if not isinstance(command, dict):
         return data
@@ -79,7 +82,10 @@ def _parse_legacy_array(text: str) -> targets.ArrayRequest:
 
 
 def _convert_dependency(command: dict[str, Any], text: str | None) -> None:
-    """Store parsed dependencies in `command`, or make the command invalid if the text was invalid."""
+    """Parse a legacy log entry's --dependency text into `command`, in place.
+
+    If the first release found the text invalid, make the command invalid so that it is still rejected.
+    """
     parsed = (dependencies.parse(text) if _is_legacy_dependency(text) else None) if text else ()
     if parsed is not None:
         command["dependencies"] = parsed
@@ -128,7 +134,10 @@ def convert_snapshot(data: bytes) -> Iterator[tuple[str, bytes]]:
 
 
 def _convert_job_rows(jobs: list[dict[str, Any]]) -> Iterator[tuple[str, bytes]]:
-    """Yield the encoded "jobs" and "bulky" table rows for a list of legacy jobs."""
+    """Yield (snapshot table name, encoded rows) for a list of legacy job records.
+
+    The tables are "jobs" and "bulky", which holds the encoded size of each unusually large job.
+    """
     rows = [(job["id"], _encoder.encode(_convert_job(job))) for job in jobs]
     yield "jobs", _encoder.encode([(job_id, msgspec.Raw(row)) for job_id, row in rows])
     yield "bulky", _encoder.encode([(job_id, len(row)) for job_id, row in rows if len(row) > MAX_UNCOUNTED_CHARS])
@@ -164,7 +173,7 @@ def _convert_shares(allocation: dict[str, Any]) -> None:
 
 
 def _convert_program_run(run: dict[str, Any]) -> dict[str, Any]:
-    """Convert the job embedded in a legacy program run, if any."""
+    """Convert the job, if any, in a legacy snapshot's record of an external program run."""
     return run | {"job": _convert_job(run["job"])} if run.get("job") else run
 
 

@@ -17,7 +17,7 @@ MAX_REVOKED_PER_USER = 100
 
 
 def revoke_login(cluster: Cluster, command: RevokeLogin) -> Outcome:
-    """Revoke a token, and drop the user's revoked tokens that have expired."""
+    """Revoke a web UI login token, and drop the user's revoked tokens that have expired."""
     revoked = cluster.revoked_logins.get(command.user_id) or RevokedLogins()
     tokens = sorted(
         token for token in {*revoked.tokens, (command.issued_s, command.expires_s)} if token[1] > command.now_s

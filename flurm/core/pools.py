@@ -15,12 +15,15 @@ __all__ = ["admits", "admits_job", "reserve_of"]
 
 
 def reserve_of(capacity: int) -> int:
-    """Return how much a pool may hold beyond its capacity."""
+    """Return the headroom above a shared resource pool's capacity that is kept for light users."""
     return capacity // 4
 
 
 def admits(capacity: int, usage: Mapping[int, int], uid: int, amount: int = 1) -> bool:
-    """Return whether a user may take `amount` more from a pool whose current usage by uid is given."""
+    """Return whether a user may take `amount` more from a bounded pool, given its usage by uid.
+
+    Once the capacity is used up, only users who hold little may draw on an additional reserve.
+    """
     if sum(usage.values()) + amount <= capacity:
         return True
     if usage.get(uid, 0) + amount > max(1, capacity // 16):
@@ -31,7 +34,10 @@ def admits(capacity: int, usage: Mapping[int, int], uid: int, amount: int = 1) -
 
 @versioned
 def admits_job(cluster: Cluster, capacity: int, usage_by_job: Mapping[int, int], uid: int | None, amount: int) -> bool:
-    """Apply `admits` to a full pool in the replicated state."""
+    """Return whether a user's job may take `amount` from the headroom of a full resource pool.
+
+    The headroom is open only to users whose jobs hold little of the pool. A `uid` of None is always refused.
+    """
     if uid is None:
         return False
     usage = Counter[int]()

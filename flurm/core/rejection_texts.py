@@ -16,7 +16,7 @@ class RejectionText(NamedTuple):
     template: str
 
     def render(self, cluster: Cluster, **values: object) -> str:
-        """Return the text for the machine version that is active in `cluster`."""
+        """Return the rejection text with `values` filled in, as the active state machine version words it."""
         return template_of(cluster, self).format(**values)
 
 

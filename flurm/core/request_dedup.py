@@ -30,7 +30,7 @@ def get_cached_reply(cluster: Cluster, request_id: str) -> Reply | None:
 
 
 def cache_reply(cluster: Cluster, request_id: str, reply: Reply, now_s: int) -> dict[str, object]:
-    """Return the `Cluster` field changes that cache a reply and evict expired ones."""
+    """Return the `Cluster` field changes that cache a reply for retries and evict expired replies."""
     if not request_id:
         return {}
     sequence = cluster.reply_count
@@ -45,16 +45,20 @@ def cache_reply(cluster: Cluster, request_id: str, reply: Reply, now_s: int) -> 
 
 @versioned
 def age_replies(cluster: Cluster, count: int, now_s: int) -> tuple[Map[int, int], list[int]]:
-    """Return the timestamps and the sequence numbers to evict, once a new reply brings the cache to `count`."""
+    """Return the reply cache's updated timestamps and the sequence numbers of the replies to evict.
+
+    `count` is the size of the request deduplication cache including the reply being added.
+    """
     sequence, times = cluster.reply_count, cluster.reply_times_s
     times = times.set(sequence, now_s) if sequence & _BLOCK_MASK == _BLOCK_MASK else times
     return times, _select_evictions(times, sequence - count + 1, count, now_s)
 
 
 def _select_evictions(times: Map[int, int], first: int, count: int, now_s: int) -> list[int]:
-    """Return the sequence numbers of up to two old replies to evict.
+    """Return the sequence numbers of up to two old replies to evict from the deduplication cache.
 
-    Evicting two for each insertion lets the cache shrink after a burst.
+    `first` is the oldest of the `count` cached replies. Evicting two for each insertion lets the cache shrink after a
+    burst.
     """
     evicted: list[int] = []
     for sequence in (first, first + 1):

@@ -54,7 +54,7 @@ def hold_all_jobs(cluster: Cluster) -> Cluster:
 
 
 def _skip_used_ids(replaced: Cluster, cluster: Cluster) -> Cluster:
-    """Advance the job, reservation and registry ids past those used in the replaced state."""
+    """Advance a restored backup's job, reservation and accounting ids past those used in `replaced`."""
     return cluster.with_(
         next_job_id=max(cluster.next_job_id, replaced.next_job_id),
         next_reservation=max(cluster.next_reservation, replaced.next_reservation),
@@ -63,7 +63,7 @@ def _skip_used_ids(replaced: Cluster, cluster: Cluster) -> Cluster:
 
 
 def _tombstones_since(backup: Registry, current: Registry) -> Iterator[Row]:
-    """Yield the registry rows created since a backup, marked as deleted so that their ids stay reserved.
+    """Yield the accounting rows created since a backup, marked as deleted to keep their ids reserved.
 
     Rows whose ids conflict with the backup are skipped. That happens if `current` belongs to another cluster or was
     reinitialized.
@@ -130,7 +130,10 @@ def _discard_staged_buffer(cluster: Cluster, job: Job) -> Cluster:
 
 
 def _require_sibling_sync(cluster: Cluster, job: Job) -> Cluster:
-    """Withhold a federated job's lock until every viable sibling has synced, as one may be running it."""
+    """Withhold a restored federated job's lock until every viable sibling has synced.
+
+    One of them may be running the job.
+    """
     federation, fed_state = cluster.federation, job.federation
     if federation is None or fed_state is None or origin_of(job.id) != federation.own or fed_state.is_on_sibling:
         return cluster

@@ -27,11 +27,12 @@ Rule = Callable[[Cluster, Any], Outcome]
 
 
 def _no_migration(cluster: Cluster) -> Cluster:
+    """Return the state unchanged, for a state machine version that needs no conversion."""
     return cluster
 
 
 class MachineVersion(msgspec.Struct, frozen=True):
-    """A machine version, with the function that converts the state when the cluster switches to it."""
+    """A state machine version, with the function that converts the state on switching to it."""
 
     migrate: Callable[[Cluster], Cluster] = _no_migration
 
@@ -42,16 +43,19 @@ NEWEST_VERSION = max(VERSIONS)
 
 
 class UnsupportedVersionError(msgspec.DecodeError):
-    """The snapshot or log uses a machine version that this release does not support."""
+    """The snapshot or log uses a state machine version or data that this release does not support."""
 
 
 def supported_range() -> tuple[int, int]:
-    """Return the oldest and newest machine versions that this release supports."""
+    """Return the oldest and newest state machine versions that this release supports."""
     return min(VERSIONS), max(VERSIONS)
 
 
 def check_supported(version: int, version_range: tuple[int, int] | None = None) -> None:
-    """Raise `UnsupportedVersionError` if `version` is outside the range (by default this release's)."""
+    """Raise `UnsupportedVersionError` if a state machine version is outside `version_range`.
+
+    The default range is that of this release.
+    """
     oldest, newest = version_range or supported_range()
     if not oldest <= version <= newest:
         advice = (

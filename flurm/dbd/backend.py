@@ -44,9 +44,16 @@ log = structlog.get_logger(__name__)
 
 
 class DbdBackend(AccountingBackend):
-    """The accounting backend of flurmdbd. `stopping` is set when the daemon should exit."""
+    """The storage and cluster tracking of flurmdbd, FLURM's replacement for slurmdbd.
+
+    `stopping` is set when the daemon should exit.
+    """
 
     def __init__(self, config: Config, read_config: Callable[[], Config], signer: FrameSigner) -> None:
+        """Set up the accounting daemon's store. Users, accounts and QOS are loaded on first use.
+
+        `read_config` reloads the configuration, and `signer` signs the RPCs sent to controllers.
+        """
         super().__init__(AccountingStore(Path(config.state_dir), config.accounting_url))
         self._config, self._read_config, self._signer = config, read_config, signer
         self._registry: Registry | None = None
@@ -59,12 +66,18 @@ class DbdBackend(AccountingBackend):
 
     @property
     def config(self) -> Config:
+        """The accounting daemon's active configuration."""
         return self._config
 
     def registry(self) -> Registry:
+        """Return the cached clusters, users, accounts and QOS, loading them from the database at first."""
         return self._registry or self._refresh_registry()
 
     def run_maintenance(self) -> bool:
+        """Reload users and accounts, check which clusters are online, and maintain the accounting store.
+
+        Return whether more work remains.
+        """
         self._refresh_registry()
         self._update_offline_flags()
         return super().run_maintenance()
@@ -94,6 +107,7 @@ class DbdBackend(AccountingBackend):
         return self.commit(registry.version, [stored.with_(is_disconnected=is_offline)], ())
 
     def _responds_to_ping(self, cluster: ClusterRecord) -> bool:
+        """Return whether the cluster's registered controller answers REQUEST_PING."""
         address, ping = (cluster.host, cluster.port), MessageType.REQUEST_PING
         try:
             rpc.call(address, ping, None, version=cluster.version, signer=self._signer, timeout_s=PUSH_TIMEOUT_S)
@@ -102,7 +116,7 @@ class DbdBackend(AccountingBackend):
         return True
 
     def _load_registry(self) -> Registry:
-        """Read the latest registry from the database.
+        """Read the latest clusters, users, accounts and QOS from the accounting database.
 
         Raises `AccountingUnavailableError` also if the database needs an import or has lost changes.
         """
@@ -119,7 +133,10 @@ class DbdBackend(AccountingBackend):
             raise
 
     def _refresh_registry(self) -> Registry:
-        """Reload and return the registry, send updates to controllers and disconnect those of removed clusters."""
+        """Reload and return the clusters, users, accounts and QOS, and push changes to the controllers.
+
+        The controllers of removed clusters are disconnected.
+        """
         with self._lock:
             latest = self._registry = self._load_registry()
             for cluster in latest.sites.values():
@@ -132,16 +149,22 @@ class DbdBackend(AccountingBackend):
             return latest
 
     def check_can_commit(self) -> None:
+        """Raise AccountingUnavailableError unless the database can take user, account or QOS changes now."""
         self._load_registry()
         registry_store.check_writable(self.store.flushed_database())
 
     def commit(self, base_version: int, rows: Sequence[Row], events: Sequence[AccountingEvent]) -> bool:
+        """Write changed user, account, QOS or cluster rows with their events, and notify the controllers.
+
+        Return False if another change was committed after the registry version `base_version`.
+        """
         self._load_registry()
         committed = registry_store.commit_rows(self.store.flushed_database(), base_version, rows, events)
         self._refresh_registry()
         return committed
 
     def await_controllers(self) -> None:
+        """Wait up to PUSH_TIMEOUT_S for the controllers to receive the accounting updates being sent."""
         until_s = time.monotonic() + PUSH_TIMEOUT_S
         for sender in self._update_senders.copy().values():
             sender.wait(until_s)
@@ -152,6 +175,11 @@ class DbdBackend(AccountingBackend):
         return any(session not in controllers for session in self.clients.copy())
 
     def register(self, cluster: ClusterRecord, session: Any) -> ClusterRecord:
+        """Register `session` as a cluster's controller, and return the cluster's record with its ID.
+
+        A known cluster can register during a database outage. Raises PersistentRpcError if the cluster has another live
+        controller.
+        """
         if (conflict := self._conflicting_controller(cluster)) is not None:
             session.is_closed = True
             log.error(
@@ -198,6 +226,10 @@ class DbdBackend(AccountingBackend):
                 return row
 
     def store_events(self, cluster: str, events: Sequence[AccountingEvent], session: Any) -> None:
+        """Durably queue a cluster's accounting events for the database. Raises AccountingUnavailableError.
+
+        If the cluster has no connected controller, a `session` from its registered host is taken to be that.
+        """
         row, (_, other) = self.registry().sites.get(cluster), self._controllers.get(cluster, (None, None))
         if (
             row is not None
@@ -213,6 +245,10 @@ class DbdBackend(AccountingBackend):
             raise AccountingUnavailableError(str(error)) from error
 
     def reconfigure(self) -> None:
+        """Reload the accounting daemon's configuration, except for settings that need a restart.
+
+        Raises PersistentRpcError, and changes nothing, if it is invalid.
+        """
         try:
             new_config = self._read_config()
         except ConfigError as error:
@@ -225,6 +261,7 @@ class DbdBackend(AccountingBackend):
             log.warning("restart flurmdbd to apply the changed database, user or password")
 
     def shut_down(self) -> None:
+        """Ask the accounting daemon to exit, without waiting for it."""
         self.stopping.set()
 
 

@@ -37,6 +37,10 @@ class UpdateSender:
     """
 
     def __init__(self, cluster: str, known: Registry, signer: FrameSigner) -> None:
+        """Prepare to push user, account and QOS changes to the controller of the named cluster.
+
+        `known` is the version of that data that the controller already has.
+        """
         self._cluster, self._signer = cluster, signer
         self._known = self._latest = known
         self._retry_delay_s = self._next_attempt_s = 0.0
@@ -44,7 +48,10 @@ class UpdateSender:
         self._changed = threading.Condition()
 
     def push(self, latest: Registry) -> None:
-        """Start sending the changes up to `latest` in the background, unless a send is running or backing off."""
+        """Start sending a controller the user, account and QOS changes up to `latest`, in the background.
+
+        Nothing starts while a send is running or backing off.
+        """
         with self._changed:
             self._latest = latest
             if latest is not self._known and not self._is_sending and time.monotonic() >= self._next_attempt_s:
@@ -52,7 +59,10 @@ class UpdateSender:
                 self._is_sending = True
 
     def wait(self, until_s: float) -> None:
-        """Wait until the current delivery ends or the monotonic time `until_s` is reached."""
+        """Wait until the current accounting update has been sent, or until the monotonic time `until_s`.
+
+        Returns immediately after a failed delivery.
+        """
         with self._changed:
             self._changed.wait_for(lambda: self._retry_delay_s or not self._is_sending, until_s - time.monotonic())
 
@@ -61,7 +71,7 @@ class UpdateSender:
         self._retry_delay_s = self._next_attempt_s = 0.0
 
     def _run_attempt(self) -> None:
-        """Attempt one delivery, update the backoff and start the next attempt if one is due."""
+        """Try once to send a controller its accounting updates, adjust the backoff, and go on if due."""
         registry, delivered = self._latest, False
         try:
             delivered = self._send_updates(registry)
@@ -76,7 +86,10 @@ class UpdateSender:
                 self._changed.notify_all()
 
     def _send_updates(self, registry: Registry) -> bool:
-        """Send the changes that lead to `registry`. Return False if the delivery must be retried."""
+        """Send a controller an ACCOUNTING_UPDATE_MSG with the changes that lead to `registry`.
+
+        Return False if the delivery must be retried.
+        """
         cluster = registry.sites[self._cluster]
         if not (changes := build_registry_updates(self._known, registry, cluster.name)):
             return True

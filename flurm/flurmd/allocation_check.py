@@ -48,10 +48,11 @@ log = structlog.get_logger(__name__)
 def launch_if_allocated(
     request: m.Launch | m.LaunchProlog, job_id: int, exchange: RpcExchange, system: NodeSystem, timeout_s: float
 ) -> int:
-    """Pass a launch to the steps actor, confirming a stale one first. Return 0 or an error code.
+    """Launch a batch script or prolog, first confirming a delayed request with a controller.
 
-    If no controller answers, a stale launch counts as valid while its sender is still connected. Otherwise it is held
-    until a controller confirms it, because slurmctld does not resend launches. Raises OtpError.
+    Return 0 or an error code. If no controller answers, a delayed launch counts as valid while its sender is still
+    connected. Otherwise it is held until a controller confirms the allocation, because slurmctld does not resend
+    launches. Raises OtpError.
     """
 
     def launch_within(seconds: float) -> int:
@@ -147,12 +148,13 @@ def query_local_component(job_id: int, system: NodeSystem) -> int | None:
 
 
 def _query_allocation(msg_type: MessageType, job_id: int, system: NodeSystem) -> rpc.RpcResponse:
+    """Send a controller an allocation info request for a plain or heterogeneous job; return the reply."""
     request = AllocationInfoRequest(job_id, StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL))
     return system.env.controllers.call(msg_type, request)
 
 
 def _wait_for_confirmation(job_id: int, system: NodeSystem) -> bool | None:
-    """Poll `is_allocated_here` until a controller answers. Return None on timeout."""
+    """Keep asking the controllers whether a job is allocated this node. Return None on timeout."""
     is_allocated, deadline_s = None, time.monotonic() + _CONTROLLER_WAIT_TIMEOUT_S
     while is_allocated is None and time.monotonic() < deadline_s:
         time.sleep(MAX_LAUNCH_AGE_S)

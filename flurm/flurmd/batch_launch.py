@@ -160,4 +160,5 @@ def _extern_step(credential: CredentialBody, system: NodeSystem) -> ExternSpec |
 
 
 def _prolog_env(job_info: PrologJobInfo, settings: FlurmdSettings) -> dict[str, str]:
+    """Return the environment for a job's Prolog on this node."""
     return prolog_environment(job_info, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)

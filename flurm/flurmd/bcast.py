@@ -44,7 +44,7 @@ def credential_uid(exchange: RpcExchange, system: NodeSystem) -> int | None:
 
 
 def handle_file_bcast(exchange: RpcExchange, system: NodeSystem) -> Response:
-    """Write one broadcast block as its user and reply with the result."""
+    """Write one block of an sbcast file as its user and reply with the result."""
     record: FileBcast = exchange.record
     credential = _verify_credential(exchange, system)
     if credential is None:
@@ -94,7 +94,7 @@ def _private_dirs_job_id(job_id: int, uid: int, system: NodeSystem) -> int | Non
 
 
 def _verify_credential(exchange: RpcExchange, system: NodeSystem) -> SbcastCredential | None:
-    """Return the request's credential, or None if it is forged, expired or for other nodes."""
+    """Return the request's sbcast credential, or None if it is forged, expired or for other nodes."""
     record: FileBcast = exchange.record
     authority, settings, now_s = system.env.authority, system.env.settings, time.time()
     # A large file can take longer than MUNGE's five minutes, so rely on the credential's own signed expiry time.

@@ -35,6 +35,10 @@ class ClientConnection:
     def __init__(
         self, arrival: IncomingRequest, listener: Listener, authority: Authenticator, slow_pool: SlowRequestPool
     ) -> None:
+        """Take over the connection of a request to flurmd that `listener` has read, still unauthenticated.
+
+        `authority` verifies the request and signs replies. `slow_pool` provides a thread if handling it would block.
+        """
         self.peer = arrival.peer
         self.connection: socket.socket = arrival.connection
         self.identity = NOBODY
@@ -82,6 +86,7 @@ class ClientConnection:
             self._close()
 
     def _run_and_close(self, work: Callable[[], None]) -> None:
+        """Run the slow part of a request, log any exception, and then close the client's connection."""
         try:
             work()
         except OSError as error:
@@ -92,6 +97,7 @@ class ClientConnection:
             self._close()
 
     def _close(self) -> None:
+        """Release the listener's resources for this request and close the client's socket."""
         self._listener.release(self._arrival)
         self.connection.close()
 

@@ -66,6 +66,11 @@ class ControllerClient:
         timeout_s: float = 10.0,
         connect_s: float | None = None,
     ) -> None:
+        """Set up flurmd's client for the controllers at `addresses`, without connecting.
+
+        They are tried in order. `signer` authenticates the requests. `timeout_s` limits a request, and `connect_s` a
+        connection attempt.
+        """
         self._signer = signer
         self._lock = threading.Lock()
         self._order: list[Address] = []
@@ -131,6 +136,7 @@ class ControllerClient:
         """Register this node with a controller, finding a protocol version that it accepts. Raises like `call`."""
 
         def register_with(address: Address) -> rpc.RpcResponse:
+            """Detect one controller's kind and release, then register in a protocol version that it accepts."""
             self._probe_controller(address)
             return self._negotiate(address, build_registration)
 
@@ -188,7 +194,10 @@ class ControllerClient:
             log.error("jobs that have this node as their first node cannot run steps", reason=NO_STEPMGR_MESSAGE)
 
     def _negotiate(self, address: Address, build_registration: Callable[[int], Record]) -> rpc.RpcResponse:
-        """Send the registration in the known protocol version, or try each version until one is accepted."""
+        """Register this node in the known protocol version, or try each version until one is accepted.
+
+        `build_registration` returns the message for a given version.
+        """
         known, msg_type = self._version, MessageType.MESSAGE_NODE_REGISTRATION_STATUS
         for version in (known,) if known else VERSIONS:
             try:
@@ -208,6 +217,7 @@ class ControllerClient:
         )
 
     def _send(self, address: Address, request: bytes) -> rpc.RpcResponse:
+        """Send an encoded request to one controller and return its response, without failing over."""
         return rpc.send(address, request, timeout_s=self.timeout_s, connect_s=self._connect_s)
 
     def _prefer(self, address: Address) -> None:

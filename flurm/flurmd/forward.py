@@ -58,6 +58,11 @@ class FanOut:
         connections: UserPool,
         uid: int,
     ) -> None:
+        """Plan the forwarding of the request `frame` to the nodes in its header, without sending yet.
+
+        `caller` is the address it came from. Only nodes in `addresses` are contacted, and each connection counts
+        against the user `uid` in `connections`. Raises DecodeError if the node list is invalid or too long.
+        """
         assert frame.forward is not None
         self._frame = frame
         self._origin = origin_address(frame, Address(*caller))
@@ -106,6 +111,7 @@ class FanOut:
         return [RetItem(name, MessageType.RESPONSE_SLURM_RC, 0, ReturnCode()) for name in self._names]
 
     def _notify_if_failed(self) -> None:
+        """Call the failure callback, if set, once any node has failed the forwarded request; then clear it."""
         if self._on_failure and any(
             reply.error or getattr(reply.body, "return_code", 0) for reply in self._machine.replies
         ):
@@ -113,11 +119,16 @@ class FanOut:
             self._on_failure = None
 
     def _start_sends(self, sends: Sequence[forward.BranchRequest]) -> None:
+        """Start a thread for each branch of the forwarding tree, to send the request to its first node."""
         for send in sends:
             background_thread("forwards a request to another node", partial(self._forward_to_node, send)).start()
 
     @contextmanager
     def _connection_slot(self) -> Iterator[None]:
+        """Hold one of the user's limited forwarding connections for the duration of the block.
+
+        Raises `rpc.UnreachableError` if none is free before the request's deadline.
+        """
         if not self._connections.acquire(self._uid, timeout_s=self._remaining_s()):
             raise rpc.UnreachableError("too many forwarded requests are in progress")
         try:
@@ -126,7 +137,10 @@ class FanOut:
             self._connections.release(self._uid)
 
     def _forward_to_node(self, send: forward.BranchRequest) -> None:
-        """Send the request to one node, wait for the reply, and pass the outcome to the state machine."""
+        """Forward the request to the first node of a branch and record its replies or its failure.
+
+        Any further sends that this makes necessary are started.
+        """
         node = send.node
         response = None
         try:
@@ -156,7 +170,7 @@ class FanOut:
         return Address(local_address, self._origin.port) if local_address else self._origin
 
     def _remaining_s(self) -> float:
-        """Return the time until the deadline, or raise an unreachable error if it has passed."""
+        """Return the time left to forward the request, or raise `rpc.UnreachableError` if there is none."""
         remaining_s = self._machine.deadline_s - time.monotonic()
         if remaining_s <= 0:
             raise rpc.UnreachableError("the request timed out before it could be forwarded to the node")

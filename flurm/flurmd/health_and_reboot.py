@@ -22,6 +22,7 @@ class NodeMaintenance:
     """The thread-safe runner of HealthCheckProgram and RebootProgram. `settings` returns current settings."""
 
     def __init__(self, settings: Callable[[], FlurmdSettings]) -> None:
+        """Prepare to run HealthCheckProgram and RebootProgram. `settings` returns the current settings."""
         self._settings = settings
         self._checking = threading.Lock()
 
@@ -60,6 +61,10 @@ class NodeMaintenance:
 
 
 def _run_reboot_program(program: str, features: str, slurm_conf: str) -> None:
+    """Run RebootProgram, a path or a shell command, wait for it and log any failure.
+
+    Non-empty `features` are passed as its argument, and `slurm_conf` as SLURM_CONF.
+    """
     environment = os.environ | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
     is_shell_command = " " in program and not os.path.lexists(program)  # For example, "/sbin/shutdown -r now".
     argv = ["/bin/sh", "-c", f'{program} "$@"' if features else program, "sh"] if is_shell_command else [program]

@@ -19,9 +19,9 @@ _DEFAULT_DIRS = f"/tmp,{_SHARED_MEMORY}"  # noqa: S108  # Private to the job.
 
 
 def private_dir_bases(config: Config, conf_dir: str, node: str, host: str) -> dict[str, str]:
-    """Return the base directory that stores each private mount point on this node. Raises ConfigError.
+    """Map each job_container/tmpfs mount point on this node to the directory that stores its data.
 
-    The base is BasePath, or the mount point itself if there is none.
+    That directory is BasePath, or the mount point itself for /dev/shm or if there is no BasePath. Raises ConfigError.
     """
     if not (config.namespace_type or config.job_container_type or "").endswith("tmpfs"):
         return {}
@@ -65,4 +65,5 @@ def _read_node_settings(path: Path, node: str) -> dict[str, str] | None:
 
 
 def _has_base_path(settings: Mapping[str, Setting]) -> bool:
+    """Return whether a job_container.conf line sets a BasePath other than "none"."""
     return "BasePath" in settings and settings["BasePath"].value.lower() != "none"

@@ -21,7 +21,7 @@ __all__ = ["output_owner", "read_output"]
 
 
 def output_owner(request: JobOutputRequest, system: NodeSystem) -> int | None:
-    """Return the UID that owns the requested output, or None if the job has not run here."""
+    """Return the UID of the job whose output `flurm logs` requests, or None if it has not run here."""
     paths = load_paths(Path(system.env.settings.spool_dir), request.job_id)
     return None if paths is None else int(paths["uid"])
 

@@ -52,7 +52,7 @@ class NodeJob(msgspec.Struct):
 
 
 class State(msgspec.Struct):
-    """The state of the steps actor.
+    """The state of the flurmd actor that launches, tracks and terminates this node's jobs and steps.
 
     `purged_steps` maps steps that have left the spool to their job's start time. `revoked` maps a job ID to the time of
     its last termination and the lowest restart count that may still be launched.
@@ -75,5 +75,5 @@ def job_owner_uid(job_id: int, state: State) -> int | None:
 
 
 def current_settings(steps: StepsActor) -> FlurmdSettings:
-    """Return the current settings. `State.settings` holds those from when the actor started."""
+    """Return flurmd's settings as of the last reconfiguration, not those from when the actor started."""
     return steps.system.env.settings

@@ -26,7 +26,10 @@ srun would give up on a later reply, so it then gets a success and learns of any
 
 
 class ReplyFallback(msgspec.Struct, frozen=True):
-    """The zygote request and sockets for answering srun if flurmd dies during the prolog."""
+    """The data for a standby process that answers srun's launch if flurmd dies during the prolog.
+
+    `request` asks the stepd fork server to start it. `connection` leads to srun, and `channel` to flurmd.
+    """
 
     request: str
     connection: socket.socket
@@ -84,7 +87,10 @@ class TerminateStep(msgspec.Struct, frozen=True):
 
 
 class SendToZygote(msgspec.Struct, frozen=True):
-    """A call to pass a request and file descriptors to the zygote. The reply is whether it was sent."""
+    """A call to have the stepd fork server (zygote) run a request in a child with these descriptors.
+
+    The reply is whether the request was sent.
+    """
 
     request: str
     fds: tuple[int, ...]
@@ -188,7 +194,10 @@ class DisownSteps(msgspec.Struct, frozen=True):
 
 
 class ResendReports(msgspec.Struct, frozen=True):
-    """A cast from a newly started reporter that requests all unacknowledged reports."""
+    """A cast that asks for all job reports that no controller has acknowledged.
+
+    The actor that delivers reports to the controllers sends it when it starts.
+    """
 
 
 class Acknowledged(msgspec.Struct, frozen=True):
@@ -223,7 +232,10 @@ class SrunEventsDelivered(msgspec.Struct, frozen=True):
 
 
 class ResendSrunEvents(msgspec.Struct, frozen=True):
-    """A cast from a newly started srun notifier that requests all pending task events."""
+    """A cast that asks for all task launch and exit events not yet delivered to srun.
+
+    The actor that delivers these events sends it when it starts.
+    """
 
 
 class EpilogDelivered(msgspec.Struct, frozen=True):

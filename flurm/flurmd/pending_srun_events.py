@@ -33,6 +33,10 @@ class PendingSrunEvents:
     """
 
     def __init__(self, spool_dir: str, cast: Callable[[str, Any], None], reply: Callable[[Sender, int], None]) -> None:
+        """Start with no task events or launch replies pending for any srun.
+
+        `cast` sends a message to a named actor, and `reply` answers a deferred launch call with a return code.
+        """
         self._spool_dir = Path(spool_dir)
         self._cast = cast
         self._reply = reply
@@ -43,6 +47,7 @@ class PendingSrunEvents:
         """Finished steps whose last events are withheld until the controller knows."""
 
     def __contains__(self, key: StepKey) -> bool:
+        """Return whether a step's task events are still kept because delivery to srun is not complete."""
         return key in self._events
 
     def running_tasks(self, key: StepKey) -> dict[int, int]:
@@ -77,7 +82,7 @@ class PendingSrunEvents:
         return any(task_event.rc == rc for task_event in self._events.get(key, ()))
 
     def add(self, event: TaskEvent) -> None:
-        """Store a task event and pass it to the srun notifier, withholding the exit of the last tasks."""
+        """Store a task event and queue it for srun, withholding the exit of the node's last tasks."""
         self._events.setdefault(event.key, []).append(event)
         if event.is_last:
             self._held.add(event.key)
@@ -111,7 +116,10 @@ class PendingSrunEvents:
             self._send_events(key, is_complete=True)
 
     def resend_all(self, running: Collection[StepKey]) -> None:
-        """Pass all stored events to a restarted srun notifier."""
+        """Pass all stored task events to the actor that delivers them to srun, after it has restarted.
+
+        `running` lists the steps that may still produce events.
+        """
         for key in self._events:
             self._send_events(key, is_complete=key not in running and key not in self._held)
 
@@ -131,7 +139,7 @@ class PendingSrunEvents:
         self.add(TaskEvent(key=key, number=1, ids=ids, rc=event.slurm_rc or ESLURMD_FORK_FAILED))
 
     def _send_events(self, key: StepKey, *, is_complete: bool) -> None:
-        """Pass all of a step's events to the notifier, including the final ones only if `is_complete`."""
+        """Queue all of a step's task events for srun, including the final ones only if `is_complete`."""
         for event in self._events.get(key, ()):
             if is_complete or not event.is_last:
                 self._cast(m.SRUNS, m.NotifySrun(event))
@@ -139,5 +147,6 @@ class PendingSrunEvents:
             self._cast(m.SRUNS, m.EndOfSrunEvents(key))
 
     def _task_ids(self, key: StepKey) -> tuple[int, ...]:
+        """Return the IDs of a step's tasks on this node from its spooled plan; empty if that is missing."""
         plan = spool.read_plan(self._spool_dir / key.name)
         return tuple(task["id"] for task in plan["tasks"]) if plan and "tasks" in plan else ()

@@ -57,4 +57,5 @@ def _find_step_by_pid(matches: Callable[[int], bool], system: NodeSystem) -> Ste
 
 
 def _to_step_id(key: StepKey) -> StepId:
+    """Convert flurmd's step key to Slurm's wire step ID, dropping the restart count."""
     return StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.component)

@@ -57,6 +57,11 @@ class PrologEpilogRunner:
     def __init__(
         self, programs: Callable[[], ProgramSettings], notify: Callable[[object], None], spool_dir: str
     ) -> None:
+        """Set up the running of this node's prologs and epilogs, with none started.
+
+        `programs` returns the current settings. `notify` receives each `PrologFinished` and `EpilogFinished`.
+        Successful prologs are recorded in `spool_dir`.
+        """
         self.is_stopping = False
         """Whether flurmd is shutting down.
 
@@ -94,6 +99,7 @@ class PrologEpilogRunner:
         programs = self._programs()
 
         def run_prolog() -> None:
+            """Run the job's prolog, record a success in the spool, and deliver `PrologFinished`."""
             failure, plugin_crash = self._run("prolog", run[0], programs.prolog, environment, programs.prolog_timeout_s)
             if not (failure or plugin_crash):
                 prolog_state.mark_done(self._spool_dir, run[0], environment)
@@ -155,6 +161,7 @@ class PrologEpilogRunner:
         programs = self._programs()
 
         def run_epilog() -> None:
+            """Run the job's epilog and deliver `EpilogFinished`. A SPANK plugin crash is not a failure."""
             failure, _ = self._run("epilog", job_id, programs.epilog, environment, programs.epilog_timeout_s)
             self._notify(EpilogFinished(job_id, failure))
 
@@ -165,11 +172,14 @@ class PrologEpilogRunner:
         self._running_epilogs.discard(result.job_id)
 
     def mark_end_acknowledged(self, end: tuple[int, ...]) -> None:
-        """Record that a controller has acknowledged this end of a job, which needs no further epilog."""
+        """Record that a controller has acknowledged the end of a job's run, which needs no further epilog.
+
+        `end` is (job ID, start time, restart count).
+        """
         put_bounded(self._acknowledged_ends, end, None)
 
     def is_end_acknowledged(self, end: tuple[int, ...]) -> bool:
-        """Return whether a controller has already acknowledged this end of a job."""
+        """Return whether a controller acknowledged the end of the run (job ID, start time, restart count)."""
         return end in self._acknowledged_ends
 
     def _run(

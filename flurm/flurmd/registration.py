@@ -61,6 +61,7 @@ def build_registration(
 
     `steps` are those that are running or have unacknowledged results. A `status` of ESLURMD_PROLOG_FAILED makes the
     controller drain the node. With `joins`, a dynamic node includes its definition so that the controller can add it.
+    `first` asks for a full registration response, and `due_to_silence` says that no controller has been in contact.
     """
     host_status: HostStatus = inventory.read_host_status()
     features = ",".join(settings.features) or None

@@ -112,4 +112,5 @@ def memory_update_declined(request: UpdateJobMem, node_name: str) -> m.Report:
 
 
 def _whole_job_step_id(job_id: int) -> StepId:
+    """Return the wire step ID that refers to a whole job, with NO_VAL as step and component."""
     return StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL)

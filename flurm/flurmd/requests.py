@@ -93,6 +93,7 @@ def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
 
 
 def _ping(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Answer REQUEST_PING with this node's current load and free memory."""
     return Response(MessageType.RESPONSE_PING_SLURMD, registration.build_ping_response(system.env.settings))
 
 
@@ -103,7 +104,7 @@ def _register(exchange: RpcExchange, system: NodeSystem) -> Response:
 
 
 def _acknowledge(exchange: RpcExchange, system: NodeSystem) -> Response:
-    """Reply with success and do nothing."""
+    """Reply with success to an RPC that needs no action from flurmd."""
     return rc_response(0)
 
 
@@ -171,6 +172,7 @@ def _reject_stepmgr_request(exchange: RpcExchange, system: NodeSystem) -> Respon
 
 
 def _daemon_status(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Answer `scontrol show slurmd` with this node's hardware, steps and last controller contact."""
     env = system.env
     hardware = registration.effective_hardware(env.settings, inventory.detect_hardware(env.settings.tmp_fs))
     steps = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
@@ -204,6 +206,7 @@ def _step_stat(exchange: RpcExchange, system: NodeSystem) -> Response:
 
 
 def _check_health(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Handle REQUEST_HEALTH_CHECK: start HealthCheckProgram and reply without waiting for it."""
     system.env.maintenance.start_health_check()
     return rc_response(0)
 
@@ -217,15 +220,18 @@ def _reboot(exchange: RpcExchange, system: NodeSystem) -> None:
 
 
 def _reconfigure(exchange: RpcExchange, system: NodeSystem) -> None:
+    """Make flurmd reload its configuration, using any files in the request. No reply is sent."""
     system.env.reconfigure(exchange.record)
 
 
 def _set_log_level(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Handle REQUEST_SET_DEBUG_LEVEL: set flurmd's log level from a Slurm debug level."""
     LEVELS.set(from_slurm_level(exchange.record.debug_level))
     return rc_response(0)
 
 
 def _shutdown(exchange: RpcExchange, system: NodeSystem) -> None:
+    """Handle REQUEST_SHUTDOWN by asking flurmd to stop. No reply is sent."""
     log.info("node daemon shutdown requested", uid=exchange.identity.uid)
     system.env.shutdown()
 

@@ -37,7 +37,7 @@ class RpcExchange(msgspec.Struct):
 
 
 class Response(NamedTuple):
-    """The message type and body of a reply."""
+    """The message type and body of flurmd's reply to an RPC."""
 
     msg_type: int
     body: Record

@@ -224,7 +224,10 @@ def _with_node_definition(config: Config, name: str) -> SlurmdConfig:
 
 
 def _with_dynamic_definition(slurmd: SlurmdConfig, dynamic: DynamicNode, overrides: bool) -> SlurmdConfig:
-    """Return [flurm.slurmd] completed with a dynamic node's definition."""
+    """Return the [flurm.slurmd] settings completed with a dynamic node's definition.
+
+    RealMemory and TmpDisk are taken only with `overrides` (SlurmdParameters=config_overrides).
+    """
     node, changes = dynamic.node, dict[str, Any]()
     if dynamic.has_cpu_topology:
         changes |= {"cpus": node.cpus, "boards": node.boards, "sockets": node.sockets}

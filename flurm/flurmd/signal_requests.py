@@ -132,7 +132,10 @@ def _signal_target(record: SignalTasks) -> SignalTarget | None:
 
 
 def _with_credential(request: m.Terminate, exchange: RpcExchange, system: NodeSystem) -> m.Terminate:
-    """Add the next run number and the epilog's environment to a termination, from its credential."""
+    """Complete a job termination request with data from the RPC's job credential.
+
+    This adds the first restart count that may still launch and, if an Epilog is configured, its environment.
+    """
     record: KillJob = exchange.record
     settings = system.env.settings
     # A job that lost this node may have no credential, and the request for an unknown job lacks even the user.
@@ -159,6 +162,7 @@ def _with_credential(request: m.Terminate, exchange: RpcExchange, system: NodeSy
 def _with_epilog(
     request: m.Terminate, record: KillJob, job_info: PrologJobInfo, settings: FlurmdSettings
 ) -> m.Terminate:
+    """Add the Epilog's environment and the job's start time, restart count and UID to a termination."""
     environment = epilog_environment(
         job_info, settings.node_name, settings.cluster_name, settings.programs.slurm_conf,
         exit_status=record.exit_code, derived_status=record.derived_ec,

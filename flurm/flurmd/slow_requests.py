@@ -42,7 +42,11 @@ def has_capacity(
     max_total: int = MAX_USER_REQUESTS,
     max_per_user: int = MAX_REQUESTS_PER_USER,
 ) -> bool:
-    """Return whether `uid` may start another slow request, given the active count for each UID."""
+    """Return whether `uid` may occupy another of flurmd's threads for slow RPCs.
+
+    `active` counts the running requests by UID. `trusted_uids` share a fixed quota; the two limits apply to other
+    users.
+    """
     same_class = sum(count for other, count in active.items() if (other in trusted_uids) == (uid in trusted_uids))
     if uid in trusted_uids:
         return same_class < MAX_CONTROLLER_REQUESTS
@@ -58,6 +62,11 @@ class SlowRequestPool:
         max_total: int = MAX_USER_REQUESTS,
         max_per_user: int = MAX_REQUESTS_PER_USER,
     ) -> None:
+        """Set the quotas for flurmd's slow RPCs. Threads are started on demand.
+
+        `max_total` and `max_per_user` limit ordinary users. `trusted_uids` count as controllers and have their own
+        quota.
+        """
         self.trusted_uids = trusted_uids
         self._limits = max_total, max_per_user
         self._active: Counter[int] = Counter()
@@ -90,12 +99,14 @@ class SlowRequestPool:
                 self._changed.wait(remaining_s)
 
     def _run(self, uid: int, work: Callable[[], None]) -> None:
+        """Run a slow request's `work`, then return its slot to the user's quota, even after an error."""
         try:
             work()
         finally:
             self._release_slot(uid)
 
     def _release_slot(self, uid: int) -> None:
+        """Count one of a user's slow requests as finished, and wake threads waiting for an idle pool."""
         with self._changed:
             self._active[uid] -= 1
             if not self._active[uid]:

@@ -35,7 +35,7 @@ def load_plugins(settings: FlurmdSettings, config: Config, slurmd_plugins: Slurm
 
 
 def check_plugins(settings: FlurmdSettings, config: Config) -> None:
-    """Raise ConfigError if a required plugin cannot be loaded.
+    """Raise ConfigError if a required SPANK plugin cannot be loaded.
 
     No hook is called, because another flurmd's plugins may still be active.
     """
@@ -44,5 +44,6 @@ def check_plugins(settings: FlurmdSettings, config: Config) -> None:
 
 
 def _stack_settings(plugins: list[PluginLine], settings: FlurmdSettings, config: Config) -> SpankStackSettings:
+    """Return the SPANK plugin list with the slurm.conf path and log level, or {} without plugins."""
     level = DEBUG if config.log_level == "debug" else INFO
     return {"plugins": plugins, "slurm_conf": settings.programs.slurm_conf, "level": level} if plugins else {}

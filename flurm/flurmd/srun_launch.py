@@ -59,7 +59,10 @@ def launch_tasks(exchange: RpcExchange, system: NodeSystem) -> Response | Deferr
 
 
 def _launch(exchange: RpcExchange, system: NodeSystem, *, wait: bool = False) -> Response:
-    """Launch the step and return the response for srun, with an error text if there is one."""
+    """Launch an srun step's tasks and return the response, with an error text if there is one.
+
+    With `wait`, wait briefly for the job's X11 display and prolog.
+    """
     try:
         reply = ReturnCodeText(return_code=_validate_and_launch(exchange, system, wait))
     except _UnsatisfiableLaunchError as error:
@@ -68,9 +71,9 @@ def _launch(exchange: RpcExchange, system: NodeSystem, *, wait: bool = False) ->
 
 
 def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) -> int:
-    """Validate a launch, pass it to the steps actor, and return 0 or an error code.
+    """Validate srun's REQUEST_LAUNCH_TASKS, start the step, and return 0 or an error code.
 
-    Raises _UnsatisfiableLaunchError.
+    With `wait`, wait briefly for the job's X11 display and prolog. Raises _UnsatisfiableLaunchError.
     """
     record: LaunchTasks = exchange.record
     settings = system.env.settings
@@ -155,7 +158,7 @@ def _reply_fallback(exchange: RpcExchange, system: NodeSystem) -> Iterator[m.Rep
 
 
 def _verify_credential(exchange: RpcExchange, system: NodeSystem) -> CredentialBody | None:
-    """Return the contents of the request's credential, or None if it is invalid or expired."""
+    """Return the contents of srun's step launch credential, or None if it is invalid or expired."""
     record: LaunchTasks = exchange.record
     authority = system.env.authority
     if authority.trusts_unsigned_launches:
@@ -191,6 +194,7 @@ class _UnsatisfiableLaunchError(Exception):
     """A step requests a feature or resource that this node lacks. srun prints the message."""
 
     def __init__(self, return_code: Errno, text: str) -> None:
+        """Store the Slurm error code and the message with which srun's launch request is refused."""
         super().__init__(text)
         self.return_code = int(return_code)
 

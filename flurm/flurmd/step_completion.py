@@ -176,7 +176,10 @@ def purge_job(job_id: int, state: State) -> None:
 
 
 def sweep(state: State) -> None:
-    """Purge jobs that were acknowledged long ago but never terminated, unless they have private directories."""
+    """Purge jobs whose results a controller acknowledged long ago without ever terminating them.
+
+    Jobs that are still allocated this node or have job_container/tmpfs directories are kept.
+    """
     for job_id, job in list(state.jobs.items()):
         is_needed = job.running or job.unacknowledged or job.is_terminating or job.is_allocated
         if not (is_needed or private_dirs.has_private_dirs(Path(state.settings.spool_dir), job_id)) and _is_purge_due(
@@ -186,10 +189,10 @@ def sweep(state: State) -> None:
 
 
 def _resolve_epilog(request: m.Terminate, state: State) -> m.Terminate:
-    """Return the termination request with the epilog that should actually run.
+    """Return a job termination request with the epilog that should actually run.
 
-    A request that names no run may be a repeat, so it triggers an epilog only for a known job that has not been given
-    one.
+    A request without a restart count may be a repeat, so it triggers an epilog only for a known job that has not been
+    given one.
     """
     if request.next_run is not None or request.epilog is None:
         return request
@@ -225,12 +228,19 @@ def _needs_no_cleanup(steps: StepsActor, event: StepEnded | StepFailedToStart, j
 
 
 def _is_node_prolog_failure(event: StepEnded | StepFailedToStart) -> bool:
+    """Return whether a step failed to start because of a prolog failure that must drain the node.
+
+    A SPANK plugin that crashed or hung does not count.
+    """
     is_refused = isinstance(event, StepFailedToStart) and event.stage == PROLOG_STAGE
     return is_refused and event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED
 
 
 def _report_end(steps: StepsActor, result: m.StepResult, state: State) -> None:
-    """Queue the controller report for a step's result, or acknowledge it locally if the step is disowned."""
+    """Queue the report of a step's result to the controller.
+
+    If the controller already considers the step lost, nothing is sent and the result counts as acknowledged.
+    """
     key = result.event.key
     if key in state.jobs[key.job_id].disowned:
         steps.cast(m.STEPS, m.Acknowledged(key, nothing_left=True))
@@ -255,7 +265,10 @@ def _is_purge_due(job_id: int, state: State) -> bool:
 
 
 def _mark_as_reported(key: StepKey, state: State) -> None:
-    """Create the step's `reported` marker. Without it, the next flurmd harmlessly repeats the report."""
+    """Record in the spool that a controller has acknowledged a step's result.
+
+    If this fails, the next flurmd harmlessly repeats the report.
+    """
     try:
         (Path(state.settings.spool_dir) / key.name / REPORTED).touch()
     except OSError as error:

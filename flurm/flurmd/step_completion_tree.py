@@ -33,7 +33,7 @@ RETRY_DELAY_S = 0.1
 
 
 class _TreePosition(NamedTuple):
-    """This node's parent in one step's completion tree, and the protocol version to use with it."""
+    """The node to which this one reports a step's completion, and the protocol version to use."""
 
     step: StepId
     version: int
@@ -43,9 +43,16 @@ class _TreePosition(NamedTuple):
 
 
 class StepCompletionTree:
-    """This node's positions in the completion trees of its recent steps. Thread-safe."""
+    """This node's parent for each recent step in slurmd's tree of step completion reports.
+
+    Used only under slurmctld. Thread-safe.
+    """
 
     def __init__(self, controllers: ControllerClient, signer: FrameSigner) -> None:
+        """Start with no known steps. `signer` authenticates the completions sent to parent nodes.
+
+        `controllers` tells whether the cluster runs slurmctld, the only case in which steps report through a tree.
+        """
         self._controllers, self._signer = controllers, signer
         self._lock = threading.Lock()
         self._positions: OrderedDict[tuple[int, int, int], _TreePosition] = OrderedDict()
@@ -88,6 +95,7 @@ class StepCompletionTree:
         return True
 
     def _try_send(self, record: StepComplete, parent: Address, version: int) -> bool:
+        """Send REQUEST_STEP_COMPLETE to the parent node once, and return whether it was accepted."""
         try:
             response = rpc.call(
                 parent, MessageType.REQUEST_STEP_COMPLETE, self._controllers.pad_usage(record),
@@ -99,4 +107,5 @@ class StepCompletionTree:
 
 
 def _key(step: StepId) -> tuple[int, int, int]:
+    """Return a wire step ID as the hashable tuple (job ID, step ID, heterogeneous component)."""
     return step.job_id, step.step_id, step.step_het_comp

@@ -173,6 +173,10 @@ def on_allocation_checked(steps: StepsActor, check: AllocationChecked, state: St
 
 
 def _has_waited_long(key: StepKey, state: State) -> bool:
+    """Return whether a step has waited so long for its prolog that its allocation must be rechecked.
+
+    This is also true if the time cannot be read from the spool.
+    """
     try:
         since_s = Path(state.settings.spool_dir, key.name, spool.PENDING_PROLOG).stat().st_mtime
     except OSError:
@@ -251,6 +255,7 @@ def _has_prolog(steps: StepsActor, job_id: int, state: State) -> bool:
 
 
 def _stepd_settings(settings: FlurmdSettings) -> StepdSettings:
+    """Extract the settings that a stepd needs, such as TaskProlog and memory limits, from flurmd's."""
     programs = settings.programs
     return StepdSettings(
         task_prolog=programs.task_prolog,
@@ -271,7 +276,7 @@ def _stepd_settings(settings: FlurmdSettings) -> StepdSettings:
 
 
 def _revoked_s(job_id: int, restart_count: int, state: State) -> int:
-    """Return the time up to which launches of this run are revoked, or 0.
+    """Return the time up to which a job termination has revoked launches of this run, or 0.
 
     A later run is recognised by its restart count, because clocks can go backwards.
     """

@@ -34,10 +34,12 @@ _GAUGES = (
 
 
 def _read_start_record(spool_dir: str, key: StepKey) -> dict[str, Any]:
+    """Return the spool record with the PIDs of a step's stepd and tasks, or {} if there is none."""
     return spool.read_record(Path(spool_dir) / key.name, spool.STARTED) or {}
 
 
 def _step_socket_path(spool_dir: str, key: StepKey) -> Path:
+    """Return the path of the slurmstepd-compatible Unix socket on which a step's stepd listens."""
     plan = spool.read_plan(Path(spool_dir) / key.name)
     return Path(spool_dir, plan.get("socket", key.name) if plan else key.name)
 

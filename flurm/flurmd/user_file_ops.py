@@ -16,7 +16,11 @@ __all__ = ["request_file_op"]
 
 
 def request_file_op(request: dict[str, object], system: NodeSystem, block: bytes = b"") -> tuple[int, bytes]:
-    """Run a file operation as the user through the zygote, wait for it, and return (errno, data read)."""
+    """Read or write a file in a process that runs as the user, and return (errno or 0, data read).
+
+    `request` names the operation, the user and the path, and `block` is the data to write. This blocks until the
+    operation ends or times out.
+    """
     reply_socket, child_end = socket.socketpair()
     with open_anonymous_file() as file, reply_socket, child_end:
         file.write(block)

@@ -52,13 +52,14 @@ class X11Displays:
     """The forwarded X11 displays of this node, by job. Thread-safe."""
 
     def __init__(self, signer: FrameSigner) -> None:
+        """Start with no X11 displays. `signer` authenticates the forwarding requests to salloc or srun."""
         self._signer = signer
         self._open: dict[int, tuple[Display, socket.socket]] = {}
         self._changed = threading.Condition()
         self._slots = threading.Semaphore(MAX_CONNECTIONS)
 
     def open(self, job_id: int, uid: int, launch: PrologLaunch) -> None:
-        """Open a display for a job unless it already has one."""
+        """Open a job's X11 display on a loopback port and start forwarding it, unless it has one."""
         with self._changed:
             if job_id in self._open:
                 return

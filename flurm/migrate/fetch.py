@@ -44,7 +44,7 @@ _MAX_RESPONSE_BYTES = (1 << 32) - 1
 
 
 class MigrationError(Exception):
-    """The import failed and nothing was imported. The message gives the cause and the remedy."""
+    """The import from slurmctld failed and nothing was imported. The message gives cause and remedy."""
 
 
 class SlurmctldClient:
@@ -54,6 +54,11 @@ class SlurmctldClient:
         self, address: tuple[str, int], signer: FrameSigner, *, timeout_s: float = 60.0,
         now_s: Callable[[], float] = time.time,
     ) -> None:  # fmt: skip
+        """Contact the slurmctld at `address` and negotiate the newest common protocol version.
+
+        `signer` authenticates the requests, `timeout_s` applies to each RPC, and `now_s` is the clock that dates a
+        fetched snapshot. Raises MigrationError.
+        """
         self.address, self.signer, self.timeout_s, self._now_s = address, signer, timeout_s, now_s
         self.endpoint = f"{address[0]}:{address[1]}"
         self._scripts: dict[int, bytes] = {}
@@ -171,16 +176,19 @@ class SlurmctldClient:
         return [node for node in nodes if node is not None and node.name]
 
     def _fetch_jobs(self) -> list[wire.JobInfo]:
+        """Fetch all jobs with their allocation details, including those in hidden partitions."""
         request = wire.JobInfoRequest(show_flags=_ALL)
         return self._fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
 
     def _fetch_steps(self) -> list[wire.StepInfo]:
+        """Fetch the steps of all jobs, including those in hidden partitions."""
         all_steps = wire.StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
         request = wire.StepInfoRequest(step_id=all_steps, show_flags=int(ShowFlag.ALL))
         response = self._fetch(wire.StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, request)
         return response.job_steps
 
     def _fetch_usage(self) -> wire.AssocMgrInfoResponse:
+        """Fetch slurmctld's associations and QOS with their fair-share usage (REQUEST_ASSOC_MGR_INFO)."""
         request = wire.AssocMgrInfoRequest(flags=_ASSOCIATIONS_AND_QOS)
         return self._fetch(wire.AssocMgrInfoResponse, MessageType.REQUEST_ASSOC_MGR_INFO, request)
 
@@ -239,7 +247,10 @@ class SlurmctldClient:
         return body
 
     def _call(self, msg_type: MessageType, record: Record | None) -> Any:
-        """Send a request and return its response body. Raise the client's rejection error for an error code."""
+        """Send a request and return its response body.
+
+        Raises RpcError if slurmctld returns an error code, and MigrationError if it does not respond.
+        """
         try:
             response = rpc.call(
                 self.address, msg_type, record, version=self.version, signer=self.signer, timeout_s=self.timeout_s,
@@ -273,10 +284,12 @@ def fetch_accounting_ids(config: Config, signer: FrameSigner) -> dict[str, Any]:
 
 
 def _suspend_exclusions(build: wire.BuildInfoResponse) -> SuspendExclusions:
+    """Extract SuspendExcNodes, SuspendExcParts and SuspendExcStates from slurmctld's configuration."""
     texts = build.suspend_exc_nodes, build.suspend_exc_parts, build.suspend_exc_states
     return SuspendExclusions(*(strings(text or "") for text in texts))
 
 
 def _return_code(response: rpc.RpcResponse) -> int:
+    """Return the code in a return code response, or 0 for any other kind of response."""
     body = response.body
     return body.return_code if isinstance(body, wire.ReturnCode | wire.ReturnCodeText) else 0

@@ -55,7 +55,7 @@ def read_environment(state_save_location: Path, job_id: int, script: bytes) -> t
 
 
 def parse_environment(data: bytes) -> tuple[bytes, ...] | None:
-    """Return the variables in an environment file, or None if it is malformed."""
+    """Return the `NAME=value` entries of slurmctld's job `environment` file, or None if it is malformed."""
     if len(data) < _COUNT.size:
         return None
     (count,) = _COUNT.unpack_from(data)

@@ -52,9 +52,10 @@ class InFlightRequest(NamedTuple):
 
 
 def try_inline_rpc(address: tuple[str, int], request: bytes) -> RpcOutcome | InFlightRequest | Literal["unsent"]:
-    """Send a small request on the calling thread and wait briefly for the response.
+    """Send a small Slurm RPC on the calling thread and wait briefly for the response.
 
-    Return the outcome, an `InFlightRequest` if the response is still pending, or "unsent".
+    Return the response frame, an error, None if the peer closed without one, or an `InFlightRequest` if the response is
+    still pending. Return "unsent" if the request is large, or resolving or connecting would take too long.
     """
     if len(request) > SMALL_REQUEST_BYTES:
         return "unsent"
@@ -100,6 +101,10 @@ class RpcFanout:
     """An event loop thread that runs many RPCs concurrently. `purpose` names the thread."""
 
     def __init__(self, purpose: str, max_throttled: int = MAX_THROTTLED_REQUESTS) -> None:
+        """Start the event loop thread, named after `purpose`, that sends RPCs and awaits their responses.
+
+        At most `max_throttled` of the requests that are marked as throttled run at once.
+        """
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(create_thread_pool("resolves host names", RESOLVER_THREADS))
         self._throttle = asyncio.Semaphore(max_throttled)
@@ -131,6 +136,7 @@ class RpcFanout:
         connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
 
         async def deliver() -> None:
+            """Perform the RPC, first waiting for a free slot if it is throttled, and report its outcome."""
             if throttled:
                 async with self._throttle:
                     on_done(await self._exchange(address, request, timeout_s, connect_timeout_s, in_flight))
@@ -146,10 +152,12 @@ class RpcFanout:
             self._loop.call_soon_threadsafe(self._stop_loop)
 
     def _stop_loop(self) -> None:
+        """Refuse new RPCs and stop the asyncio event loop, which abandons those pending. Runs on that loop."""
         self._is_closed = True
         self._loop.stop()
 
     def _start_task(self, deliver: Callable[[], asyncio._CoroutineLike[None]]) -> None:
+        """Run the RPC coroutine `deliver()` as a task on the event loop, unless the loop is stopping."""
         if self._is_closed:
             return
         task = self._loop.create_task(deliver())
@@ -225,6 +233,7 @@ class RpcFanout:
         return cached if remaining_s > 0 else await asyncio.shield(lookup)
 
     def _on_resolved(self, host: str, done: asyncio.Future[list[str]]) -> None:
+        """Cache the addresses from a finished DNS lookup, and occasionally drop expired cache entries."""
         del self._lookups[host]
         now_s = self._loop.time()
         if not done.cancelled() and done.exception() is None:
@@ -234,6 +243,7 @@ class RpcFanout:
             self._next_prune_s = now_s + DNS_TTL_S
 
     def _run(self) -> None:
+        """Run the RPC event loop on this thread until it is stopped, then cancel the pending requests."""
         asyncio.set_event_loop(self._loop)
         self._loop.run_forever()
         for task in self._tasks:
@@ -243,6 +253,7 @@ class RpcFanout:
 
 
 async def _read_frame(reader: asyncio.StreamReader, frames: FrameReader) -> bytes | None:
+    """Feed a stream into `frames` until a Slurm message is complete. Return None if the stream ends."""
     while (frame := frames.next_frame()) is None:
         data = await reader.read(_READ_BYTES)
         if not data:
@@ -277,6 +288,7 @@ async def _await_large_request(
 
 
 def _unacknowledged_bytes(writer: asyncio.StreamWriter) -> int:
+    """Return how many written bytes the peer's TCP has not acknowledged, or sys.maxsize if closing."""
     if writer.is_closing():
         return sys.maxsize
     return writer.transport.get_write_buffer_size() + unacknowledged_bytes(writer.get_extra_info("socket"))

@@ -65,6 +65,7 @@ def _resolve_with_fallback(host: str) -> list[str]:
 
 
 def _getaddrinfo(host: str) -> list[str]:
+    """Look up a host's distinct IP addresses, with any IPv6 scope and no caching. Raises OSError."""
     try:
         results = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError as error:
@@ -91,6 +92,7 @@ def connect_any(
 
 
 def _connect_to_first(addresses: Sequence[str], port: int, timeout_s: float) -> socket.socket:
+    """Connect to the first address that accepts within `timeout_s`, or raise the last one's OSError."""
     for address in addresses[:-1]:
         with contextlib.suppress(OSError):
             return socket.create_connection((address, port), timeout=timeout_s)

@@ -32,14 +32,16 @@ class PersistentRpcError(Exception):
     """A request on a persistent connection was rejected with a Slurm error code."""
 
     def __init__(self, code: int, text: str | None = None) -> None:
+        """Record a Slurm error code and the peer's comment. The message defaults to the code's text."""
         super().__init__(text or errno_text(code))
         self.code, self.text = code, text
 
 
 class PersistentConnection:
-    """A persistent connection that opens on construction and works as a context manager.
+    """A client's persistent Slurm connection to an accounting daemon or a federation sibling.
 
-    Opening and calling raise UnreachableError or PersistentRpcError.
+    It opens on construction and works as a context manager. Opening and calling raise UnreachableError or
+    PersistentRpcError.
     """
 
     def __init__(
@@ -53,6 +55,11 @@ class PersistentConnection:
         source: str = "",
         check: ServerCheck | None = None,
     ) -> None:
+        """Connect to an accounting daemon or federation sibling, and complete the handshake with `init`.
+
+        `version` is the Slurm protocol version to offer, and `source` a local address to bind if possible. `check` may
+        reject the server before anything is sent. Raises UnreachableError or PersistentRpcError.
+        """
         self._peer = "{}:{}".format(*address)
         self._client = PersistClient(
             PersistTarget.CONTROLLER if init.persist_type == PersistType.FED else PersistTarget.ACCOUNTING, version
@@ -91,9 +98,11 @@ class PersistentConnection:
                 self._socket.sendall(self._client.close(), NO_SIGNAL)
 
     def __enter__(self) -> PersistentConnection:
+        """Return this connection, which is already open."""
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Close the connection, discarding uncommitted accounting changes."""
         self.close()
 
     def _exchange(self, request: bytes) -> InitAccepted | InitRefused | ReplyReceived:
@@ -111,6 +120,10 @@ class PersistentConnection:
 
 
 def _open_socket(address: tuple[str, int], timeout_s: float, source: str, check: ServerCheck | None) -> socket.socket:
+    """Open a TCP connection, from the local address `source` if that works and there is no `check`.
+
+    `check` may reject the server. Raises OSError.
+    """
     if source and check is None:
         with contextlib.suppress(OSError):  # There may be no route from that source address.
             return socket.create_connection(address, timeout_s, (source, 0))

@@ -64,6 +64,7 @@ def listen_on_families(
 
 
 def _create_server(host: str, port: int, family: socket.AddressFamily, backlog: int | None) -> socket.socket:
+    """Open a listening TCP socket in one address family. The host `::` also accepts IPv4."""
     return socket.create_server(
         (bind_address(host, family), port), family=family, backlog=backlog, dualstack_ipv6=host == "::"
     )

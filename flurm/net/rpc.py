@@ -20,7 +20,7 @@ DEFAULT_TIMEOUT_S = 10.0
 
 
 class UnreachableError(Exception):
-    """The peer did not accept the request or did not respond to it."""
+    """The target of a Slurm RPC did not accept the request or did not respond to it."""
 
 
 class NotConnectedError(UnreachableError):
@@ -60,11 +60,13 @@ def call(
     limit: int = 1 << 30,
     check: ServerCheck | None = None,
 ) -> RpcResponse:
-    """Sign and send a request that only `restrict_uid` can authenticate, and wait for the response.
+    """Sign and send a Slurm RPC that only `restrict_uid` can authenticate, and wait for the response.
 
     `timeout_s` covers everything except DNS. `connect_s` limits the connection attempt and defaults to `timeout_s`.
+    `limit` is the maximum response size in bytes, and `check` may reject the server before anything is sent.
+
     Raises UnreachableError if there is no response, NoResponseError if the peer closes instead, and ProtocolError if
-    the response is malformed.
+    the response frame is malformed.
     """
     request = make_request(msg_type, record, version, signer, time.time(), restrict_uid=restrict_uid)
     return send(address, request, timeout_s=timeout_s, connect_s=connect_s, limit=limit, check=check)
@@ -79,7 +81,12 @@ def send(
     limit: int = 1 << 30,
     check: ServerCheck | None = None,
 ) -> RpcResponse:
-    """Send an already encoded request frame and wait for the response. Timeouts and errors are as in `call`."""
+    """Send an already encoded Slurm RPC on a new connection and wait for the response.
+
+    `timeout_s` covers everything except DNS, and `connect_s` limits the connection attempt. `limit` is the maximum
+    response size in bytes, and `check` may reject the server before anything is sent. Raises UnreachableError if there
+    is no response, or ProtocolError if its frame is malformed.
+    """
     peer = f"{address[0]}:{address[1]}"
     connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
     try:
@@ -102,7 +109,10 @@ def send(
 
 
 def decode_response(data: bytes | None, address: tuple[str, int]) -> RpcResponse:
-    """Decode a response frame. Raises NoResponseError if `data` is None, or ProtocolError."""
+    """Decode a Slurm RPC response from `address`. A body that cannot be decoded becomes None.
+
+    Raises NoResponseError if `data` is None, or ProtocolError if the frame is malformed.
+    """
     if data is None:
         raise NoResponseError(f"{address[0]}:{address[1]}: closed without an answer")
     frame = decode_frame(data)
@@ -114,7 +124,10 @@ def decode_response(data: bytes | None, address: tuple[str, int]) -> RpcResponse
 
 
 def receive(connection: socket.socket, deadline_s: float, limit: int) -> bytes | None:
-    """Read the next frame, or return None if the peer closes first. Raises OSError or ProtocolError."""
+    """Read one Slurm message of at most `limit` bytes by a monotonic deadline.
+
+    Return None if the peer closes first. Raises OSError or ProtocolError.
+    """
     reader = FrameReader(limit)
     while (frame := reader.next_frame()) is None:
         remaining_s = deadline_s - time.monotonic()

@@ -21,6 +21,7 @@ def splice(first: socket.socket, second: socket.socket) -> None:
 
 
 def _copy(source: socket.socket, target: socket.socket) -> None:
+    """Relay data from `source` to `target` until end of stream or an error, then shut down both."""
     with contextlib.suppress(OSError):
         while data := source.recv(1 << 16):
             target.sendall(data)

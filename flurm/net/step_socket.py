@@ -17,12 +17,12 @@ TIMEOUT_S = 5.0
 
 
 def list_step_tasks(path: Path) -> list[TaskInfo]:
-    """Return the step's tasks on this node. Raises OSError."""
+    """Ask the step daemon at the socket `path` for its step's tasks on this node. Raises OSError."""
     return [TaskInfo(*fields) for fields in _query(path, StepSocketRequest.TASKS, TASK_STRUCT)]
 
 
 def list_step_pids(path: Path) -> list[int]:
-    """Return the PIDs of all of the step's processes on this node. Raises OSError."""
+    """Ask the step daemon at the socket `path` for the PIDs of all its processes. Raises OSError."""
     return [pid for (pid,) in _query(path, StepSocketRequest.PIDS, UINT32)]
 
 
@@ -45,6 +45,7 @@ def _query(path: Path, request: StepSocketRequest, item: struct.Struct) -> list[
 
 
 def _recv_exactly(connection: socket.socket, size: int) -> bytes:
+    """Read `size` bytes from a step daemon. Raises ConnectionResetError if it closes first."""
     data = bytearray()
     while len(data) < size:
         if not (chunk := connection.recv(min(size - len(data), 1 << 16))):

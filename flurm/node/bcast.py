@@ -19,18 +19,19 @@ def resolve_bcast_path(path: str, job_id: int, step: str, node: str) -> str:
 
 
 def write_block(request: dict[str, Any], block_fd: int) -> None:
-    """Write the data in `block_fd` to the requested file and offset, decompressing it if needed.
+    """Write the block of an sbcast file in `block_fd` to the path and offset in `request`.
 
-    Raises OSError or ValueError.
+    The data is decompressed if needed. Raises OSError or ValueError.
     """
     data = mmap.mmap(block_fd, 0, prot=mmap.PROT_READ) if os.fstat(block_fd).st_size else b""
     _write(request, decompress_lz4(bytes(data), request["size"]) if request["is_packed"] else data)
 
 
 def _write(request: dict[str, Any], data: bytes | mmap.mmap) -> None:
-    """Write one block. The first block creates the file, and the last sets its mode and times.
+    """Write one uncompressed block of an sbcast file to the path and offset in `request`.
 
-    An existing file is an error unless the request allows replacing it.
+    The first block creates the file, and the last sets its mode and times. An existing file is an error unless the
+    request allows replacing it.
     """
     path, offset = Path(request["path"]), request["offset"]
     create_flags = os.O_CREAT | (os.O_TRUNC if request["replaces"] else os.O_EXCL)

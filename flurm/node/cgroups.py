@@ -51,7 +51,10 @@ def delegated_root(
 
 
 def _is_delegated_to_flurmd(candidate: Path, group: Path) -> bool:
-    """Return whether `candidate` is delegated and contains only flurmd's cgroup and those of its jobs."""
+    """Return whether systemd delegated the cgroup `candidate` and it has no foreign child cgroups.
+
+    The allowed children are `group` (flurmd's own cgroup), job cgroups and systemd's ".control".
+    """
     others = [child for child in candidate.iterdir() if child.is_dir() and child != group]
     return _is_delegated(candidate) and all(child.name.startswith((_PREFIX, ".control")) for child in others)
 
@@ -65,7 +68,7 @@ def _is_delegated(group: Path) -> bool:
 
 
 def enforced_constraints(root: Path | None) -> tuple[str, ...]:
-    """Return which of "devices" and "memory" the kernel can constrain under `root`."""
+    """Return which of "devices" and "memory" the kernel can constrain under the cgroup `root`."""
     if root is None:
         return ()
     has_memory = "memory" in (root / "cgroup.subtree_control").read_text().split()
@@ -124,6 +127,7 @@ class Cgroup:
     """A cgroup v2 directory: that of a step, a job or the delegated root."""
 
     def __init__(self, path: Path) -> None:
+        """Refer to the cgroup directory at `path` without creating it."""
         self.path = path
         self.limits_memory = False
 

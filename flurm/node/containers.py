@@ -67,12 +67,15 @@ def delete_containers(plan: StepPlan) -> None:
 
 
 def _uses_config_json(runtime: dict[str, str]) -> bool:
-    """Return whether the bundle's config.json is used, that is, IgnoreFileConfigJson is off."""
+    """Return whether the oci.conf settings in `runtime` leave IgnoreFileConfigJson off."""
     return runtime.get("IgnoreFileConfigJson", "").lower() not in ("true", "yes", "up", "1")
 
 
 def _resolve_runtime(pattern: str) -> str:
-    """Look up a command's first word on the daemon's PATH. The job's PATH stays, as runtimes pass it to the task."""
+    """Return an oci.conf command with its first word looked up on the daemon's PATH.
+
+    The job's PATH is left unchanged, because container runtimes pass it to the task.
+    """
     match = re.match(r"\s*(?:exec\s+)?([\w.+-]+)(?=\s|$)", pattern)
     if match and (program := shutil.which(match[1], path=_DAEMON_PATH)):
         return pattern[: match.start(1)] + shlex.quote(program).replace("%", "%%") + pattern[match.end(1) :]
@@ -87,7 +90,10 @@ def _prefix_exec(pattern: str, environment: dict[str, str]) -> str:
 
 
 def _build_task_config(bundle: Path, argv: list[str], variables: list[str], *, is_script: bool) -> dict[str, Any]:
-    """Return the bundle's config.json with the task's command and environment. Raises ValueError."""
+    """Return an OCI bundle's config.json with the task's command and environment.
+
+    With `is_script`, `argv[0]` is a batch script, which is mounted into the container. Raises ValueError.
+    """
     try:
         config: dict[str, Any] = json.loads((bundle / "config.json").read_bytes())
         config["root"]["path"] = str(bundle / config["root"]["path"])
@@ -111,7 +117,7 @@ def _exclude_variables(environment: dict[str, str], pattern: str | None) -> dict
 
 
 def _expand_command(pattern: str, plan: StepPlan, task_id: int, root: str, argv: list[str]) -> str:
-    """Expand the % patterns in a command from oci.conf."""
+    """Expand the % patterns in a command from oci.conf. `root` replaces %r, and `argv` replaces %@."""
     task_dir = f"{plan['scratch']}/{task_id}"
     bundle = task_dir if _uses_config_json(plan["container"]["runtime"]) else root
     values = {

@@ -122,7 +122,11 @@ def _auto_bind(
 def _default_level(
     levels: Iterable[list[tuple[int, ...]]], needed: int, cpu_ids: Sequence[int]
 ) -> list[tuple[int, ...]]:
-    """Return the first binding level that has exactly `needed` units, or else a single unit of all `cpu_ids`."""
+    """Choose the units (threads, cores, sockets or NUMA nodes) that tasks are bound to by default.
+
+    Each level lists the CPUs of its units. Return the first level that has exactly `needed` units, or else a single
+    unit of all `cpu_ids`.
+    """
     return next((units for units in levels if len(units) == needed), [tuple(cpu_ids)])
 
 
@@ -161,7 +165,10 @@ def _distribute_cyclic(
 def _parse_bind_list(
     text: str, units: dict[int, tuple[int, ...]], tasks: int, *, are_masks: bool
 ) -> list[tuple[int, ...]]:
-    """Return each task's CPUs from a map or mask list, repeating the list as needed. Raises CpuBindError."""
+    """Return each task's CPUs from a --cpu-bind map or mask list, repeating the list as needed.
+
+    `units` maps each CPU or NUMA node number that the list may select to its CPUs. Raises CpuBindError.
+    """
     try:
         numbers = [int(token, 16 if are_masks or "x" in token else 10) for token in text.split(",")]
     except ValueError as error:
@@ -174,8 +181,10 @@ def _parse_bind_list(
 
 
 def _to_mask(cpu_ids: Sequence[int]) -> int:
+    """Return the bit mask in which bit N is set for each CPU number N."""
     return sum(1 << cpu for cpu in cpu_ids)
 
 
 def _set_bit_indexes(mask: int) -> tuple[int, ...]:
+    """Return the positions of the 1 bits in a mask in ascending order, ignoring those above 65,535."""
     return tuple(bit for bit in range(min(mask.bit_length(), _MAX_CPUS)) if mask >> bit & 1)

@@ -114,6 +114,7 @@ def is_flurmd_running(config: Config) -> bool:
 
 
 def _local_spool_dir(config: Config) -> Path:
+    """Return the spool directory of the flurmd on this host."""
     return Path(config.node_spool_dir(config.slurmd.node_name, socket.gethostname().partition(".")[0]))
 
 
@@ -121,6 +122,7 @@ class SpoolLock:
     """The lock file that restricts a spool directory to one flurmd and holds that daemon's PID."""
 
     def __init__(self, spool_dir: str | Path) -> None:
+        """Refer to flurmd's lock file in `spool_dir` without creating or locking it."""
         self.path = Path(spool_dir) / LOCK_FILE
         self._fd = -1
 
@@ -164,6 +166,7 @@ class SpoolLock:
             self._fd = -1
 
     def _try_acquire(self) -> bool:
+        """Lock flurmd's spool directory without blocking. Return False if it is already locked."""
         with contextlib.suppress(BlockingIOError):
             self._fd = owner_lock.acquire(self.path)
             return True

@@ -21,21 +21,28 @@ StepCommand = dict[str, Any]
 
 
 class DeferredCommands:
-    """Commands for steps that have not started, saved in the spool to survive a flurmd restart.
+    """Suspend, resume and termination commands for steps that are waiting for the job's prolog.
 
-    Guarded by the launcher's lock.
+    They are saved in the spool to survive a flurmd restart. Guarded by the lock of `Launcher`.
     """
 
     def __init__(self, spool_dir: Path) -> None:
+        """Start with no registered steps. Commands are saved in each step's directory in `spool_dir`."""
         self._spool_dir = spool_dir
         self._deferred: dict[StepKey, dict[str, StepCommand]] = {}
 
     def register(self, key: StepKey) -> None:
-        """Register a waiting step and load any commands that an earlier flurmd saved for it."""
+        """Start deferring commands for a step that waits for its prolog.
+
+        Any commands that an earlier flurmd saved for the step are loaded.
+        """
         self._deferred[key] = spool.read_record(self._spool_dir / key.name, spool.DEFERRED_COMMANDS) or {}
 
     def defer(self, command: StepCommand, matches: Callable[[StepKey], bool]) -> bool:
-        """Save a command for all matching steps and return whether it was saved for any."""
+        """Save a stepd command for the matching steps that are waiting for their prolog.
+
+        Only suspend, resume and termination are saved. Return whether the command was saved for any step.
+        """
         category = _command_category(command)
         if category is None:
             return False
@@ -53,7 +60,10 @@ class DeferredCommands:
 
 
 def _command_category(command: StepCommand) -> str | None:
-    """Return "pause" for suspend and resume, "end" for termination, or None if the command is not deferred."""
+    """Classify a stepd command for deferral while its step waits for the job's prolog.
+
+    Return "pause" for suspend and resume, "end" for termination, or None if the command is not deferred.
+    """
     if command["do"] in ("suspend", "resume"):
         return "pause"
     return "end" if command["do"] == "terminate" or command.get("signum") == signal.SIGKILL else None

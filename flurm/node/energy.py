@@ -22,6 +22,7 @@ class EnergyMeter:
     """
 
     def __init__(self, powercap: Path = POWERCAP) -> None:
+        """Take the baseline readings of the RAPL package and DRAM counters in sysfs at `powercap`."""
         self._consumed_uj = 0
         self._last_uj: dict[Path, int] = {}
         for zone in _rapl_zones(powercap):
@@ -30,7 +31,7 @@ class EnergyMeter:
                     self._last_uj[zone] = int((zone / "energy_uj").read_text())
 
     def read_joules(self) -> int:
-        """Read the counters and return the total energy consumed so far."""
+        """Read the RAPL counters and return the node's energy use since the meter was created."""
         for zone, last_uj in self._last_uj.items():
             with contextlib.suppress(OSError, ValueError):
                 now_uj, max_uj = (int((zone / name).read_text()) for name in ("energy_uj", "max_energy_range_uj"))
@@ -41,4 +42,5 @@ class EnergyMeter:
 
 @functools.cache
 def _rapl_zones(powercap: Path) -> list[Path]:
+    """Return the sysfs directories of the RAPL energy counters under `powercap`."""
     return list(powercap.glob("intel-rapl:*"))

@@ -15,6 +15,7 @@ class EventLoop:
     """An event loop that calls a handler when its file descriptor is ready."""
 
     def __init__(self) -> None:
+        """Create a poll(2) loop that watches no file descriptors yet."""
         self._poll = select.poll()
         self._handlers: dict[int, Handler] = {}
 

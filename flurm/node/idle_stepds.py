@@ -25,7 +25,7 @@ def wake_stepd(pid: int) -> None:
 
 
 class _IdleStepd(msgspec.Struct, eq=False):
-    """A stepd in the idle pool."""
+    """A step daemon that has finished its step and can be reused for the same user."""
 
     uid: int
     channel: socket.socket
@@ -39,12 +39,14 @@ class IdleStepdPool:
     """The connections to reusable stepds, which are not polled while idle. Not thread-safe."""
 
     def __init__(self) -> None:
+        """Create an empty pool of reusable step daemons."""
         self._stepds: list[_IdleStepd] = []
 
     def add(self, uid: int, channel: socket.socket, last_step: str, *, is_idle: bool, pid: int = 0) -> None:
-        """Add a stepd to the pool. `is_idle` says whether it has already reported that it is idle.
+        """Keep the stepd at `channel` for another step of the same user.
 
-        If the pool is full, close the oldest connection, which makes that stepd exit.
+        `last_step` is the spool directory name of the step it finished. `is_idle` says whether it has already reported
+        that it is idle. If the pool is full, close the oldest connection, which makes that stepd exit.
         """
         self._stepds.append(_IdleStepd(uid, channel, is_idle, last_step, pid))
         if len(self._stepds) > MAX_IDLE:
@@ -59,7 +61,8 @@ class IdleStepdPool:
     def assign(self, uid: int, step: str) -> socket.socket | None:
         """Give a step to one of the user's idle stepds and return its connection, or None if none is idle.
 
-        Prefer a stepd with nothing to sync, then the most recently used.
+        `step` is the name of the step's spool directory. Prefer a stepd that need not first sync its previous result to
+        disk, then the most recently used.
         """
         command = json.dumps({"do": "manage", "step": step}).encode() + b"\n"
         candidates = [entry for entry in reversed(self._stepds) if entry.uid == uid]

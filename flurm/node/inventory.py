@@ -115,6 +115,7 @@ def group_by_socket_and_numa(cpus: tuple[int, ...]) -> tuple[list[list[int]], li
 
 
 def _socket_id(cpu: int) -> int:
+    """Return the number of the physical socket that holds a logical CPU, or 0 if it is unknown."""
     return max(0, _read_topology(cpu, "physical_package_id", 0))
 
 

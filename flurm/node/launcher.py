@@ -68,6 +68,7 @@ StepFilter = Callable[[StepKey], bool]
 
 
 def _any_step(key: StepKey) -> bool:
+    """Return True for every step. This is the default step filter."""
     return True
 
 
@@ -86,6 +87,11 @@ class Launcher:
         working_cluster: str = "",
         use_cgroups: bool = True,
     ) -> None:
+        """Set up the launching of steps on this node and obtain the parent cgroup for jobs.
+
+        No step can run until `start` is called. `on_event` receives step events in a background thread.
+        `working_cluster` is the value of SLURM_WORKING_CLUSTER for batch jobs.
+        """
         self.spool_dir = Path(spool_dir)
         self.node_name = node_name
         self.working_cluster = working_cluster
@@ -106,7 +112,7 @@ class Launcher:
         self._stopping = False
 
     def start(self) -> None:
-        """Prepare the spool and start the zygote and the event thread."""
+        """Prepare the spool, and start the stepd fork server (zygote) and the thread for step events."""
         spool.prepare(self.spool_dir)
         self._selector.register(self._wakeup, selectors.EVENT_READ, None)
         with self._lock:
@@ -118,7 +124,10 @@ class Launcher:
             _remove_private_dirs(records)
 
     def stop(self) -> None:
-        """Stop the zygote and disconnect from all stepds. Steps keep running until the next `recover`."""
+        """Stop the stepd fork server (zygote) and disconnect from all stepds.
+
+        Steps keep running, and a later `recover` reconnects to them.
+        """
         self._stopping = True
         with contextlib.suppress(OSError):
             self._waker.send(b"\0")
@@ -178,7 +187,10 @@ class Launcher:
         return True
 
     def ensure_private_dirs(self, job_id: int, uid: int, gid: int, bases: dict[str, str]) -> dict[str, str]:
-        """Create a job's private directories if needed and return them by mount point. Raises OSError."""
+        """Create a job's job_container/tmpfs directories if needed and return them by mount point.
+
+        `bases` maps each mount point to the host directory to create its replacement in. Raises OSError.
+        """
         with self._lock:
             return private_dirs.ensure_for_job(self.spool_dir, job_id, uid, gid, bases)
 
@@ -204,7 +216,10 @@ class Launcher:
     def fail_waiting_step(
         self, key: StepKey, error: str, *, wait_status: int, slurm_rc: int = 0, stage: str = PROLOG_STAGE
     ) -> StepFailedToStart:
-        """Durably record that a waiting step failed, and return the event without calling `on_event`."""
+        """Durably record that a step that was waiting for its prolog failed to start.
+
+        The event is returned instead of being passed to the launcher's event callback.
+        """
         status = {"stage": stage, "error": error, "wait_status": wait_status, "slurm_rc": slurm_rc}
         with self._lock:
             self._deferred.pop(key)
@@ -253,7 +268,7 @@ class Launcher:
         )
 
     def running_steps(self) -> list[StepKey]:
-        """Return the keys of the steps that have not ended."""
+        """Return the keys of the steps that were handed to a stepd and have not ended."""
         with self._lock:
             return sorted(self._steps)
 
@@ -336,7 +351,10 @@ class Launcher:
         return self._send_command(key.job_id, command, lambda other: other == key)
 
     def send_to_zygote(self, request: str, fds: Sequence[int]) -> bool:
-        """Ask the zygote to run a request in a child with these descriptors. Return False if sending fails."""
+        """Ask the stepd fork server (zygote) to run a request in a child with these descriptors.
+
+        Return False if sending fails.
+        """
         with self._lock:
             try:
                 self.zygote.send_request(request, fds)
@@ -346,7 +364,10 @@ class Launcher:
             return True
 
     def _assign_stepd(self, key: StepKey, uid: int | None = None, attempts: int = 1) -> None:
-        """Hand a spooled step to an idle stepd of the same user, or to a new one from the zygote."""
+        """Hand a spooled step to an idle stepd of the user `uid`, or to a newly forked one.
+
+        `attempts` counts the tries including this one. A retry, or `uid=None`, always gets a new stepd.
+        """
         channel = self._idle_stepds.assign(uid, key.name) if uid is not None and attempts == 1 else None
         if channel is None:
             channel, stepd_end = socket.socketpair()
@@ -362,7 +383,10 @@ class Launcher:
         self._refresh_selector()
 
     def _refresh_selector(self) -> None:
-        """Wake the event thread so that it sees changed registrations. This is unnecessary with epoll."""
+        """Wake the thread that polls the stepd connections so that it sees changed registrations.
+
+        This is unnecessary with epoll.
+        """
         if not IS_LINUX:
             with contextlib.suppress(OSError):
                 self._waker.send(b"\0", socket.MSG_DONTWAIT)
@@ -384,7 +408,10 @@ class Launcher:
             return is_deferred or any(reached)
 
     def _flush(self, step: StepdConnection) -> bool:
-        """Send as much as the stepd accepts, leaving the rest to the event thread; False if it is gone."""
+        """Send as many queued commands as the stepd accepts now. Return False if it is gone.
+
+        The launcher's background thread sends the rest.
+        """
         with self._lock:
             if step.is_released:
                 return False
@@ -397,6 +424,7 @@ class Launcher:
             return is_connected
 
     def _run_event_loop(self) -> None:
+        """Read events from all stepds and send them their queued commands until the launcher stops."""
         while not self._stopping:
             for ready, events in self._selector.select():
                 if ready.data is None:
@@ -415,6 +443,7 @@ class Launcher:
                     self._untrack_step(ready.data)
 
     def _untrack_step(self, step: StepdConnection) -> None:
+        """Release a step's stepd connection and stop monitoring the step, without reporting a result."""
         with self._lock:
             self._release_connection(step)
             if self._steps.get(step.key) is step:
@@ -468,7 +497,7 @@ class Launcher:
         self._emit(result)
 
     def _emit(self, event: StepEvent) -> None:
-        """Call `on_event`, logging any exception."""
+        """Pass a step event to the launcher's `on_event` callback, logging any exception."""
         try:
             self._on_event(event)
         except Exception:
@@ -479,6 +508,7 @@ def _remove_private_dirs(records: list[Path]) -> None:
     """Remove the private directories listed in these spool records in a background thread."""
 
     def remove_all() -> None:
+        """Remove each record's directories, retrying on a resource shortage; stop at any other OSError."""
         with contextlib.suppress(OSError):  # The next flurmd finds the remaining records.
             for record in records:
                 retry_on_shortage(partial(private_dirs.remove, record))

@@ -89,7 +89,10 @@ def _read_shell_output(fd: int, timeout_s: float) -> bytes:
 
 
 def _reap(process: subprocess.Popen[bytes]) -> None:
-    """Wait briefly for the shell, then kill it. Background processes, such as ssh-agent, stay with the job."""
+    """Wait briefly for the `--get-user-env` login shell to exit, and kill it if it does not.
+
+    Background processes, such as ssh-agent, stay with the job.
+    """
     try:
         process.wait(_EXIT_TIMEOUT_S)
     except subprocess.TimeoutExpired:

@@ -55,7 +55,10 @@ def bind_memory(request: MemBindSection, node: str, task_id: int, local_id: int)
 
 
 def _set_policy(mask: int, prefers: bool) -> bool:
-    """Call set_mempolicy(2) and return whether it succeeded."""
+    """Bind this process's memory to the NUMA nodes in `mask`, or only prefer them with `prefers`.
+
+    Return whether set_mempolicy(2) succeeded.
+    """
     if not 0 < mask < 1 << _MAX_NUMA_NODES:
         return False
     words = (ctypes.c_uint64 * (_MAX_NUMA_NODES // 64))(

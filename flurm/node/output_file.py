@@ -29,7 +29,10 @@ _FS_IOC_GETVERSION = 0x80007601 | struct.calcsize("l") << 16
 
 
 class OutputFile(NamedTuple):
-    """An open regular file and the facts about the path that led to it."""
+    """A job's open output file, with whether anyone may read it and whether its path is suspect.
+
+    `has_foreign_link` means that the path led through an untrusted symbolic link of another user.
+    """
 
     fd: int
     is_public: bool
@@ -38,7 +41,7 @@ class OutputFile(NamedTuple):
 
 
 def make_os_error(number: int) -> OSError:
-    """Return the exception for an error number."""
+    """Return the OSError for a failure to read a job's output, with a special message for ELOOP."""
     return OSError(number, FOREIGN_LINK if number == errno.ELOOP else os.strerror(number))
 
 
@@ -56,7 +59,11 @@ def describe_file(fd: int) -> list[int]:
 
 @contextlib.contextmanager
 def open_output(path: str, owner_uid: int) -> Iterator[OutputFile]:
-    """Open an absolute path for reading. Raises OSError, with ESPIPE if the file is not a regular file."""
+    """Open a job's output for reading, checking each component of its absolute path.
+
+    Symbolic links of users other than root and the job's owner are followed but flagged in the result. Raises OSError,
+    with ESPIPE if the file is not a regular file.
+    """
     fd, remaining = os.open("/", _DIRECTORY_FLAGS), path.split("/")
     is_public, has_foreign_link, links = True, False, 0
     try:
@@ -100,7 +107,10 @@ def read(path: str, owner_uid: int, offset: int, length: int) -> tuple[int, byte
 
 
 def _read_as_user(path: str, offset: int, length: int, uid: int, gid: int, *groups: int) -> int:
-    """Print the position, a newline and the data. Returns 0 or an error number."""
+    """Permanently become the given user and copy part of a job's output file to stdout.
+
+    Prints the position in the file, a newline and the data. Returns 0 or an error number.
+    """
     try:
         os.setgroups(groups)
         os.setgid(gid)

@@ -48,17 +48,28 @@ def record_paths(spool_dir: Path, plan: BatchPlan) -> None:
 
 
 def record_opened(spool_dir: Path, plan: StepPlan, files: dict[str, list[int]]) -> None:
-    """Record the files that a batch script opened, by stream, in the format of `describe_file`."""
+    """Record in the spool which output files a batch script opened.
+
+    `files` maps each stream name to the file's size, inode number, generation, owner and mode.
+    """
     _write_record(spool_dir, f"{plan['job_id'] % MAX_RECORDS}.opened", {**files, "name": plan["name"]})
 
 
 def opened_file(spool_dir: Path, paths: dict[str, Any], stream: str) -> list[int] | None:
-    """Return the description of the file that the recorded step opened for a stream, or None."""
+    """Return the initial size and identity of the file a batch script opened for a stream, or None.
+
+    `paths` is the job's spooled record of its output paths. The list holds the size, inode number, generation, owner
+    and mode.
+    """
     record = spool.read_record(spool_dir / RECORDS_DIR, f"{paths['job_id'] % MAX_RECORDS}.opened")
     return record.get(stream) if record and record["name"] == paths.get("name") else None
 
 
 def _write_record(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
+    """Save a record about a job's output files in the spool's "outputs" directory, ignoring errors.
+
+    Nothing is written if that directory belongs to another user.
+    """
     with contextlib.suppress(OSError):
         with contextlib.suppress(FileExistsError):
             (spool_dir / RECORDS_DIR).mkdir(0o700)
@@ -75,9 +86,10 @@ def load_paths(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
 
 
 def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:
-    """Return the job's arrival time if it may not have opened its output yet, and 0 otherwise.
+    """Return a batch job's arrival time if it may not have opened its output yet, and 0 otherwise.
 
-    A file last modified before that time holds an earlier job's output and is about to be truncated.
+    `paths` is the job's spooled record of its output paths. A file last modified before that time holds an earlier
+    job's output and is about to be truncated.
     """
     step: Path = spool_dir / paths.get("name", "")
     with contextlib.suppress(FileNotFoundError):
@@ -126,7 +138,7 @@ def append_error(request: dict[str, Any], block_fd: int) -> None:
 
 
 def _owns_records_dir(spool_dir: Path) -> bool:
-    """Return whether the records directory belongs to this process's user.
+    """Return whether the spool's directory of job output records belongs to this process's user.
 
     A record determines which user reads a file, so records from a previous owner of the spool are not trusted.
     """

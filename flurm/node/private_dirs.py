@@ -46,7 +46,10 @@ class PrivateDirsError(OSError):
 
 
 def ensure_for_job(spool_dir: Path, job_id: int, uid: int, gid: int, bases: Mapping[str, str]) -> dict[str, str]:
-    """Return a job's private directories by mount point, creating them on first use. Raises OSError."""
+    """Return a job's job_container/tmpfs directories by mount point, creating them on first use.
+
+    `bases` maps each mount point to the host directory to create its replacement in. Raises OSError.
+    """
     if not bases:
         return {}
     record = spool.read_record(spool_dir, f"private{job_id}")
@@ -77,9 +80,9 @@ def _create_private_dir(base: str, job_id: int, uid: int, gid: int) -> str:
 
 
 def enter_namespace(sources: Mapping[str, str]) -> None:
-    """Enter a new mount namespace and bind-mount the private directories. Raises OSError.
+    """Enter a new mount namespace and bind-mount a job's private directories, such as /tmp.
 
-    Later mounts on the host remain visible.
+    `sources` maps each mount point to its host directory. Later mounts on the host remain visible. Raises OSError.
     """
     libc = ctypes.CDLL(None, use_errno=True)
     _check_libc_result(
@@ -103,7 +106,7 @@ def enter_step_namespace(plan: StepPlan) -> None:
 
 
 def host_path(plan: StepPlan, path: str) -> str:
-    """Return a path to the host's file if a private directory hides `path`, or else `path` itself."""
+    """Return a path to the host's file if a job_container/tmpfs mount hides `path`, or else `path`."""
     if "machines_root" not in plan:
         return path
     root = f"/proc/self/fd/{plan['machines_root']}"
@@ -132,6 +135,7 @@ def _resolve_under_root(root: str, path: Path) -> Path:
 
 
 def _check_libc_result(result: int) -> None:
+    """Raise OSError from errno if a libc call to mount a job's private directories returned nonzero."""
     if result:
         raise OSError(
             ctypes.get_errno(), f"cannot set up the job's private directories: {os.strerror(ctypes.get_errno())}"
@@ -139,7 +143,7 @@ def _check_libc_result(result: int) -> None:
 
 
 def has_private_dirs(spool_dir: Path, job_id: int) -> bool:
-    """Return whether a job has private directories on this node."""
+    """Return whether a job has job_container/tmpfs directories on this node."""
     return (spool_dir / f"private{job_id}").exists()
 
 
@@ -155,14 +159,17 @@ def mark_for_removal(spool_dir: Path, job_id: int) -> Path | None:
 
 
 def pending_removals(spool_dir: Path) -> list[Path]:
-    """Return the records of private directories that an earlier flurmd did not finish removing."""
+    """Return the spool records of job_container/tmpfs directories that flurmd has yet to remove.
+
+    These are left when an earlier flurmd did not finish the removal.
+    """
     return [path for path in spool_dir.glob(f"{_PENDING_REMOVAL_PREFIX}*") if path.lstat().st_uid == os.geteuid()]
 
 
 def remove(record_path: Path) -> None:
-    """Remove the private directories in a record, then the record itself. This can be slow.
+    """Remove the job_container/tmpfs directories listed in a spool record, then the record itself.
 
-    On a resource shortage, raise OSError and keep the record.
+    This can be slow. On a resource shortage, raise OSError and keep the record.
     """
     try:
         if (record := spool.read_record(record_path.parent, record_path.name)) is not None:
@@ -175,7 +182,10 @@ def remove(record_path: Path) -> None:
 
 
 def _remove_dirs(record: dict[str, Any]) -> None:
-    """Empty the recorded directories as their user, then remove them and their parents."""
+    """Empty a job's job_container/tmpfs directories as its user, then remove them and their parents.
+
+    `record` is the spool record that lists them.
+    """
     sources = list(record["places"].values())
     subprocess.run(
         ["/bin/sh", "-c", _EMPTY_DIRS_SCRIPT, "sh", *sources],

@@ -61,7 +61,10 @@ def kill_descendants() -> None:
 
 
 def find_orphans(started: Mapping[str, Any], job_id: int) -> list[int]:
-    """Return the surviving processes of a step whose stepd died, given its start record from this boot."""
+    """Return the surviving processes of a step whose stepd died.
+
+    `started` is the spool record, from this boot, of the stepd's session and the script's PID and start time.
+    """
     script = Process.create(started.get("script_pid") or 0, started.get("script_start") or 0)
     is_alive = bool(script) and start_time(script) == script.start
     session = started.get("session") or 0
@@ -89,7 +92,10 @@ def exceeds_memory(pids: Sequence[int], limit_mib: int) -> bool:
 
 
 def _is_same_process(pid: int) -> bool:
-    """Return whether a PID still belongs to the process it was recorded for."""
+    """Return whether a PID still has its recorded start time, and so has not been reused.
+
+    Only a `Process` value carries a start time. A plain int always passes.
+    """
     if not isinstance(pid, Process):
         return True
     info = table.get_process_info(pid)
@@ -122,5 +128,6 @@ def _verify_child(pid: int, parent: int, root: int) -> Process | None:
 
 
 def _session_members(session: int) -> list[Process]:
+    """Return all processes on this host that have the given POSIX session ID."""
     candidates = ((pid, table.get_process_info(pid)) for pid in table.list_pids())
     return [Process.create(pid, info.start) for pid, info in candidates if info is not None and info.session == session]

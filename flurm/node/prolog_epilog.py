@@ -42,7 +42,7 @@ class ProgramNotFoundError(Exception):
 
 
 class ProgramSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The site programs and job launch settings from slurm.conf.
+    """The slurm.conf settings for job launch and for programs such as Prolog and Epilog.
 
     An empty path means no program, and a timeout of None means no limit. `serial` runs one prolog or epilog at a time.
     `holds` holds a job that is requeued after a prolog failure. `login_required` keeps a job from running without the
@@ -176,6 +176,7 @@ def expand_program_patterns(patterns: tuple[str, ...]) -> list[str]:
 
 
 def _glob_reversed(pattern: str) -> list[str]:
+    """Return the paths that match a glob pattern in reverse alphabetical order."""
     return sorted(glob.glob(pattern), reverse=True)  # noqa: PTH207  # The patterns are absolute.
 
 
@@ -203,7 +204,7 @@ def health_environment(node_name: str) -> dict[str, str]:
 def _common_environment(
     job: PrologJobInfo, node_name: str, cluster_name: str, slurm_conf: str, context: str
 ) -> dict[str, str]:
-    """Return the variables that Prolog and Epilog share."""
+    """Return the variables that Prolog and Epilog share. `context` is SLURM_SCRIPT_CONTEXT."""
     cpus = compress_counts(expand_counts(job.cpus_per_node, job.cpu_count_reps))
     always = {
         "SLURMD_NODENAME": node_name,

@@ -45,13 +45,13 @@ def job_owner(spool_dir: str, job_id: int) -> int | None:
 
 
 def discard(spool_dir: str, job_id: int) -> None:
-    """Delete the prolog record of a job that has ended on this node."""
+    """Delete the spool record that a job's prolog has run, once the job has ended on this node."""
     with contextlib.suppress(OSError):
         os.unlink(f"{spool_dir}/{RECORDS_DIR}/{job_id}")  # noqa: PTH108
 
 
 def _load_record(spool_dir: str, job_id: int) -> dict[str, Any] | None:
-    """Return a job's prolog record from the current boot, or None."""
+    """Return the spool record that a job's prolog has run during the current boot, or None."""
     try:
         record = spool.read_record(f"{spool_dir}/{RECORDS_DIR}", str(job_id))
     except OSError:

@@ -86,7 +86,7 @@ def retry_on_shortage(attempt: Callable[[], _T]) -> _T:
 
 
 def _run(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None) -> str | None:
-    """Run a program once and return a failure description, or None on success.
+    """Run a site program, such as a Prolog, once. Return a failure description, or None on success.
 
     Raises OSError or RuntimeError only if the program did not start.
     """
@@ -117,6 +117,10 @@ def _open_capture_file() -> IO[bytes]:
 
 
 def _spawn(argv: Sequence[str], environment: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+    """Start a site program, such as a Prolog, in its own process group.
+
+    Its stdout and stderr go to `output`. Variables that are too large for execve(2) are omitted.
+    """
     return subprocess.Popen(
         argv,
         env=_within_exec_limits(_encode_environment(environment)),

@@ -30,11 +30,15 @@ class SigtermWatch:
     """A record of whether a stepd received SIGTERM around the time when its tasks exited."""
 
     def __init__(self) -> None:
+        """Start with no SIGTERM and no task exit recorded. The caller installs the signal handler."""
         self._signal_s: float | None = None
         self._exit_s: float | None = None
 
     def on_signal(self, signum: int, frame: object) -> None:
-        """Handle SIGTERM. It is irrelevant once the tasks have finished, for example during a TaskEpilog."""
+        """Record when the stepd received SIGTERM, which may indicate a node shutdown.
+
+        A signal that comes well after the tasks have exited, for example during a TaskEpilog, is ignored.
+        """
         if self._exit_s is None or self.remaining_skew_ms():
             self._signal_s = time.monotonic()
 
@@ -43,12 +47,15 @@ class SigtermWatch:
         self._exit_s = time.monotonic()
 
     def remaining_skew_ms(self) -> int:
-        """Return for how much longer a SIGTERM could explain why the tasks exited."""
+        """Return how much longer a SIGTERM to the stepd would suggest that a shutdown ended its tasks.
+
+        Init may signal the tasks before the stepd. The result is 0 while the tasks are running.
+        """
         return 0 if self._exit_s is None else max(0, int((self._exit_s + SIGNAL_SKEW_S - time.monotonic()) * 1000))
 
     @property
     def interrupted(self) -> bool:
-        """Whether a shutdown may have ended the step."""
+        """Whether the stepd received SIGTERM so recently that a node shutdown may have ended the step."""
         return self._signal_s is not None and time.monotonic() - self._signal_s < MAX_SHUTDOWN_S
 
 

@@ -30,6 +30,7 @@ def check_no_slurmstepd(spool_dir: Path, node: str) -> None:
 
 
 def _is_slurmstepd_socket(spool_dir: Path, name: str) -> bool:
+    """Return whether a process named slurmstepd listens on the Unix socket `name` in `spool_dir`."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection, contextlib.suppress(OSError):
         connection.setblocking(False)
         sockets.connect_unix(connection, spool_dir, name)

@@ -109,13 +109,13 @@ def remove_step(spool: Path, name: str) -> None:
 
 
 def write_record(directory: Path | str, name: str, record: Mapping[str, Any]) -> None:
-    """Atomically write a JSON record, without syncing it."""
+    """Atomically write `record` as JSON to the file `name` in `directory`, without syncing it."""
     _write(f"{directory}/.{name}", json.dumps(record).encode(), 0o600)
     os.rename(f"{directory}/.{name}", f"{directory}/{name}")
 
 
 def make_durable(directory: Path | str, name: str) -> None:
-    """Fsync a record and its directory so that it survives a power failure."""
+    """Fsync the file `name` and its directory so that it survives a power failure."""
     for path in (f"{directory}/{name}", directory):
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -125,7 +125,7 @@ def make_durable(directory: Path | str, name: str) -> None:
 
 
 def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
-    """Return a JSON record, or None if it is missing or was truncated by a power failure."""
+    """Return a spool file's JSON content, or None if it is missing or a power failure truncated it."""
     try:
         record: dict[str, Any] = json.loads(files.read_small_file(f"{directory}/{name}"))
     except (FileNotFoundError, ValueError):
@@ -182,6 +182,7 @@ def _grant_execute(script: str, uid: int, gid: int) -> None:
 
 
 def _write(path: str, content: bytes, mode: int) -> None:
+    """Create or overwrite a file with exactly this mode, failing if `path` is a symbolic link."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
     try:
         os.fchmod(fd, mode)

@@ -43,14 +43,15 @@ _SUPPORTED_SETTINGS = {
 
 
 def is_available() -> bool:
-    """Return whether the native starter is built and enabled."""
+    """Return whether the optional C program that starts plain batch scripts is built and enabled."""
     return IS_LINUX and os.environ.get("FLURM_NATIVE") != "0" and os.access(PROGRAM, os.X_OK)
 
 
 def spawn(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> tuple[int, socket.socket] | None:
-    """Start a batch script with the native starter and return (pid, setup socket).
+    """Start a batch script through the C helper `starter.c`, which is faster than forking Python.
 
-    Return None if `task.spawn` must be used instead. The starter can also decline later by sending {"declines": true}.
+    Return its PID and the socket on which it reports its setup, or None if `task.spawn` must be used instead. The
+    helper can also decline later by sending {"declines": true}.
     """
     if not (_is_supported_plan(plan, cgroup) and is_available()):
         return None
@@ -67,6 +68,7 @@ def spawn(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> tuple[i
 
 
 def _is_supported_plan(plan: StepPlan, cgroup: Cgroup | None) -> bool:
+    """Return whether the C helper that starts batch scripts supports everything this step needs."""
     is_confined = cgroup is not None or not plan.get("denied")
     is_known = _uses_only_keys(plan, _SUPPORTED_PLAN_KEYS) and _uses_only_keys(
         plan.get("programs", {}), _SUPPORTED_SETTINGS
@@ -75,11 +77,15 @@ def _is_supported_plan(plan: StepPlan, cgroup: Cgroup | None) -> bool:
 
 
 def _uses_only_keys(settings: Mapping[str, Any], known: set[str]) -> bool:
+    """Return whether every setting with a truthy value has its key in `known`."""
     return not any(settings[name] for name in settings.keys() - known)
 
 
 def _build_args(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> list[object]:
-    """Return the starter's arguments. Each line of the list corresponds to one of its setup steps."""
+    """Return the arguments for the C helper (`starter.c`) that sets up and executes a batch script.
+
+    Each line of the list corresponds to one of its setup steps.
+    """
     variables = [f"{name}={value}" for name, value in plan["environment"].items() if name != "SLURM_TASK_PID"]
     limits = process_setup.compute_rlimits(plan)
     stderr = task_plan["stdout"] if task_plan["stderr"] is None else task_plan["stderr"]
@@ -98,13 +104,15 @@ def _build_args(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> l
 
 
 def _with_count(args: Collection[object]) -> tuple[object, ...]:
+    """Return `args` preceded by their number, the list format that `starter.c` reads."""
     return len(args), *args
 
 
 def _spawn_starter(args: list[object], channel_fd: int) -> int:
-    """Spawn the starter with `args` on its stdin and return its PID. Raises OSError or ValueError.
+    """Spawn the C helper that starts a batch script, with `args` on its stdin, and return its PID.
 
-    It starts as root, so it must not inherit the user's environment.
+    It reports to the stepd on `channel_fd`. It starts as root, so it must not inherit the user's environment. Raises
+    OSError or ValueError.
     """
     text = os.fsencode("\0".join(map(str, args)) + "\0")
     if text.count(0) != len(args):

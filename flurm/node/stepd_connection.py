@@ -26,6 +26,11 @@ class StepdConnection:
     """
 
     def __init__(self, key: StepKey, channel: socket.socket, attempts: int, uid: int | None) -> None:
+        """Wrap the connected socket `channel` to the stepd of the step `key`.
+
+        `attempts` is the number of stepds that have been asked to start the step. `uid` is the user for whom the stepd
+        may be reused afterwards, or None.
+        """
         self.key = key
         self.uid = uid
         self.channel = channel
@@ -40,7 +45,10 @@ class StepdConnection:
 
     @property
     def is_backlogged(self) -> bool:
-        """Whether so much is unsent that messages from users are dropped. Signals are still queued."""
+        """Whether so many commands await the stepd that notify, PMI and attach commands are dropped.
+
+        Signals are still queued.
+        """
         return len(self.unsent) >= _MAX_UNSENT_BYTES
 
     def flush(self) -> bool:

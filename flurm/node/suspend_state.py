@@ -22,11 +22,12 @@ class SuspendedJobs:
     """The times at which jobs were suspended, stored in the spool. Not thread-safe."""
 
     def __init__(self, spool_dir: str) -> None:
+        """Track job suspension times under `spool_dir`. Saved ones are not loaded until `recover`."""
         self._directory = Path(spool_dir) / spool.SUSPENDED_DIR
         self._since_s: dict[int, float] = {}
 
     def recover(self) -> None:
-        """Load the records of earlier daemons from the spool and delete expired ones."""
+        """Load the suspension times that an earlier flurmd saved in the spool, deleting expired ones."""
         with contextlib.suppress(OSError):
             for job_id in [int(path.name) for path in self._directory.iterdir() if path.name.isdecimal()]:
                 self._since_s[job_id] = (spool.read_record(self._directory, str(job_id)) or {}).get("since_s", 0)
@@ -45,7 +46,7 @@ class SuspendedJobs:
             spool.write_record(self._directory, str(job_id), {"since_s": self._since_s[job_id]})
 
     def discard(self, job_id: int) -> None:
-        """Delete the record of a job that has resumed or ended on this node."""
+        """Forget the suspension time of a job that has resumed or ended on this node."""
         if self._since_s.pop(job_id, None) is not None:
             with contextlib.suppress(OSError):
                 (self._directory / str(job_id)).unlink()

@@ -32,13 +32,20 @@ log = structlog.get_logger(__name__)
 
 
 def job_cgroup_root() -> Path | None:
-    """Return the cgroup below which jobs get theirs, or None. Raises OSError if a stopped scope does not start."""
+    """Return the parent cgroup for all jobs on this node, or None if there is none.
+
+    It is the systemd scope for jobs, started if needed, or else flurmd's delegated cgroup. Raises OSError if a stopped
+    scope does not start.
+    """
     service = _service_with_scope()
     return _ensure_scope(service).path.parent if service else cgroups.delegated_root()
 
 
 def attach(pid: int) -> None:
-    """Move a process into the scope, if this daemon uses one. A scope that was stopped is started again."""
+    """Move a process into the systemd scope for jobs, if flurmd uses one.
+
+    A scope that was stopped is started again.
+    """
     if service := _service_with_scope():
         try:
             _ensure_scope(service).add_process(pid)
@@ -48,7 +55,10 @@ def attach(pid: int) -> None:
 
 @functools.cache
 def _service_with_scope() -> Path | None:
-    """Return the cgroup of the daemon's service if a scope could be started for it. This is decided once."""
+    """Start the systemd scope for jobs and return the cgroup of flurmd's own service.
+
+    Return None if no scope could be started. This is decided once.
+    """
     service = cgroups.delegated_root(enable_controllers=False)
     if service is None or os.geteuid() != 0 or not _is_system_service(service):
         return None
@@ -61,17 +71,22 @@ def _service_with_scope() -> Path | None:
 
 
 def _is_system_service(group: Path) -> bool:
+    """Return whether a cgroup is that of a service of the system-wide systemd, not a user's."""
     ancestors = group.parent.relative_to(cgroups.MOUNT).parts
     in_slice = all(name.endswith(".slice") for name in ancestors)
     return group.suffix == ".service" and in_slice and _SYSTEMD_RUNTIME_DIR.is_dir()
 
 
 def _scope_path(service: Path) -> Path:
+    """Return the cgroup path of the systemd scope for jobs, which is beside flurmd's `service` cgroup."""
     return service.with_name(f"{service.stem.replace('@', '-')}-jobs.scope")
 
 
 def _ensure_scope(service: Path) -> cgroups.Cgroup:
-    """Start and prepare the scope, or finish doing so, and return the cgroup for stepds. Raises OSError."""
+    """Start and prepare the systemd scope for jobs as needed, and return its cgroup for stepds.
+
+    `service` is the cgroup of flurmd's service. Raises OSError.
+    """
     scope = cgroups.Cgroup(_scope_path(service))
     if not scope.read_counter("cgroup.events", "populated"):
         _start_scope(service)
@@ -84,6 +99,10 @@ def _ensure_scope(service: Path) -> cgroups.Cgroup:
 
 
 def _start_scope(service: Path) -> None:
+    """Create the delegated systemd scope for jobs beside flurmd's `service` cgroup.
+
+    A background `sleep` keeps the scope active. Raises OSError if systemd-run fails or times out.
+    """
     slice_name = "-.slice" if service.parent == cgroups.MOUNT else service.parent.name
     argv = [
         "systemd-run", "--scope", "--quiet", "--collect", f"--description=Jobs of {service.name}",

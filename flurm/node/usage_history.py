@@ -22,9 +22,10 @@ INTERVAL_AGE_RATIO = 1 / 30
 
 
 class UsageHistory:
-    """The writer of one step's usage samples to its job's history file."""
+    """The writer of one step's CPU and memory samples to its job's spool file, for the web UI."""
 
     def __init__(self, spool_dir: Path, job_id: int) -> None:
+        """Start timing a step's CPU and memory samples. The job's file is not written until one is due."""
         self._spool_dir, self._name = spool_dir, str(job_id)
         self._started_s = self._last_write_s = time.time()
         self._cpu_ms = self._memory = 0
@@ -45,7 +46,10 @@ class UsageHistory:
 
 
 def read_usage_history(spool_dir: Path, job_id: int) -> bytes:
-    """Return a job's usage history file, or empty bytes if the job has not run here recently."""
+    """Return a job's CPU and memory history, or empty bytes if the job has not run here recently.
+
+    Each line holds a start and end time, the CPU milliseconds in between, and the memory in bytes.
+    """
     try:
         with _open_usage_dir(spool_dir) as dir_fd, open(os.open(str(job_id), os.O_RDONLY, dir_fd=dir_fd), "rb") as file:
             return file.read(2 * MAX_FILE_BYTES)
@@ -55,7 +59,7 @@ def read_usage_history(spool_dir: Path, job_id: int) -> bytes:
 
 @contextlib.contextmanager
 def _open_usage_dir(spool_dir: Path) -> Iterator[int]:
-    """Yield a descriptor of the usage directory, creating the directory if needed.
+    """Yield a descriptor of the spool directory of job CPU and memory histories, created if needed.
 
     Raises OSError, also if the directory belongs to another user, such as a previous owner of the spool.
     """
@@ -71,6 +75,7 @@ def _open_usage_dir(spool_dir: Path) -> Iterator[int]:
 
 
 def _prune_oldest_files(dir_fd: int) -> None:
+    """Delete the oldest job usage histories, down to 90% of `MAX_FILES`, if that limit is exceeded."""
     if len(names := os.listdir(dir_fd)) > MAX_FILES:
         names.sort(key=lambda name: os.stat(name, dir_fd=dir_fd).st_mtime_ns)
         for name in names[: len(names) - MAX_FILES * 9 // 10]:

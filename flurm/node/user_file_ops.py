@@ -29,7 +29,11 @@ _OPERATIONS = {"write": write_block, "read": read_output_chunk, "complain": appe
 
 
 def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.socket) -> None:
-    """Become the user, perform a file operation and reply with its errno. Call it in a dedicated process."""
+    """Become the user, perform a file operation and reply with its errno, or 0 on success.
+
+    The operation writes an sbcast block from `block_fd`, reads job output into `block_fd`, or appends an error to a
+    job's output. Call this in a dedicated process.
+    """
     error_number = errno.EIO
     try:
         close_fds_except(block_fd, reply_socket.fileno())

@@ -29,7 +29,7 @@ REQUEST_BYTES = 1 << 16
 
 
 def main() -> int:
-    """Serve fork requests until flurmd closes the socket.
+    """Run the zygote, which forks stepds and helpers for flurmd until flurmd closes the socket.
 
     Usage: `python -m flurm.node.zygote SPOOL FD [FILES]`. FD is the request socket, and FILES is the soft open file
     limit, which a flurmd started before an upgrade may omit.
@@ -50,7 +50,11 @@ def main() -> int:
 
 
 def _fork_for_request(request: str, fds: list[int], requests: socket.socket, directory: Path) -> None:
-    """Fork a child that runs a stepd, a file operation or a fallback reply."""
+    """Fork a child that serves one request from flurmd, and close `fds` in the parent.
+
+    A step name starts a stepd for that step in the spool `directory`. A JSON request performs a file operation as a
+    user, or answers a launch RPC if flurmd dies first. The child closes the `requests` socket.
+    """
     try:
         pid = os.fork()
     except OSError as error:

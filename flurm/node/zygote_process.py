@@ -28,6 +28,10 @@ class ZygoteProcess:
     """flurmd's handle on the zygote, the process that forks on its behalf. Not thread-safe."""
 
     def __init__(self, spool_dir: Path, *, use_cgroups: bool = False) -> None:
+        """Configure the process that forks stepds for flurmd, without starting it.
+
+        With `use_cgroups`, it will run in the systemd scope for jobs, if there is one.
+        """
         self.module = "flurm.node.zygote"
         self._spool_dir = spool_dir
         self._use_cgroups = use_cgroups
@@ -36,11 +40,11 @@ class ZygoteProcess:
 
     @property
     def pid(self) -> int:
-        """The zygote's PID, or 0 if it is not started."""
+        """The PID of the stepd fork server (zygote), or 0 if it is not started."""
         return self._process.pid if self._process else 0
 
     def start(self) -> None:
-        """Start the zygote and, if cgroups are in use, move it into the systemd scope for jobs."""
+        """Start the stepd fork server and, if cgroups are in use, move it into the systemd scope for jobs."""
         channel, zygote_end = message_pair()
         native = {"FLURM_NATIVE": os.environ.get("FLURM_NATIVE", "")}
         arguments = (self._spool_dir.resolve(), zygote_end.fileno(), file_limit.original_soft_limit())
@@ -58,7 +62,7 @@ class ZygoteProcess:
         log.debug("step daemon launcher (zygote) started", pid=self._process.pid)
 
     def stop(self) -> None:
-        """Close the request socket and wait for the zygote to exit. Its children keep running."""
+        """Close the socket to the stepd fork server and wait for it to exit. Its children keep running."""
         if self._requests is not None:
             self._requests.close()
         if self._process is not None:
@@ -67,7 +71,10 @@ class ZygoteProcess:
         self._requests = self._process = None
 
     def send_request(self, request: str, fds: Sequence[int]) -> None:
-        """Send a request with file descriptors, restarting the zygote if it is gone. Raises OSError."""
+        """Ask the stepd fork server to fork a child with `fds`, restarting the server if it is gone.
+
+        `request` is a spooled step's name or a JSON operation. Raises OSError.
+        """
         try:
             self._send(request, fds)
         except OSError as error:
@@ -77,6 +84,7 @@ class ZygoteProcess:
             self._send(request, fds)
 
     def _send(self, request: str, fds: Sequence[int]) -> None:
+        """Send SIGCONT and then one request with `fds` to the stepd fork server. Raises OSError."""
         if self._requests is None or self._process is None:
             raise OSError("the step daemon launcher (zygote) is not running")
         self._process.send_signal(signal.SIGCONT)  # A stopped zygote would silently stall every job.

@@ -58,6 +58,7 @@ class ObserverApplication(App[None]):
     ENABLE_COMMAND_PALETTE = False
 
     def __init__(self, config: Config, interval_s: float = 1.0) -> None:
+        """Prepare the terminal UI, which polls the controller every `interval_s` seconds once it runs."""
         super().__init__()
         self.config, self.interval_s = config, interval_s
         self.last_snapshot: ControllerSnapshot | None = None
@@ -122,9 +123,11 @@ class ObserverApplication(App[None]):
             return
 
         def cancel_and_notify() -> None:
+            """Cancel the selected job from a worker thread, and show the outcome as a notification."""
             self.call_from_thread(self.notify, escape(cancel_job(self.config, job["id"])))
 
         def on_confirm(is_confirmed: bool | None) -> None:
+            """Start cancelling the job in a worker thread if the user answered yes."""
             if is_confirmed:
                 self.run_worker(cancel_and_notify, thread=True, group="cancels")
 
@@ -136,6 +139,7 @@ class ObserverApplication(App[None]):
         self.run_worker(self._poll, thread=True, exclusive=True)
 
     def _poll(self) -> None:
+        """Fetch the controller's state in a worker thread, and pass it to the UI thread for display."""
         snapshot = fetch_snapshot(self.config)
         self.call_from_thread(self.show, snapshot)
 
@@ -157,7 +161,10 @@ class ObserverApplication(App[None]):
         self._show_load(snapshot, previous, sum(row["mailbox"] for row in rows.values()))
 
     def _show_tree(self, snapshot: ControllerSnapshot, rows: dict[str, dict[str, Any]]) -> None:
-        """Update the tree's labels, rebuilding it only if the set of processes has changed."""
+        """Update the supervision tree widget, rebuilding it only if its actors have changed.
+
+        `rows` holds each actor's statistics by process ID.
+        """
         tree = self.query_one("#processes", Tree)
         pids = _pids(snapshot.tree)
         if pids != list(self._branches):
@@ -173,6 +180,7 @@ class ObserverApplication(App[None]):
             self._branches[row["pid"]].set_label(_tree_label(row, rows.get(row["pid"], {})))
 
     def _add_subtree(self, parent: TreeNode[str], row: dict[str, Any]) -> None:
+        """Add an actor and its descendants to the supervision tree widget, skipping any without a PID."""
         if row["pid"] is None:
             return
         branch = parent.add(row["id"], data=row["pid"]) if row["children"] else parent.add_leaf(row["id"], row["pid"])
@@ -201,6 +209,7 @@ class ObserverApplication(App[None]):
         self.query_one("#status", Static).update("\n".join(lines))
 
     def _table(self, name: str) -> DataTable[Any]:
+        """Return the table widget whose ID is `name`, such as "all-jobs"."""
         return self.query_one(f"#{name}", DataTable)
 
     def _selected_key(self, name: str) -> str | None:
@@ -238,6 +247,7 @@ class ProcessScreen(Screen[None]):
     BINDINGS: ClassVar[list[BindingType]] = [("escape", "app.pop_screen", "Back"), ("r", "refresh_now", "Refresh")]
 
     def __init__(self, config: Config, pid: str) -> None:
+        """Prepare the observer's detail screen for the controller's actor with process ID `pid`."""
         super().__init__()
         self.config, self.pid = config, pid
 
@@ -262,6 +272,7 @@ class ProcessScreen(Screen[None]):
         stop_recording(self.config, self.pid)
 
     def _poll(self) -> None:
+        """Fetch the actor's details in a worker thread, and display them or the error."""
         try:
             page = format_process_details(fetch_process_details(self.config, self.pid))
         except (NotRunningError, ValueError) as error:
@@ -269,6 +280,7 @@ class ProcessScreen(Screen[None]):
         self.app.call_from_thread(self._show, page)
 
     def _show(self, page: Text) -> None:
+        """Replace the text of the actor's detail screen."""
         self.query_one("#page", Static).update(page)
 
 
@@ -289,6 +301,7 @@ def format_process_details(details: dict[str, Any]) -> Text:
 
 
 def _pids(rows: list[dict[str, Any]]) -> list[str]:
+    """Return the actor process IDs of a supervision tree in pre-order."""
     return [row["pid"] for row in _flatten_tree(rows)]
 
 
@@ -298,6 +311,7 @@ def _flatten_tree(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _tree_label(row: dict[str, Any], usage: dict[str, Any]) -> Text:
+    """Build an actor's label in the supervision tree, with mailbox, rate and memory from `usage`."""
     name = row["name"] or row["id"]
     label = Text(f"{name} ", "bold" if row["children"] else "")
     label.append(row["pid"], "dim")
@@ -313,11 +327,13 @@ def _tree_label(row: dict[str, Any], usage: dict[str, Any]) -> Text:
 
 
 def _process_cells(row: dict[str, Any]) -> list[Any]:
+    """Return an actor's name, ID, status, mailbox, message rate, CPU and memory as table cells."""
     values = (row["mailbox"], f"{row['messages']:.1f}", f"{row['cpu']:.1f}", format_bytes(row["memory"]))
     return [row["process"], row["pid"], row["status"], *values]
 
 
 def _job_cells(row: dict[str, Any]) -> list[Any]:
+    """Return a job's ID, name, user, state, partition, time and nodes or reason as table cells."""
     user, nodes_or_reason = user_name(row["user"]), row["reason"] if row["state"] == "PENDING" else row["nodes"]
     return [row["id"], row["name"], user, row["state"], row["partition"], format_uptime(row["time_s"]), nodes_or_reason]
 

@@ -31,6 +31,7 @@ class ConfirmDialog(ModalScreen[bool]):
     BINDINGS: ClassVar[list[BindingType]] = [("y", "dismiss(True)", "Yes"), ("n,escape,q", "dismiss(False)", "No")]
 
     def __init__(self, text: str) -> None:
+        """Create a dialog that asks the yes-or-no question `text`."""
         super().__init__()
         self._text = text
 

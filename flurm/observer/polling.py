@@ -72,7 +72,10 @@ def stop_recording(config: Config, pid: str) -> None:
 
 
 def _evaluate(config: Config, source: str) -> Any:
-    """Evaluate a console expression and return its value. Raises ValueError if it fails."""
+    """Evaluate a Python expression in the running controller and return its value.
+
+    Raises ValueError if the evaluation fails.
+    """
     response = control_request(config, "/control/eval", method="POST", body={"source": source, "json": True})
     if response["error"]:
         raise ValueError(response["error"])

@@ -30,6 +30,7 @@ class Environment:
     """
 
     def __init__(self, **fields: Any) -> None:
+        """Set the dependencies shared with actor processes; unknown or missing fields raise TypeError."""
         unknown = fields.keys() - _field_names(type(self))
         if unknown:
             raise TypeError(f"{type(self).__name__} got unknown fields: {', '.join(sorted(unknown))}")

@@ -224,7 +224,7 @@ class StatemState(msgspec.Struct, eq=False):
 
 
 class _ArmedTimeout(msgspec.Struct, eq=False):
-    """A pending timeout. `timer` is None for a zero-second timeout."""
+    """A pending timeout of a state machine actor; `timer` is None for a zero-second timeout."""
 
     name: Any
     content: Any
@@ -232,13 +232,13 @@ class _ArmedTimeout(msgspec.Struct, eq=False):
 
 
 class _TimerFired(msgspec.Struct, frozen=True):
-    """The message that the runtime's timer sends when a timeout expires."""
+    """The message that the runtime's timer sends to a state machine actor when a timeout expires."""
 
     armed: _ArmedTimeout
 
 
 class _Transition(msgspec.Struct):
-    """The deferred actions collected while one event is handled."""
+    """The deferred actions collected while a state machine actor handles one event."""
 
     postpone: bool = False
     events: list[Any] = msgspec.field(default_factory=list)
@@ -253,6 +253,7 @@ class StatemServer(GenServer[Any]):
     """An adapter that runs a GenStatem as a GenServer whose state is a `StatemState`."""
 
     def __init__(self, module: GenStatem[Any]) -> None:
+        """Wrap the state machine actor `module` as a GenServer, adopting its mailbox settings."""
         self.module = module
         self.max_mailbox, self.coalesced = module.max_mailbox, module.coalesced
 
@@ -408,10 +409,11 @@ class StatemServer(GenServer[Any]):
     def _complete_transition(
         self, machine: StatemState, transition: _Transition, entered_from: Any, event: Any = None
     ) -> Stop | None:
-        """Make the `Enter` call, postpone and requeue events, and arm timeouts.
+        """Finish a state machine's transition: make the `Enter` call, requeue events and arm timeouts.
 
-        These are steps 2 to 6 in the module docstring. Return Stop if the `Enter` call halts the machine, otherwise
-        None.
+        `entered_from` is the previous state, or `_NOTHING` if no state is entered. `event` is postponed if `transition`
+        requests it. A state change cancels the state timeout and requeues the postponed events. Return Stop if the
+        `Enter` call halts the machine, otherwise None.
         """
         entered = entered_from is not _NOTHING
         changed = entered and event is not None and entered_from != machine.state
@@ -434,7 +436,10 @@ class StatemServer(GenServer[Any]):
         return None
 
     def _enter_state(self, machine: StatemState, transition: _Transition, old_state: Any) -> Stop | None:
-        """Make the `Enter` call until it stops returning RepeatState. Return Stop if it halts."""
+        """Send a state machine's new state the `Enter` event, again for as long as it returns RepeatState.
+
+        Its actions are collected in `transition`. Return Stop if it halts, otherwise None.
+        """
         event = Enter(old_state)
         while True:
             entered_state = machine.state
@@ -479,6 +484,7 @@ class StatemServer(GenServer[Any]):
             machine.due.append(armed)
 
     def _cancel_timeout(self, machine: StatemState, name: Any) -> None:
+        """Cancel a state machine's timeout with this name, if it is armed."""
         armed = machine.armed.pop(name, None)
         if armed is not None and armed.timer is not None:
             self.cancel_timer(armed.timer)

@@ -17,9 +17,11 @@ class Pid:
     __slots__ = ("number",)
 
     def __init__(self, number: int) -> None:
+        """Identify an actor by its serial number within its actor system; this is not an OS process ID."""
         self.number = number
 
     def __repr__(self) -> str:
+        """Format the actor's identifier in Erlang's style, as in `<0.42>`."""
         return f"<0.{self.number}>"
 
 
@@ -96,6 +98,10 @@ class MonitorRef:
     __slots__ = ("pid", "target")
 
     def __init__(self, target: Any, pid: Pid | None) -> None:
+        """Identify one monitor of `target`, which is an actor's name or pid, or a process group.
+
+        `pid` is the monitored actor's, or None for a group or an actor that does not exist.
+        """
         self.target = target
         self.pid = pid
 

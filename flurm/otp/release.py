@@ -41,7 +41,7 @@ LOAD, UPDATE, ADD, REMOVE = ACTIONS = ("load", "update", "add", "remove")
 
 
 class Release(msgspec.Struct, frozen=True):
-    """One release. `modules` maps module names to digests of their sources.
+    """A directory of code for a hot upgrade; `modules` maps module names to digests of their sources.
 
     Keep this class in this module. Release 95a7e4d2 does not detect moved modules, but it refuses a hot upgrade in
     which the source of a record differs, as this one does. That stops it from loading any later release.
@@ -214,4 +214,5 @@ def _module_digests(directory: Path, packages: Iterable[str]) -> Iterator[tuple[
 
 
 def _file_digest(path: Path) -> str:
+    """Return the hexadecimal SHA-256 of a file's content."""
     return hashlib.sha256(path.read_bytes()).hexdigest()

@@ -20,9 +20,10 @@ __all__ = ["convert_layout"]
 
 
 def convert_layout(release: Release, nested: bool, cache_dir: Path) -> Release:
-    """Return the release in the nested or flat package layout.
+    """Return a release with `protocol`, `actors` and `supervisors` inside `flurm` or beside it.
 
-    If it needs converting, the result is a copy under `cache_dir`. Raises CodeError.
+    `nested` selects the former, which is the installed layout. If the release needs converting, the result is a copy
+    under `cache_dir`. Raises CodeError.
     """
     flurm_packages = nesting.packages(nesting.is_nested(release.directory))
     if flurm_packages == nesting.packages(nested) or not set(flurm_packages) <= set(release.packages):
@@ -42,7 +43,10 @@ def convert_layout(release: Release, nested: bool, cache_dir: Path) -> Release:
 
 
 def _copy_relup(release: Release, destination: Path, nested: bool) -> None:
-    """Copy the release's relup.toml, if any, with module names converted to the target layout."""
+    """Copy a release's upgrade instructions (relup.toml), if any, converting the module names.
+
+    They become those of an installation (`flurm.actors`) if `nested`, or else of a checkout (`actors`).
+    """
     destination.unlink(missing_ok=True)
     if (relup := read_relup(release, None)) is not None:
         steps = (

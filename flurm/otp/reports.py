@@ -18,7 +18,7 @@ MAX_REPORTED_EVENTS = 10
 
 
 def log_crash(process: Any, reason: Any) -> None:
-    """Log a crash report for a process that exited abnormally."""
+    """Log an OTP-style crash report for an actor that exited abnormally."""
     _log.error(
         "internal actor process crashed",
         report="crash",
@@ -68,7 +68,7 @@ def log_supervisor_error(name: str, context: str, reason: Any, spec: Any, pid: A
 
 
 def log_child_started(name: str, spec: Any, pid: Any, *, restarted: bool) -> None:
-    """Log a progress report, at info level for a restart and at debug level otherwise."""
+    """Log that the supervisor `name` started an actor: at info level for a restart, otherwise debug."""
     log = _log.info if restarted else _log.debug
     log(
         "supervisor started an actor",
@@ -98,7 +98,7 @@ def describe_child(spec: Any, pid: Any) -> dict[str, Any]:
 
 
 def _describe_neighbour(process: Any) -> dict[str, Any]:
-    """Return the crash report fields for a linked process."""
+    """Return the crash report fields for an actor that is linked to the crashed one."""
     return {
         "pid": str(process.pid),
         "registered_name": process.name,
@@ -110,5 +110,6 @@ def _describe_neighbour(process: Any) -> dict[str, Any]:
 
 
 def _truncated_repr(value: Any, limit: int = 1000) -> str:
+    """Return `repr(value)`, cut to `limit` characters plus "..." if it is longer."""
     text = repr(value)
     return text if len(text) <= limit else text[:limit] + "..."

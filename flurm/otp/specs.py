@@ -52,6 +52,7 @@ class Child(msgspec.Struct, frozen=True):
     significant: bool = False
 
     def __post_init__(self) -> None:
+        """Raise SpecError if the options of this supervised child are invalid or contradict each other."""
         if self.restart not in RESTARTS:
             raise SpecError(
                 f"supervised child {self.id}: restart is {self.restart!r}, expected one of {', '.join(RESTARTS)}"
@@ -101,6 +102,7 @@ class Supervisor(msgspec.Struct, frozen=True):
     auto_shutdown: str = NEVER
 
     def __post_init__(self) -> None:
+        """Raise SpecError if the strategy, restart limit, auto_shutdown or list of children is invalid."""
         if self.strategy not in STRATEGIES:
             raise SpecError(
                 f"the supervisor's restart strategy is {self.strategy!r}, expected one of {', '.join(STRATEGIES)}"

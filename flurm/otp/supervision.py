@@ -40,7 +40,7 @@ from flurm.otp.specs import (
 
 
 class StartChild(msgspec.Struct, frozen=True):
-    """An action that starts a child and waits for its `init`."""
+    """A supervisor action that starts a child actor and waits for its `init`."""
 
     spec: Child
     args: dict[str, Any]
@@ -137,6 +137,7 @@ class Supervision:
     """The state and restart logic of one supervisor."""
 
     def __init__(self, flags: Supervisor) -> None:
+        """Record the children of the supervisor specification `flags`, without starting them."""
         self.flags = flags
         self.simple = flags.strategy == SIMPLE_ONE_FOR_ONE
         self.children: dict[Hashable, ChildState] = {}
@@ -240,7 +241,7 @@ class Supervision:
         return child.pid if reason is None else ErrorResult(reason)
 
     def delete_child(self, id: str) -> Plan:
-        """Remove the specification of a terminated child. Return None or an ErrorResult."""
+        """Remove a terminated child's specification from the supervisor; return None or an ErrorResult."""
         child, error = self._find_stopped_child(id)
         if child is None:
             return error
@@ -256,7 +257,7 @@ class Supervision:
         ]
 
     def which_child(self, id: Any) -> tuple[str, Any, str] | ErrorResult:
-        """Return one child's `which_children` entry, by ID (by pid for simple_one_for_one)."""
+        """Return a child's `(id, pid | None | "restarting", kind)`, by ID (by pid for simple_one_for_one)."""
         child = self.children.get(self._key_by_pid.get(id, id) if self.simple else id)
         if child is None:
             return ErrorResult(SIMPLE_ONE_FOR_ONE if self.simple and isinstance(id, str) else "not_found")
@@ -410,6 +411,10 @@ class Supervision:
             yield from self._stop(child)
 
     def _stop(self, child: ChildState) -> Plan:
+        """Mark a supervised child as stopped and, if it is running, yield the action that stops it.
+
+        An unexpected exit reason is reported. A temporary or simple_one_for_one child is also removed.
+        """
         pid = child.pid
         self._mark_stopped(child)
         if pid is not None:
@@ -430,6 +435,7 @@ class Supervision:
             self.children.pop(child.key, None)
 
     def _clear_pid(self, child: ChildState) -> None:
+        """Forget a supervised child's pid, so that a later exit message from that pid is ignored."""
         self._key_by_pid.pop(child.pid, None)
         child.pid = None
 

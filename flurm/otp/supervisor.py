@@ -48,9 +48,10 @@ class AdminRequest(msgspec.Struct, frozen=True):
 
 
 class BadReturnError(OtpError):
-    """A supervisor's start target produced something other than a Supervisor or Ignore."""
+    """The source of a supervisor's specification produced something other than a Supervisor or Ignore."""
 
     def __init__(self, start: Any, value: Any) -> None:
+        """Report that `start`, the source of a supervisor's specification, produced the invalid `value`."""
         super().__init__(f"{start!r} returned {value!r}, expected a Supervisor")
         self.reason = ("bad_return", (start, "init", value))
 
@@ -138,10 +139,14 @@ class SupervisorServer(GenServer[Any]):
         self._run_plan(state.shutdown())
 
     def _continue_or_stop(self, alive: bool, state: Supervision) -> NoReply | Stop:
+        """Return the handler result that keeps the supervisor running if `alive`, or else shuts it down."""
         return NoReply(state) if alive else Stop("shutdown", state)
 
     def _run_plan(self, plan: Plan) -> Any:
-        """Execute each action that a plan yields, and return the plan's result."""
+        """Execute each supervision action that the generator `plan` yields, and return its final value.
+
+        Each action's result is sent back into the generator.
+        """
         result = None
         try:
             while True:
@@ -167,6 +172,7 @@ class SupervisorServer(GenServer[Any]):
         return None
 
     def _start_child(self, action: StartChild) -> Started | Ignored | StartFailed:
+        """Start a child actor linked to this supervisor, wait for its `init`, and return the outcome."""
         try:
             process = self.system.launch(action.spec.start, action.args, action.name, self._process)
         except StartError as error:
@@ -225,9 +231,10 @@ class SupervisorServer(GenServer[Any]):
 
 
 def load_supervisor_spec(start: Any, args: dict[str, Any]) -> Supervisor | None:
-    """Return the current specification from a supervisor's start target, or None for Ignore.
+    """Return the supervisor specification that `start` currently gives, or None for Ignore.
 
-    Raises SpecError or BadReturnError.
+    `start` is a Supervisor, a function that builds one from `args`, or a `module:NAME` string for either. Raises
+    SpecError or BadReturnError.
     """
     target = resolve_start(start)
     if not isinstance(target, Supervisor | Ignore) and callable(target):
@@ -240,7 +247,10 @@ def load_supervisor_spec(start: Any, args: dict[str, Any]) -> Supervisor | None:
 
 
 def instantiate_server(start: Any, args: dict[str, Any]) -> tuple[GenServer[Any], dict[str, Any]]:
-    """Create the GenServer for a start target, and return it with the arguments for its `init`."""
+    """Create the GenServer that runs `start`, and return it with the arguments for its `init`.
+
+    `start` is an actor class, a Supervisor, a function that builds one, or a `module:Name` string for any of these.
+    """
     target = resolve_start(start)
     if isinstance(target, type) and issubclass(target, GenServer):
         return target(), args
@@ -258,8 +268,8 @@ def instantiate_server(start: Any, args: dict[str, Any]) -> tuple[GenServer[Any]
 class SupervisorCallsMixin:
     """The `System` methods that manage a supervisor's children.
 
-    A rejected request raises `RequestRejectedError` with OTP's reason. An actor may call these methods on its own
-    supervisor, but not from `init`, because the supervisor is waiting for `init` to return.
+    A rejected request raises `Refused` with OTP's reason. An actor may call these methods on its own supervisor, but
+    not from `init`, because the supervisor is waiting for `init` to return.
     """
 
     lock: Any
@@ -314,7 +324,10 @@ class SupervisorCallsMixin:
         return spec
 
     def _call_supervisor(self, supervisor: Any, method: str, *args: Any) -> Any:
-        """Make an administrative call with no timeout. Raises RequestRejectedError."""
+        """Have a supervisor run a child management `method`, and wait for the result without a timeout.
+
+        Raises Refused if it rejects the request.
+        """
         with self.lock:  # Once the lock is free, any exit that the caller has seen is queued at the supervisor.
             pass
         reply = self.call(supervisor, AdminRequest(method, args), timeout_s=_FOREVER_S)
@@ -324,9 +337,9 @@ class SupervisorCallsMixin:
 
 
 def describe_tree(system: SystemPort[Any], process: ProcessPort, thread_counts: ThreadCounts) -> dict[str, Any]:
-    """Return a process and its descendants as nested dictionaries.
+    """Return an actor and its descendants in the supervision tree as nested dictionaries.
 
-    The entries of these processes are removed from `thread_counts`.
+    The entries of these actors are removed from `thread_counts`, which counts background threads by owner.
     """
     return _describe_process(system, thread_counts, process.name or "", process, process.name, 0, None)
 

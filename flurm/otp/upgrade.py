@@ -95,7 +95,7 @@ class _SuspendedProcess(msgspec.Struct):
 
 
 class _ReplyRecorder:
-    """A substitute for `Sender` that stores the reply instead of waking a caller."""
+    """A substitute for an actor call's reply handle that stores the reply instead of waking a caller."""
 
     value: Any = None
 
@@ -227,6 +227,10 @@ class Upgrader:
         return steps
 
     def _upgrade(self, directory: Path) -> Generation:
+        """Hot-load the release in `directory`, keep the old sources for a rollback, and return its record.
+
+        The caller must hold the upgrade lock. Raises UpgradeError, in which case nothing has changed.
+        """
         release, steps, sources = self._prepare_release(directory)
         old_sources = self._running_sources(sources)
         try:
@@ -240,6 +244,10 @@ class Upgrader:
         return self.current
 
     def _rollback(self) -> Generation:
+        """Hot-load the previous release's sources, migrate the actors back, and return its record.
+
+        The caller must hold the upgrade lock. Raises UpgradeError, also if there is no previous release.
+        """
         if len(self.generations) < 2:
             raise UpgradeError(
                 f"there is no release before {self.current.version} to roll back to; the upgrade history does not "
@@ -259,6 +267,10 @@ class Upgrader:
         return self.current
 
     def _reload(self, module: str) -> str:
+        """Hot-load one module from its file if the source has changed, and return a status message.
+
+        The caller must hold the upgrade lock. Raises UpgradeError.
+        """
         loaded = self._loader.modules().get(module)
         path = getattr(loaded, "__file__", None)
         if path is None:
@@ -428,7 +440,10 @@ class Upgrader:
     def _send_sys_requests(
         self, entries: Iterable[_SuspendedProcess], kind: str
     ) -> list[tuple[_SuspendedProcess, Any]]:
-        """Send a `sys` request to each live process, and return `(entry, pending request)` pairs."""
+        """Send the control request `kind`, such as "suspend", to each live actor without waiting.
+
+        Return `(entry, pending request)` pairs.
+        """
         requests = []
         for entry in entries:
             try:
@@ -491,7 +506,7 @@ class Upgrader:
 
 
 def _check_modules_remain(release: Release, loaded: dict[str, Any]) -> None:
-    """Raise NotReplaceable if the release lacks a loaded source module of one of its packages.
+    """Raise NotReplaceableError if the release lacks a loaded source module of one of its packages.
 
     Modules are matched by name. A moved module would be imported a second time, with its own classes and variables.
     """
@@ -520,7 +535,7 @@ def _change_code_inline(entry: _SuspendedProcess, new_class: Any, vsn: Any) -> N
 
 
 def _check_environment(env: Any) -> None:
-    """Raise UpgradeError if the running environment lacks a field that the new code requires."""
+    """Raise UpgradeError if the actors' shared dependencies lack a field that the new code requires."""
     missing = env.missing() if isinstance(env, Environment) else []
     if missing:
         raise UpgradeError(
@@ -545,6 +560,7 @@ def _is_package(module: Any) -> bool:
 
 
 def _is_in_directory(path: str | None, directory: Path | None) -> bool:
+    """Return whether `path` is lexically at or below `directory`; False if either is None."""
     return path is not None and directory is not None and Path(path).is_relative_to(directory)
 
 
@@ -572,7 +588,7 @@ def _inherit_parent_paths(modules: dict[str, Any]) -> None:
 
 
 def _remove_import_paths(generation: Generation) -> None:
-    """Remove a generation's directories from the `__path__` of every loaded package."""
+    """Remove a loaded release's directories from the `__path__` of every loaded package."""
     if generation.directory is None:
         return
     for module in list(sys.modules.values()):

@@ -119,6 +119,7 @@ def read_symlink(directory: int, name: str) -> tuple[int, str] | None:
 
 
 def _read_symlink_by_fd(directory: int, name: str) -> tuple[int, str] | None:
+    """Return a symbolic link's (owner UID, target) through one O_PATH descriptor; None if no link."""
     fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
     try:
         status = os.fstat(fd)
@@ -128,6 +129,10 @@ def _read_symlink_by_fd(directory: int, name: str) -> tuple[int, str] | None:
 
 
 def _read_symlink_by_name(directory: int, name: str) -> tuple[int, str] | None:
+    """Return a symbolic link's (owner UID, target) without O_PATH, or None if `name` is no link.
+
+    Raises PermissionError if the link is replaced while it is being read.
+    """
     status = os.lstat(name, dir_fd=directory)
     if not stat.S_ISLNK(status.st_mode):
         return None

@@ -101,5 +101,6 @@ def is_clock_synchronized() -> bool:
 
 
 def _prctl(option: int, value: int) -> None:
+    """Set one prctl(2) option for this process, ignoring errors. Does nothing outside Linux."""
     if IS_LINUX:
         _libc.prctl(option, value, 0, 0, 0)

@@ -46,7 +46,7 @@ def boot_id() -> str:
 
 
 def disk_mib(directory: str) -> int:
-    """Return the size of the file system that contains a directory, or 0 if it is missing or unmounted."""
+    """Return the size of the file system that contains a directory, or 0 if statvfs(3) fails."""
     try:
         disk = os.statvfs(directory)
     except OSError:

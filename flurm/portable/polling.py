@@ -24,6 +24,7 @@ class WakeupFd:
     """A pollable semaphore: a descriptor that is readable until every `notify` has been consumed."""
 
     def __init__(self) -> None:
+        """Create a pollable semaphore with no pending wakeups: an eventfd on Linux, else a pipe."""
         if IS_LINUX:
             self._read_fd = self._write_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_SEMAPHORE)
         else:
@@ -35,7 +36,7 @@ class WakeupFd:
         return self._read_fd
 
     def notify(self) -> None:
-        """Add one wakeup."""
+        """Add one wakeup, which keeps the descriptor readable for polling threads until it is consumed."""
         if IS_LINUX:
             os.eventfd_write(self._write_fd, 1)
         else:
@@ -50,7 +51,7 @@ class WakeupFd:
         return True
 
     def close(self) -> None:
-        """Close the descriptors."""
+        """Close the eventfd, or both ends of the pipe, that carries the wakeups."""
         for fd in {self._read_fd, self._write_fd}:
             os.close(fd)
 
@@ -61,11 +62,25 @@ class Poller(Protocol):
     Descriptors may be added and removed while a thread is waiting.
     """
 
-    def register(self, file: Any, mode: int, /) -> None: ...
-    def modify(self, file: Any, mode: int, /) -> None: ...
-    def unregister(self, file: Any, /) -> None: ...
-    def poll(self, timeout_s: float, /) -> list[tuple[int, int]]: ...
-    def close(self) -> None: ...
+    def register(self, file: Any, mode: int, /) -> None:
+        """Watch a descriptor or file object for input. `mode` is POLL_EXCLUSIVE or POLL_ONESHOT."""
+        ...
+
+    def modify(self, file: Any, mode: int, /) -> None:
+        """Set the mode of a registered file, which rearms it after a POLL_ONESHOT event."""
+        ...
+
+    def unregister(self, file: Any, /) -> None:
+        """Stop watching a descriptor or file object for input."""
+        ...
+
+    def poll(self, timeout_s: float, /) -> list[tuple[int, int]]:
+        """Wait up to `timeout_s` for input, and return (descriptor, event mask) for each ready file."""
+        ...
+
+    def close(self) -> None:
+        """Stop watching all files, without closing them."""
+        ...
 
 
 def create_poller() -> Poller:
@@ -77,12 +92,14 @@ class _PollEmulation:
     """A `Poller` implemented with poll(2), for systems without epoll."""
 
     def __init__(self) -> None:
+        """Create an epoll substitute that watches nothing, with a descriptor for interrupting `poll`."""
         self._watched: dict[Any, int] = {}
         self._changed = WakeupFd()
         self._is_stale = False
         self._lock = threading.Lock()
 
     def register(self, file: Any, mode: int) -> None:
+        """Watch a file for input, only once if `mode` is POLL_ONESHOT, and interrupt a running `poll`."""
         with self._lock:
             self._watched[file] = mode
             self._wake_poller()
@@ -90,16 +107,22 @@ class _PollEmulation:
     modify = register
 
     def unregister(self, file: Any) -> None:
+        """Stop watching a file, if it is watched, and interrupt a running `poll`."""
         with self._lock:
             self._watched.pop(file, None)
             self._wake_poller()
 
     def _wake_poller(self) -> None:
+        """Interrupt a running `poll` because the watched files changed. The caller holds the lock."""
         if not self._is_stale:
             self._is_stale = True
             self._changed.notify()
 
     def poll(self, timeout_s: float) -> list[tuple[int, int]]:
+        """Wait up to `timeout_s` for input, and return (descriptor, event mask) for each ready file.
+
+        Ready POLL_ONESHOT files are no longer watched. A change to the watched files ends the wait early.
+        """
         with self._lock:
             self._changed.consume()
             self._is_stale = False
@@ -115,9 +138,11 @@ class _PollEmulation:
         return ready
 
     def close(self) -> None:
+        """Stop watching all files. The internal wakeup descriptor stays open until garbage collection."""
         self._watched.clear()
 
     def __del__(self) -> None:
+        """Close the internal descriptor that interrupts `poll`."""
         self._changed.close()
 
 

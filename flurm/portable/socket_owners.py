@@ -61,11 +61,13 @@ def query_sock_diag(family: int, local: _Endpoint, remote: _Endpoint) -> tuple[i
 
 
 def _endpoint(address: str, port: int) -> _Endpoint:
+    """Return (packed IP address, port), dropping any IPv6 zone and unwrapping a mapped IPv4 address."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     return socket.inet_pton(family, address.partition("%")[0]).removeprefix(_IPV4_MAPPED), port
 
 
 def _owners_from_netlink(local: _Endpoint, remote: _Endpoint) -> Iterator[int]:
+    """Yield the UID of the TCP socket with these endpoints, if netlink's sock_diag reports an owner."""
     with contextlib.suppress(OSError, AttributeError):
         _, uid, inode = query_sock_diag(socket.AF_INET if len(local[0]) == 4 else socket.AF_INET6, local, remote)
         if inode:
@@ -73,6 +75,10 @@ def _owners_from_netlink(local: _Endpoint, remote: _Endpoint) -> Iterator[int]:
 
 
 def _owners_from_proc(local: _Endpoint, remote: _Endpoint) -> Iterator[int]:
+    """Yield the UID of each TCP socket with these endpoints in /proc/net/tcp and /proc/net/tcp6.
+
+    Sockets bound to a wildcard address also match. A remote port of 0 selects listeners.
+    """
     addresses = local[0], bytes(len(local[0])), bytes(16)
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):

@@ -58,7 +58,9 @@ _ALL_BUT_SYN = ((0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0,
 class UnixSocket(Protocol):
     """An object with `getsockopt`: a socket or asyncio's wrapper for one."""
 
-    def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
+    def getsockopt(self, level: int, option: int, size: int, /) -> bytes:
+        """Return up to `size` bytes of a socket option's value, like `socket.socket.getsockopt`."""
+        ...
 
 
 def get_peer_ids(connection: UnixSocket) -> tuple[int, int, int]:
@@ -172,6 +174,10 @@ def receive_message(sock: socket.socket, max_bytes: int, max_fds: int = 0) -> tu
 
 
 def _recv_exactly(sock: socket.socket, count: int) -> bytes:
+    """Wait for and return `count` bytes, even on a non-blocking socket.
+
+    Raises ConnectionResetError if the peer closes or sends nothing for 30 seconds.
+    """
     data, poller = b"", select.poll()
     poller.register(sock, select.POLLIN)
     while len(data) < count:

@@ -45,6 +45,7 @@ def memfd_create(name: str) -> int:
 
 
 def _call_libc(function: str, *arguments: int | bytes) -> int:
+    """Call a libc function by name and return its result. Raises OSError if that is negative."""
     import ctypes
 
     c_args = (ctypes.c_long(arg) if isinstance(arg, int) else arg for arg in arguments)

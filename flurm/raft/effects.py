@@ -12,10 +12,10 @@ from flurm.raft.records import Configuration, Entry, HardState
 
 
 class Append(msgspec.Struct, frozen=True):
-    """Persist ``hard_state`` (if set) and then ``entries``, and report ``Appended`` or ``AppendFailed``.
+    """A Raft server's instruction to persist ``hard_state`` (if set) and then ``entries``.
 
-    The entries replace the on-disk log from the first one's index. Several appends may share one sync and a single
-    ``Appended`` for the last of them.
+    The driver reports ``Appended`` or ``AppendFailed``. The entries replace the on-disk log from the first one's index.
+    Several appends may share one sync and a single ``Appended`` for the last of them.
     """
 
     entries: tuple[Entry, ...] = ()
@@ -24,9 +24,10 @@ class Append(msgspec.Struct, frozen=True):
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """Apply these committed entries in order.
+    """A Raft server's instruction to apply these committed log entries in order.
 
-    ``tokens`` has the proposer's token for each entry, or None if it was not proposed through this server.
+    ``tokens`` has the opaque value by which the proposer identifies each entry, or None if it was not proposed through
+    this server.
     """
 
     entries: tuple[Entry, ...]
@@ -34,20 +35,23 @@ class Commit(msgspec.Struct, frozen=True):
 
 
 class BecameLeader(msgspec.Struct, frozen=True):
-    """This member became leader in ``term``. Its commit index is current only once its no-op entry commits."""
+    """A notice that this Raft member became leader in ``term``.
+
+    Its commit index is current only once its no-op entry commits.
+    """
 
     term: int
 
 
 class SteppedDown(msgspec.Struct, frozen=True):
-    """This member is no longer the leader. ``leader`` is the new one, if known."""
+    """A notice that this Raft member is no longer the leader; ``leader`` is the new one, if known."""
 
     term: int
     leader: str | None
 
 
 class RejectReason(enum.Enum):
-    """The reason why a request was rejected.
+    """The reason why a Raft server rejected a request.
 
     After LEADERSHIP_LOST, another leader may still commit the entry. After any other reason, it is never committed.
     """
@@ -64,7 +68,10 @@ class RejectReason(enum.Enum):
 
 
 class Reject(msgspec.Struct, frozen=True):
-    """Reject the request with ``token``. ``detail`` is a readable message and ``leader`` a redirect hint."""
+    """A Raft server's rejection of the request that its caller identified by ``token``.
+
+    ``detail`` is a readable message and ``leader`` a redirect hint.
+    """
 
     token: Any
     reason: RejectReason
@@ -73,28 +80,31 @@ class Reject(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Send ``message`` to the member ``to``. Delivery is not guaranteed."""
+    """A Raft server's instruction to send ``message`` to the member ``to``; delivery is not guaranteed."""
 
     to: str
     message: Message
 
 
 class ReadReady(msgspec.Struct, frozen=True):
-    """The read with ``token`` is linearizable once the state machine has applied ``index``."""
+    """A notice that the read request ``token`` is linearizable once Raft entry ``index`` is applied."""
 
     token: Any
     index: int
 
 
 class TransferEnded(msgspec.Struct, frozen=True):
-    """The leadership transfer with ``token`` has ended. ``leader`` is the current leader, or None if unknown."""
+    """A notice that the Raft leadership transfer requested with ``token`` is over, successful or not.
+
+    ``leader`` is the current leader, or None if unknown.
+    """
 
     token: Any
     leader: str | None
 
 
 class LeaderChanged(msgspec.Struct, frozen=True):
-    """The known leader of ``term`` changed. ``leader`` is None if there is no known leader.
+    """A notice that the known Raft leader of ``term`` changed; ``leader`` is None if none is known.
 
     If this member itself gains or loses leadership, ``BecameLeader`` or ``SteppedDown`` is emitted instead.
     """
@@ -126,7 +136,7 @@ class SendChunk(msgspec.Struct, frozen=True):
 
 
 class TakeSnapshot(msgspec.Struct, frozen=True):
-    """Take a snapshot at ``index`` or later, and report ``SnapshotTaken``.
+    """A Raft leader's instruction to take a snapshot at ``index`` or later and report ``SnapshotTaken``.
 
     A member needs entries that are neither in memory nor covered by the newest snapshot.
     """
@@ -150,7 +160,10 @@ class StoreChunk(msgspec.Struct, frozen=True):
 
 
 class Restore(msgspec.Struct, frozen=True):
-    """Replace the applied state with the snapshot at ``index``. Later commits continue from there."""
+    """A Raft server's instruction to replace the applied state with the snapshot at ``index``.
+
+    Later commits continue from there.
+    """
 
     index: int
 

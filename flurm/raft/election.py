@@ -24,7 +24,7 @@ from flurm.raft.transfer import try_transfer_to
 
 
 def tick(me: Member) -> None:
-    """Start an election or resend vote requests if that is due. Called only on non-leaders."""
+    """Start a Raft election or resend vote requests if that is due; called only on non-leaders."""
     if me.election_due_ms is None:
         me.reset_election_timer()
     if me.sole_voter and not me.installing:
@@ -38,7 +38,10 @@ def tick(me: Member) -> None:
 
 
 def start_pre_vote(me: Member, successor: str | None = None) -> None:
-    """Start a pre-vote for the next term, which changes no persistent state."""
+    """Start a Raft pre-vote for the next term, which changes no persistent state.
+
+    `successor` is the member to hand leadership to if this one is elected while its state machine lags.
+    """
     if not can_campaign(me) or me.installing:
         return
     me.become_follower(None)
@@ -48,10 +51,13 @@ def start_pre_vote(me: Member, successor: str | None = None) -> None:
 
 
 def campaign(me: Member, transfer: bool = False, successor: str | None = None) -> None:
-    """Become a candidate in a new term. Votes are requested once the member's own vote is durable.
+    """Become a Raft candidate in a new term, requesting votes once the member's own vote is durable.
 
     Otherwise, a member could lose its term, vote and log tail in a crash, campaign again in the same term with a
     shorter log, and be elected by replies to its first request.
+
+    With `transfer`, voters do not wait for the current leader to time out. `successor` is the member to hand leadership
+    to if this one is elected while its state machine lags.
     """
     if not can_campaign(me) or me.installing:
         return
@@ -105,7 +111,10 @@ def on_vote_saved(me: Member) -> None:
 
 
 def should_consider_vote(me: Member, request: RequestVote) -> bool:
-    """Return whether to process a vote request: only for a transfer, or if there is no live leader."""
+    """Return whether to process a Raft vote request: only for a leadership transfer or with no leader.
+
+    A leader counts while it has been heard from recently or may hold a lease.
+    """
     return request.transfer or not (me.role is Role.LEADER or _has_recent_leader(me))
 
 
@@ -137,7 +146,7 @@ def handle_pre_vote(me: Member, request: RequestVote) -> None:
 
 
 def log_is_current(me: Member, request: RequestVote) -> bool:
-    """Return whether the candidate's log is at least as up to date as this member's (section 5.4.1)."""
+    """Return whether a candidate's log is at least as up to date as this member's (Raft paper, 5.4.1)."""
     return (request.last_term, request.last_index) >= (me.log.last_term, me.log.last_index)
 
 

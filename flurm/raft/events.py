@@ -17,7 +17,7 @@ from flurm.raft.records import Configuration, Entry, EntryKind, HardState
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """The state read from storage. This must be a server's first event.
+    """The Raft state read from storage, which must be a Raft server's first event.
 
     ``entries`` are all durable entries after the snapshot, oldest first. ``configuration`` is the snapshot's. Without a
     snapshot it is None, and the server's initial configuration applies.
@@ -33,15 +33,16 @@ class Recovered(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """A timer tick. ``now_ms`` comes from a monotonic clock."""
+    """A timer tick for a Raft server; ``now_ms`` comes from a monotonic clock."""
 
     now_ms: int
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """A request to append ``command`` to the log. The opaque ``token`` is returned on commit or rejection.
+    """A request to append ``command`` to the Raft log.
 
-    ``kind`` is COMMAND, or MACHINE_VERSION to switch the state machine version.
+    The opaque ``token`` is returned on commit or rejection. ``kind`` is COMMAND, or MACHINE_VERSION to switch the state
+    machine version.
     """
 
     command: bytes
@@ -50,7 +51,10 @@ class Propose(msgspec.Struct, frozen=True):
 
 
 class Appended(msgspec.Struct, frozen=True):
-    """The log up to (``last_index``, ``last_term``) is durable, and so is ``hard_state`` if set."""
+    """A report that the Raft log up to (``last_index``, ``last_term``) is durable.
+
+    So is ``hard_state``, the term and vote, if set.
+    """
 
     last_index: int
     last_term: int
@@ -59,7 +63,7 @@ class Appended(msgspec.Struct, frozen=True):
 
 
 class FailureKind(enum.Enum):
-    """The reason why storage failed an append.
+    """The reason why storage failed to append to the Raft log.
 
     FULL clears when space is freed. FAILED needs an operator. POISONED means that storage must be reopened, so its
     owner should restart.
@@ -71,7 +75,10 @@ class FailureKind(enum.Enum):
 
 
 class AppendFailed(msgspec.Struct, frozen=True):
-    """Neither this append nor any later one of its epoch was stored; the log on disk ends at ``last_index``."""
+    """A report that a write to the Raft log failed; the log on disk ends at ``last_index``.
+
+    No later append with the same ``epoch`` was stored either. The Raft server increments its epoch after each failure.
+    """
 
     last_index: int
     kind: FailureKind
@@ -80,7 +87,7 @@ class AppendFailed(msgspec.Struct, frozen=True):
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message from another member arrived."""
+    """A report that a message from another Raft member has arrived."""
 
     message: Message
 
@@ -141,7 +148,7 @@ class SnapshotTaken(msgspec.Struct, frozen=True):
 
 
 class ChunkStored(msgspec.Struct, frozen=True):
-    """All bytes of the snapshot at ``index`` up to ``offset`` are durable."""
+    """A report that the incoming Raft snapshot at ``index`` is durable up to byte ``offset``."""
 
     index: int
     offset: int
@@ -156,7 +163,10 @@ class SnapshotStored(msgspec.Struct, frozen=True):
 
 
 class ChunkFailed(msgspec.Struct, frozen=True):
-    """A chunk could not be stored or the snapshot is corrupt. The transfer must resume at byte ``offset``."""
+    """A report that a chunk of an incoming Raft snapshot was not stored or the snapshot is corrupt.
+
+    The transfer must resume at byte ``offset``.
+    """
 
     index: int
     offset: int

@@ -44,7 +44,7 @@ def handle_append_entries(me: Member, message: AppendEntries) -> None:
 
 
 def _log_matches(me: Member, index: int, term: int) -> bool:
-    """Return whether the log matches the leader's at ``index``. Committed entries always do."""
+    """Return whether the Raft log matches the leader's entry (``index``, ``term``); committed ones do."""
     return index <= me.commit_index or me.log.term_at(index) == term
 
 
@@ -82,6 +82,11 @@ def _reject_append(me: Member, message: AppendEntries) -> None:
 
 
 def _build_reply(me: Member, accepted: bool, index: int, term: int = 0) -> AppendReply:
+    """Build a Raft follower's reply to AppendEntries, echoing the latest heartbeat number.
+
+    If `accepted`, `index` is the last durable entry that matches the leader's log. Otherwise, `index` and `term`
+    identify the newest entry that may match.
+    """
     joining = me.joining is not None
     return AppendReply(
         me.member, me.term, accepted, index, term, me.following.round, me.supported_versions, me.state_lags, joining
@@ -100,7 +105,7 @@ def on_entries_durable(me: Member) -> None:
 
 
 def on_term_saved(me: Member) -> None:
-    """Send the acknowledgement that was waiting for the current term to become durable."""
+    """Send the Raft leader the AppendEntries reply that was waiting for the term to become durable."""
     if me.following.reply_due:
         acknowledge(me)
 
@@ -116,7 +121,7 @@ def acknowledge(me: Member) -> None:
 
 
 def advance_commit(me: Member) -> None:
-    """Commit up to the leader's commit index, as far as the local log is verified and durable."""
+    """Commit up to the Raft leader's commit index, as far as the local log matches and is durable."""
     index = min(me.following.leader_commit, me.following.verified_index, me.durable_index)
     if index > me.commit_index:
         me.commit(index)

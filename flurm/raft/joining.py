@@ -28,7 +28,10 @@ from flurm.raft.records import Configuration, HardState, StorageIdentity, Storag
 
 
 def identify_storage(me: Member, new_id: str) -> None:
-    """Decide after recovery whether the storage can be trusted; ``new_id`` names it if it needs a new identity."""
+    """Decide after recovery whether a Raft member may vote, or must first catch up as after a lost disk.
+
+    ``new_id`` names the storage if it needs a new identity.
+    """
     stored = me.hard_state.identity
     if me.alone and not me.has_stored_members:
         state = StorageState.BOOTSTRAP
@@ -56,7 +59,10 @@ def identify_storage(me: Member, new_id: str) -> None:
 
 
 def tick(me: Member, joining: JoinState) -> None:
-    """Probe the peers once per heartbeat interval."""
+    """Ask the peers of a Raft member with new storage for their state, once per heartbeat interval.
+
+    When the wait for all voters times out, the replies so far are discarded and collected again.
+    """
     assert me.recovered_ms is not None
     if not joining.timed_out and me.now_ms - me.recovered_ms >= me.timing.probe_timeout_ms:
         joining.timed_out = True
@@ -69,7 +75,7 @@ def tick(me: Member, joining: JoinState) -> None:
 
 
 def answer_probe(me: Member, request: RequestVote) -> None:
-    """Reply to a joining member's probe with the state of this member's storage."""
+    """Tell a Raft peer with new storage this member's term, storage state, last index and membership."""
     if request.sender in me.progress:
         me.progress[request.sender].joining = True
     state = me.hard_state.storage_state
@@ -77,7 +83,10 @@ def answer_probe(me: Member, request: RequestVote) -> None:
 
 
 def admit(me: Member, joining: JoinState, message: Message) -> bool:
-    """Take in a message for a joining member, and return whether the ordinary Raft rules may process it."""
+    """Take in a message for a Raft member that has new storage and does not vote yet.
+
+    Return whether the ordinary Raft rules may process it.
+    """
     match message:
         case ProbeReply() if message.probe == joining.nonce:
             joining.replies[message.sender] = message
@@ -97,7 +106,11 @@ def admit(me: Member, joining: JoinState, message: Message) -> bool:
 
 
 def advance(me: Member) -> None:
-    """Move the storage to its next state if the last event has made that possible."""
+    """Promote a Raft member's new storage towards full voting status, if the last event allows it.
+
+    JOINING becomes BOOTSTRAP if no peer knows of a cluster, or MEMBER once the leader's log is stored. BOOTSTRAP
+    becomes MEMBER at the first commit with peers.
+    """
     joining = me.joining
     if joining is None:
         if me.commit_index and me.leader is not None and replication.has_committed_in_term(me):
@@ -115,7 +128,10 @@ def advance(me: Member) -> None:
 
 
 def may_bootstrap(me: Member, joining: JoinState) -> bool:
-    """Return whether enough initial members have replied, given that none of them knows of a cluster."""
+    """Return whether enough initial Raft members have replied for one with empty storage to vote.
+
+    The caller must have established that none of them knows of an existing cluster.
+    """
     invited = any(
         name in me.voters and reply.state is StorageState.BOOTSTRAP for name, reply in joining.replies.items()
     )
@@ -133,7 +149,7 @@ def has_caught_up(me: Member, joining: JoinState) -> bool:
 
 
 def knows_current_term(me: Member, joining: JoinState) -> bool:
-    """Return whether the replies rule out a leader of a later term that this member helped to elect."""
+    """Return whether peers' replies rule out a later Raft leader elected with this member's lost vote."""
     configuration = _best_known_configuration(me, joining)
     if not _silent_voters(me, joining):
         return True
@@ -145,7 +161,7 @@ def knows_current_term(me: Member, joining: JoinState) -> bool:
 
 
 def describe(me: Member, joining: JoinState) -> str:
-    """Explain to an operator why this member does not vote."""
+    """Explain to an operator why a Raft member with new or lost storage does not vote yet."""
     silent = ", ".join(sorted(_silent_voters(me, joining)))
     no_reply = f" (no reply from {silent})" if silent else ""
     if me.term == 0:
@@ -161,13 +177,16 @@ def describe(me: Member, joining: JoinState) -> str:
 
 
 def _learn_term(me: Member, reply: ProbeReply) -> None:
-    """Adopt the term of an existing cluster. A joining member that has a term never bootstraps."""
+    """Adopt an existing Raft cluster's term from a peer's reply to a member with new storage.
+
+    Once such a member has a term, it never bootstraps a new cluster.
+    """
     if reply.term > me.term and (me.term or reply.state is not StorageState.BOOTSTRAP):
         me.adopt_term(reply.term)
 
 
 def _record_legacy_reply(me: Member, joining: JoinState, refusal: VoteReply) -> None:
-    """Treat an older release's pre-vote refusal as its reply to a probe."""
+    """Treat an older release's pre-vote refusal as its state report to a Raft member with new storage."""
     state = StorageState.MEMBER if refusal.term else StorageState.BOOTSTRAP
     reply = ProbeReply(refusal.sender, refusal.term, "", state, 0, me.configuration)
     _learn_term(me, reply)
@@ -177,7 +196,10 @@ def _record_legacy_reply(me: Member, joining: JoinState, refusal: VoteReply) -> 
 
 
 def _confirm_leader(me: Member, joining: JoinState, message: AppendEntries) -> None:
-    """Set the catch-up target once the probe replies confirm that the sender is the current leader."""
+    """Set the log index that a Raft member with new storage must reach before it votes.
+
+    This happens once its peers' replies confirm that the sender of `message` is the current leader.
+    """
     joining.leader = message.sender
     joining.contacts.add(message.sender)
     reply = joining.replies.get(message.sender)
@@ -199,22 +221,26 @@ def _is_only_other_voter(me: Member, joining: JoinState, candidate: str) -> bool
 
 
 def _set_storage_state(me: Member, state: StorageState) -> None:
-    """Change the state in the storage identity and persist it."""
+    """Set and persist the state that says whether this Raft member may vote with its storage."""
     assert me.hard_state.identity is not None
     me.hard_state = replace(me.hard_state, identity=replace(me.hard_state.identity, state=state))
     me.save_hard_state()
 
 
 def _best_known_configuration(me: Member, joining: JoinState) -> Configuration:
-    """Return the leader's configuration if known. The member's own comes from a file or an incomplete log."""
+    """Return the Raft membership that the leader reported, or else the joining member's own.
+
+    The member's own comes from a file or an incomplete log.
+    """
     reply = joining.replies.get(joining.leader or "")
     return reply.configuration if reply else me.configuration
 
 
 def _silent_voters(me: Member, joining: JoinState) -> set[str]:
-    """Return the other voters that have not replied to a probe."""
+    """Return the other Raft voters that have not reported their state to this joining member."""
     return _voters(_best_known_configuration(me, joining)) - {me.member, *joining.replies}
 
 
 def _voters(configuration: Configuration) -> set[str]:
+    """Return the names of all Raft voters, including the outgoing ones of a joint configuration."""
     return {*configuration.voters, *configuration.outgoing}

@@ -29,7 +29,10 @@ class Timing(msgspec.Struct, frozen=True):
 
     @property
     def probe_timeout_ms(self) -> int:
-        """How long a joining member waits for every voter before it settles for a quorum; longer than any election."""
+        """How long a Raft member with new storage waits for every voter before it settles for a quorum.
+
+        This is longer than any election.
+        """
         return max(self.min_probe_timeout_ms, 4 * self.election_ms[1])
 
     @property
@@ -44,7 +47,7 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """The limits on a server's pending requests, retained entries and in-flight data per member."""
+    """The limits on a Raft server's pending requests, retained entries and in-flight data per member."""
 
     waiting_entries: int = 10_000
     waiting_bytes: int = 64 * 1024 * 1024

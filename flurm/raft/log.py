@@ -12,9 +12,10 @@ from flurm.raft.records import Entry
 
 
 class LogView:
-    """The log entries from ``base_index + 1`` to ``last_index``, held in memory."""
+    """The Raft log entries from ``base_index + 1`` to ``last_index``, held in memory."""
 
     def __init__(self, base_index: int = 0, base_term: int = 0, entries: Iterable[Entry] = ()) -> None:
+        """Hold the Raft log ``entries`` that directly follow the entry (``base_index``, ``base_term``)."""
         self._base_index = base_index
         self._base_term = base_term
         self._entries: list[Entry] = []
@@ -37,7 +38,10 @@ class LogView:
         return self._entries[-1].term if self._entries else self._base_term
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of the entry at ``index``, or None if it is before the base or after the end."""
+        """Return the term of the Raft log entry at ``index``, or None if it is not in memory.
+
+        The term of the last entry released from memory is still known.
+        """
         if index == self._base_index:
             return self._base_term
         if self._base_index < index <= self.last_index:
@@ -62,7 +66,10 @@ class LogView:
         return tuple(self._entries[start:stop])
 
     def find_match_hint(self, index: int, term: int) -> int:
-        """Return the highest index up to ``index`` whose term is at most ``term``, or else the base index."""
+        """Return the highest Raft log index up to ``index`` whose term is at most ``term``.
+
+        If memory has no such entry, return the index of the last entry released from memory.
+        """
         index = min(index, self.last_index)
         while index > self._base_index and self._entries[index - self._base_index - 1].term > term:
             index -= 1
@@ -85,7 +92,7 @@ class LogView:
         del self._entries[index - self._base_index :]
 
     def release(self, upto: int) -> None:
-        """Release the entries up to ``upto`` from memory, making it the new base."""
+        """Release the Raft log entries up to ``upto`` from memory, keeping that entry's index and term."""
         term = self.term_at(upto)
         assert term is not None, f"Raft log entry {upto} is not in memory"
         del self._entries[: upto - self._base_index]

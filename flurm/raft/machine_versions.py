@@ -15,27 +15,30 @@ from flurm.raft.records import EntryKind
 
 
 def encode(version: int) -> bytes:
-    """Encode a version as the payload of a MACHINE_VERSION entry."""
+    """Encode a state machine version as the payload of a MACHINE_VERSION Raft log entry."""
     return b"%d" % version
 
 
 def decode(payload: bytes) -> int:
-    """Decode the payload of a MACHINE_VERSION entry. Raises ValueError."""
+    """Return the state machine version in a MACHINE_VERSION Raft entry's payload, or raise ValueError."""
     return int(payload)
 
 
 def record_versions(me: Member, event: MachineKnown) -> None:
-    """Record the active machine version and the range that this member supports."""
+    """Record the active state machine version and the range that this Raft member supports."""
     me.machine_version, me.supported_versions = event.in_force, event.supported
 
 
 def effective_version(me: Member) -> int:
-    """Return the machine version at the end of the leader's log, or 0 if it is not yet known."""
+    """Return the state machine version at the end of the Raft leader's log, or 0 if not yet known."""
     return max(me.machine_version, me.machine_proposed)
 
 
 def advance(me: Member) -> None:
-    """Append a switch to the newest version that all members support, if possible. Called on the leader."""
+    """Append a switch to the newest state machine version that all Raft members support, if possible.
+
+    Called on the leader.
+    """
     if not me.machine_version or me.supported_versions[1] <= effective_version(me):
         return
     if me.transfer is not None or me.change is not None or me.outgoing or not replication.has_committed_in_term(me):
@@ -53,13 +56,16 @@ def advance(me: Member) -> None:
 
 
 def _recently_reported_range(me: Member, name: str) -> tuple[int, int] | None:
-    """Return a member's supported version range, or None if it has not replied recently."""
+    """Return a Raft peer's (oldest, newest) state machine versions, or None without a recent reply."""
     progress = me.progress.get(name)
     return progress.supported_versions if progress is not None and replication.is_responsive(me, progress) else None
 
 
 def describe_incompatibility(me: Member, name: str) -> str:
-    """Return an error message if a member does not support the active version, or "" if it does or is unknown."""
+    """Return an error message if a Raft member does not support the active state machine version.
+
+    Return "" if it does, or if that is unknown.
+    """
     progress, version = me.progress.get(name), effective_version(me)
     if progress is None or progress.supported_versions is None or not version:
         return ""

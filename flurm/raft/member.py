@@ -40,7 +40,7 @@ from flurm.raft.records import Configuration, Entry, EntryKind, HardState, Role
 
 
 class PendingProposal(msgspec.Struct, frozen=True):
-    """A proposal that has not been committed."""
+    """The caller's token and the size in bytes of a proposed Raft entry that is not yet committed."""
 
     token: Any
     size: int
@@ -73,7 +73,7 @@ class FollowerState(msgspec.Struct):
 
 
 class JoinState(msgspec.Struct):
-    """The probe replies and the catch-up target of a member with new storage."""
+    """The peer replies collected by a Raft member with new storage, and the log index it needs to vote."""
 
     storage_id: str
     replies: dict[str, ProbeReply] = {}
@@ -89,7 +89,10 @@ class JoinState(msgspec.Struct):
 
     @property
     def nonce(self) -> str:
-        """The value that proves a reply to be newer than this storage and, after the timeout, newer than that."""
+        """The value that Raft peers echo to prove that their replies are newer than this member's storage.
+
+        It changes when the wait for all voters times out, to prove that replies are newer than that too.
+        """
         return f"{self.storage_id}/{self.timed_out:d}"
 
 
@@ -107,7 +110,10 @@ class IncomingSnapshot(msgspec.Struct):
 
 
 class PendingChange(msgspec.Struct):
-    """A membership change in progress from ``before``. Its final entry carries the request's token."""
+    """A Raft membership change in progress from the configuration ``before``.
+
+    The request is answered when its final entry commits.
+    """
 
     request: ChangeMembership
     before: Configuration
@@ -125,16 +131,21 @@ class PendingTransfer(msgspec.Struct):
 
 
 class PendingRead(msgspec.Struct, frozen=True):
-    """A read that completes once a majority has acknowledged heartbeat ``round``."""
+    """A linearizable read that completes once a Raft majority has acknowledged heartbeat ``round``."""
 
     round: int
     token: Any
 
 
 class Member:
-    """The state of one member, and its primitive operations."""
+    """The state of one Raft member, and its primitive operations."""
 
     def __init__(self, member: str, configuration: Configuration, timing: Timing, limits: Limits, seed: int) -> None:
+        """Set up the Raft member named ``member`` with an empty log, in the RECOVERING role.
+
+        ``configuration`` is the membership to use if neither the log nor a snapshot has one. ``seed`` determines the
+        election timeouts.
+        """
         self.member = member
         self.timing = timing
         self.limits = limits
@@ -191,12 +202,12 @@ class Member:
 
     @property
     def term(self) -> int:
-        """The newest term this member knows of."""
+        """The newest Raft term that this member knows of."""
         return self.hard_state.term
 
     @property
     def has_stored_members(self) -> bool:
-        """Whether the configuration comes from the log or a snapshot."""
+        """Whether the Raft membership comes from the log or a snapshot, rather than being the initial one."""
         return self.configuration is not self.initial_configuration
 
     @property
@@ -205,15 +216,15 @@ class Member:
         return self.receiving is not None and self.receiving.installing
 
     def send(self, to: str, message: Message) -> None:
-        """Emit an effect that sends ``message`` to another member."""
+        """Queue an instruction for the Raft server's driver to send ``message`` to another member."""
         self.effects.append(Send(to, message))
 
     def reject(self, token: Any, reason: RejectReason, detail: str = "") -> None:
-        """Emit an effect that rejects the request identified by ``token``."""
+        """Queue a rejection of the Raft request that its caller identified by ``token``."""
         self.effects.append(Reject(token, reason, detail or reason.value, self.leader))
 
     def append(self, entries: list[Entry]) -> None:
-        """Add ``entries`` to the log, adopt any configuration among them and emit an effect to persist them."""
+        """Add ``entries`` to the Raft log, adopt any membership among them and ask storage to persist them."""
         for entry in entries:
             self.log.append(entry)
             if entry.kind is EntryKind.CONFIGURATION:
@@ -252,9 +263,10 @@ class Member:
         self.replacing_from = first
 
     def discard_unstored(self, last_index: int, poisoned: bool) -> None:
-        """Discard the entries that storage failed to write.
+        """Discard the Raft log entries that storage failed to write.
 
         The on-disk log ends at ``last_index``, and its tail may still hold entries that were to be replaced.
+        ``poisoned`` means that storage must be reopened, so no further entries are taken to be durable.
         """
         if self.replacing_from is not None and last_index >= self.replacing_from:
             last_index, self.disk_has_stale_tail = self.replacing_from - 1, True
@@ -281,7 +293,7 @@ class Member:
             self.replacing_from, self.disk_has_stale_tail = None, False
 
     def save_hard_state(self) -> None:
-        """Emit an effect to persist the term and vote, replacing a directly preceding one."""
+        """Ask storage to persist the Raft term and vote, replacing a directly preceding request to do so."""
         last = self.effects[-1] if self.effects else None
         if isinstance(last, Append) and not last.entries:
             self.effects.pop()
@@ -289,7 +301,7 @@ class Member:
         self.effects.append(Append(hard_state=self.hard_state, epoch=self.epoch))
 
     def save_term_first(self) -> None:
-        """Retry a failed write of the hard state, because a term must reach disk before its entries."""
+        """Retry a failed write of the Raft term and vote, which must reach disk before the term's entries."""
         if self.saved != self.hard_state and not self.hard_state_in_flight:
             self.save_hard_state()
 
@@ -306,7 +318,7 @@ class Member:
         self.effects.append(Commit(entries, tokens))
 
     def take_token(self, index: int) -> Any:
-        """Remove the pending proposal at ``index`` and return its token, or None if there is none."""
+        """Remove the pending Raft proposal at ``index`` and return its caller's request token, or None."""
         waiting = self.waiting.pop(index, None)
         if waiting is None:
             return None
@@ -319,24 +331,24 @@ class Member:
             self.reject(self.take_token(index), reason, detail)
 
     def reset_configuration(self, index: int, configuration: Configuration) -> None:
-        """Replace the configuration history with ``configuration`` at ``index``, the start of the log."""
+        """Replace the Raft membership history with ``configuration`` at ``index``, the start of the log."""
         self.configurations = [(index, configuration)]
         self._use_newest_configuration()
 
     def compact_configurations(self, upto: int) -> None:
-        """Drop the configurations that were superseded at or before ``upto``."""
+        """Drop the Raft memberships that were superseded at or before the log index ``upto``."""
         while len(self.configurations) > 1 and self.configurations[1][0] <= upto:
             del self.configurations[0]
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the configuration in effect at ``index``, for inclusion in a snapshot.
+        """Return the Raft membership in effect at ``index``, for inclusion in a snapshot.
 
         ``index`` must not precede the newest snapshot.
         """
         return next(configuration for start, configuration in reversed(self.configurations) if start <= index)
 
     def _use_newest_configuration(self) -> None:
-        """Adopt the newest configuration and cache the values derived from it.
+        """Adopt the newest Raft membership and cache the values derived from it.
 
         ``sole_voter`` means that this member decides alone. ``alone`` means that it also has no learners, so no other
         member sees its log.

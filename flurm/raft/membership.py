@@ -85,7 +85,7 @@ def _validate_configuration(me: Member, event: ChangeMembership) -> str:
 
 
 def _check_machine_versions(me: Member, event: ChangeMembership) -> str:
-    """Return an error message if a new voter is known not to support the machine version, otherwise ""."""
+    """Return an error message if a new voter is known to lack the state machine version, otherwise ""."""
     return next(
         (
             detail
@@ -97,12 +97,14 @@ def _check_machine_versions(me: Member, event: ChangeMembership) -> str:
 
 
 def _target_configuration(me: Member, event: ChangeMembership) -> Configuration:
+    """Return the Raft membership that will be in effect once the requested change is complete."""
     members = {*event.voters, *event.learners}
     addresses = {name: address for name, address in _merged_addresses(me, event).items() if name in members}
     return Configuration(_sorted_names(event.voters), _sorted_names(event.learners), (), addresses)
 
 
 def _merged_addresses(me: Member, event: ChangeMembership) -> dict[str, str]:
+    """Return the Raft members' addresses by name, with the request's overriding the current ones."""
     return {**me.configuration.addresses, **event.addresses}
 
 
@@ -133,6 +135,7 @@ def advance(me: Member) -> None:
 
 
 def _newest_is_committed(me: Member) -> bool:
+    """Return whether the latest membership configuration in the Raft log is committed."""
     return me.configurations[-1][0] <= me.commit_index
 
 
@@ -164,7 +167,7 @@ def _abort_change(me: Member, pending: PendingChange, detail: str, reason: Rejec
 
 
 def _enter_joint(me: Member, target: Configuration) -> None:
-    """Append the joint configuration, or directly the final one if the voters do not change."""
+    """Append the joint Raft configuration that leads to `target`, or `target` if no voter changes."""
     if me.voters == set(target.voters):
         _append_final(me, target)
         return
@@ -181,7 +184,7 @@ def _leave_joint(me: Member) -> None:
 
 
 def _append_final(me: Member, final: Configuration) -> None:
-    """Append the final configuration, and answer the pending request when it commits."""
+    """Append the last entry of a Raft membership change, and answer the request when it commits."""
     if me.change is not None:
         me.waiting[me.log.last_index + 1] = PendingProposal(me.change.request.token, 0)
         me.change = None
@@ -189,6 +192,7 @@ def _append_final(me: Member, final: Configuration) -> None:
 
 
 def _append_configuration(me: Member, configuration: Configuration) -> None:
+    """Append a membership entry to the Raft leader's log and start replicating to any new members."""
     me.append([me.next_entry(EntryKind.CONFIGURATION, configuration.encode())])
     replication.sync_progress(me)
 

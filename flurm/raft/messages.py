@@ -13,7 +13,7 @@ from flurm.raft.records import Configuration, Entry, StorageState
 
 
 class Message(msgspec.Struct, frozen=True, tag=True):
-    """The base class of all messages, with the sender and its term.
+    """The base class of all messages between Raft members, with the sender and its term.
 
     A pre-vote request and a reply that grants it carry the candidate's next term, which receivers do not adopt.
     """
@@ -37,7 +37,10 @@ class RequestVote(Message, frozen=True, tag=True):
 
 
 class ProbeReply(Message, frozen=True, tag=True):
-    """The state of the sender's storage. Earlier releases never probe, so they never receive this message."""
+    """A Raft member's storage state, last index and membership, for a peer with new storage that asked.
+
+    Earlier releases never ask, so they never receive this message.
+    """
 
     probe: str
     state: StorageState

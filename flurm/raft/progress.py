@@ -17,7 +17,7 @@ from flurm.raft.records import Entry
 
 
 class Phase(enum.Enum):
-    """The current mode of replication to a member."""
+    """The Raft leader's current mode of log replication to a member."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -41,7 +41,7 @@ class OutgoingSnapshot(msgspec.Struct):
 
 
 class Progress(msgspec.Struct):
-    """The leader's replication state for one member."""
+    """The Raft leader's log replication state for one other member."""
 
     next_index: int
     last_contact_ms: int
@@ -63,7 +63,7 @@ class Progress(msgspec.Struct):
     """For a removed member, the time until which it still receives the log so that it learns of its removal."""
 
     def probe(self, next_index: int) -> None:
-        """Enter the PROBE phase, to check whether the member has the entry before ``next_index``."""
+        """Switch to checking, one message at a time, if a Raft peer has the entry before ``next_index``."""
         self.phase, self.next_index = Phase.PROBE, max(next_index, self.match_index + 1)
         self.probing = False
         self.snapshot = None
@@ -71,23 +71,23 @@ class Progress(msgspec.Struct):
         self.window_bytes = 0
 
     def replicate(self) -> None:
-        """Enter the REPLICATE phase, to stream the entries after ``match_index``."""
+        """Switch to streaming a Raft peer the entries after the last one that it acknowledged."""
         self.probe(self.match_index + 1)
         self.phase = Phase.REPLICATE
 
     def await_snapshot(self, index: int) -> None:
-        """Enter the SNAPSHOT phase, to send the snapshot at ``index``."""
+        """Switch to sending a Raft peer the snapshot at ``index`` instead of log entries."""
         self.probe(self.next_index)
         self.phase, self.snapshot = Phase.SNAPSHOT, OutgoingSnapshot(index)
 
     def record_sent(self, last_index: int, size: int) -> None:
-        """Add a message with entries up to ``last_index`` to the in-flight window."""
+        """Count an AppendEntries of ``size`` bytes, ending at ``last_index``, as in flight to a Raft peer."""
         self.window.append((last_index, size))
         self.window_bytes += size
         self.next_index = last_index + 1
 
     def record_match(self, index: int) -> bool:
-        """Record an acknowledgement up to ``index``, and return whether ``match_index`` advanced."""
+        """Record a Raft peer's acknowledgement up to ``index``; return whether ``match_index`` advanced."""
         while self.window and self.window[0][0] <= index:
             self.window_bytes -= self.window.popleft()[1]
         if index <= self.match_index:
@@ -97,7 +97,7 @@ class Progress(msgspec.Struct):
         return True
 
     def can_send(self, limits: Limits) -> bool:
-        """Return whether the in-flight window has space for another message."""
+        """Return whether the limits on unacknowledged data allow another AppendEntries to a Raft peer."""
         return len(self.window) < limits.window_messages and self.window_bytes < limits.window_bytes
 
 

@@ -34,7 +34,7 @@ def handle_read(me: Member, event: Read) -> None:
 
 
 def complete_ready(me: Member) -> None:
-    """Emit ``ReadReady`` for the reads that a heartbeat majority or a lease has confirmed."""
+    """Emit ``ReadReady`` for the linearizable reads that a Raft majority or a lease has confirmed."""
     if not replication.has_committed_in_term(me):
         return
     confirmed = me.round + 1 if is_leadership_certain(me) else confirmed_round(me)

@@ -43,7 +43,7 @@ class Configuration(msgspec.Struct, frozen=True):
 
     @property
     def members(self) -> frozenset[str]:
-        """All members that receive the log: voters, learners and outgoing voters."""
+        """All members that receive the Raft log: voters, learners and outgoing voters."""
         return frozenset((*self.voters, *self.learners, *self.outgoing))
 
     def encode(self) -> bytes:
@@ -57,7 +57,10 @@ class Configuration(msgspec.Struct, frozen=True):
 
 
 class StorageState(enum.Enum):
-    """Whether a member may vote with its storage; ``joining`` has the transitions. The values are stored on disk."""
+    """Whether a Raft member may vote with its storage, which may replace a lost disk.
+
+    ``flurm.raft.joining`` has the transitions. The values are stored on disk.
+    """
 
     JOINING = "joining"
     """The storage is new and may replace a lost disk. The member does not vote."""
@@ -68,7 +71,7 @@ class StorageState(enum.Enum):
 
 
 class StorageIdentity(msgspec.Struct, frozen=True):
-    """The random id of a member's storage, the member that owns it, and its state."""
+    """The random id of a Raft member's storage, its owner, and whether the owner may vote with it."""
 
     id: str
     member: str
@@ -84,7 +87,7 @@ class HardState(msgspec.Struct, frozen=True):
 
     @property
     def storage_state(self) -> StorageState:
-        """The state in the storage identity, or MEMBER if there is no identity."""
+        """Whether the Raft member may vote with this storage; MEMBER (it may) if no identity is stored."""
         return self.identity.state if self.identity else StorageState.MEMBER
 
 

@@ -34,7 +34,7 @@ def become_leader(me: Member) -> None:
 
 
 def sync_progress(me: Member) -> None:
-    """Start tracking new members, and keep removed ones briefly so that they learn of their removal."""
+    """Start replicating to new Raft members, and keep removed ones briefly so that they learn of it."""
     for name in sorted(me.others - me.progress.keys()):
         me.progress[name] = Progress(next_index=me.log.last_index + 1, last_contact_ms=me.now_ms)
     for name, progress in me.progress.items():
@@ -78,7 +78,7 @@ def _record_round(me: Member) -> None:
 
 
 def send_entries(me: Member) -> None:
-    """Send each member the entries or snapshot chunk that it needs, as far as its window allows."""
+    """Send each Raft peer the entries or snapshot chunk that it needs, within the in-flight limits."""
     for name, progress in me.progress.items():
         if progress.phase is Phase.PROBE:
             _probe(me, name, progress)
@@ -90,7 +90,10 @@ def send_entries(me: Member) -> None:
 
 
 def _probe(me: Member, name: str, progress: Progress) -> None:
-    """Send one probe unless one is in flight, or switch to a snapshot if the entries were released."""
+    """Send one AppendEntries to find where a Raft peer's log matches, unless one is in flight.
+
+    Switch to sending a snapshot if the entries are no longer in memory.
+    """
     if progress.probing:
         return
     if progress.next_index <= me.log.base_index:
@@ -101,7 +104,10 @@ def _probe(me: Member, name: str, progress: Progress) -> None:
 
 
 def _stream(me: Member, name: str, progress: Progress) -> None:
-    """Send batches until the window is full, or switch to a snapshot if the entries were released."""
+    """Send a Raft peer batches of log entries until the limit on unacknowledged data is reached.
+
+    Switch to sending a snapshot if the entries are no longer in memory.
+    """
     while progress.next_index <= me.log.last_index and progress.can_send(me.limits):
         if progress.next_index <= me.log.base_index:
             progress.await_snapshot(me.snapshot_index)
@@ -121,11 +127,15 @@ def _send_commit_index(me: Member, name: str, progress: Progress) -> None:
 
 
 def _batch(me: Member, first: int) -> tuple[Entry, ...]:
+    """Return as many Raft log entries from the index ``first`` as fit in one AppendEntries message."""
     return me.log.batch(first, me.limits.message_entries, me.limits.message_bytes)
 
 
 def _send_append(me: Member, name: str, previous: int, entries: tuple[Entry, ...]) -> None:
-    """Send ``entries`` after the index ``previous``. If that entry was released, send a heartbeat at index 0."""
+    """Send the Raft peer ``name`` an AppendEntries with the ``entries`` after the index ``previous``.
+
+    If that entry is no longer in memory, send a heartbeat at index 0.
+    """
     term = me.log.term_at(previous)
     if term is None:
         assert not entries
@@ -162,7 +172,7 @@ def handle_append_reply(me: Member, reply: AppendReply) -> None:
 
 
 def _backtrack(me: Member, progress: Progress, reply: AppendReply) -> None:
-    """After a rejection, probe from the newest entry that is compatible with the member's hint."""
+    """After a Raft peer rejects AppendEntries, retry from the newest entry that its log may share."""
     if progress.phase is Phase.SNAPSHOT or reply.index < progress.match_index:
         return
     candidate = me.log.find_match_hint(reply.index, reply.index_term)
@@ -174,7 +184,7 @@ def _backtrack(me: Member, progress: Progress, reply: AppendReply) -> None:
 
 
 def advance_commit(me: Member) -> None:
-    """Commit the entries that are durable on a majority and on this leader (section 5.4.2)."""
+    """Commit the entries that are durable on a majority and on this leader (Raft paper, section 5.4.2)."""
     match = {name: progress.match_index for name, progress in me.progress.items()}
     match[me.member] = me.durable_index
     index = min(quorum.joint_index(me.voters, me.outgoing, match), me.durable_index)
@@ -207,7 +217,7 @@ def send_chunk(me: Member, name: str, progress: Progress) -> None:
 
 
 def _request_snapshot(me: Member) -> None:
-    """Emit ``TakeSnapshot`` for the log's base index, unless it was already requested."""
+    """Request a snapshot that covers the Raft entries released from memory, unless already requested."""
     if me.snapshot_wanted < me.log.base_index:
         me.snapshot_wanted = me.log.base_index
         me.effects.append(TakeSnapshot(me.log.base_index))

@@ -87,6 +87,11 @@ class RaftServer(Member):
         limits: Limits = Limits(),  # noqa: B008
         seed: int = 0,
     ) -> None:
+        """Create the server of the Raft member named ``member``; its first event must be ``Recovered``.
+
+        ``configuration`` is the membership to use if neither a snapshot nor the log has one. ``seed`` determines the
+        election timeouts.
+        """
         super().__init__(member, configuration, timing, limits, seed)
 
     def status(self) -> Status:
@@ -306,7 +311,11 @@ class RaftServer(Member):
             following.on_term_saved(self)
 
     def _on_append_failed(self, event: AppendFailed) -> None:
-        """Drop the unwritten entries. Reject their proposals if alone, or else step down and delay campaigning."""
+        """Drop the log entries that storage failed to write.
+
+        The only member of a cluster rejects their proposals if it never sent them to a peer. Any other member steps
+        down and delays campaigning.
+        """
         if event.epoch != self.epoch:
             return
         self.epoch += 1
@@ -323,7 +332,7 @@ class RaftServer(Member):
         election.delay_election(self)
 
     def _receive(self, message: Message) -> None:
-        """Route an incoming message to the join protocol or to the ordinary Raft rules."""
+        """Route a peer's message to the ordinary Raft rules or to those for members with new storage."""
         if self.role is Role.RECOVERING or message.sender == self.member:
             return
         if isinstance(message, RequestVote) and message.probe:

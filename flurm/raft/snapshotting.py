@@ -87,7 +87,7 @@ def _has_entry(me: Member, index: int, term: int) -> bool:
 
 
 def _store_chunk(me: Member, message: InstallSnapshot) -> None:
-    """Store a chunk if it is the next one, or else reply with the expected offset."""
+    """Store a chunk of the Raft leader's snapshot if it is next, or else reply with the expected offset."""
     receiving = me.receiving
     origin = (message.sender, message.index, message.index_term)
     if receiving is None or (receiving.sender, receiving.index, receiving.term) != origin:
@@ -104,7 +104,7 @@ def _store_chunk(me: Member, message: InstallSnapshot) -> None:
 
 
 def on_chunk_stored(me: Member, event: ChunkStored) -> None:
-    """Acknowledge a durable chunk, which prompts the leader to send the next one."""
+    """Acknowledge a durable snapshot chunk, which prompts the Raft leader to send the next one."""
     receiving = me.receiving
     if receiving is None or receiving.index != event.index or not receiving.storing or receiving.installing:
         return
@@ -113,7 +113,10 @@ def on_chunk_stored(me: Member, event: ChunkStored) -> None:
 
 
 def on_chunk_failed(me: Member, event: ChunkFailed) -> None:
-    """Rewind the expected offset after a failed chunk. The leader learns it when it retries."""
+    """Rewind an incoming Raft snapshot's expected offset after a chunk could not be stored.
+
+    The leader learns the offset when it retries.
+    """
     receiving = me.receiving
     if receiving is None or receiving.index != event.index:
         return

@@ -72,19 +72,22 @@ def best_successor(me: Member) -> str | None:
 
 
 def tick(me: Member) -> None:
-    """Abandon the transfer if its deadline has passed."""
+    """Abandon the Raft leadership transfer if its deadline has passed."""
     if me.transfer is not None and me.now_ms >= me.transfer.deadline_ms:
         _end_transfer(me, me.transfer)
 
 
 def retry_timeout_now(me: Member) -> None:
-    """Mark TimeoutNow for resending, in case it was lost."""
+    """Mark the TimeoutNow message of a Raft leadership transfer for resending, in case it was lost."""
     if me.transfer is not None:
         me.transfer.timeout_now_sent = False
 
 
 def advance(me: Member) -> None:
-    """Send TimeoutNow once the target has the whole log, and end the transfer when a new leader is known."""
+    """Take the next step of the Raft leadership transfer in progress.
+
+    Send TimeoutNow once the target has the whole log, and end the transfer when a new leader is known.
+    """
     transfer = me.transfer
     assert transfer is not None
     if me.role is Role.LEADER and me.term == transfer.term:
@@ -98,5 +101,6 @@ def advance(me: Member) -> None:
 
 
 def _end_transfer(me: Member, transfer: PendingTransfer) -> None:
+    """Clear the Raft leadership transfer, successful or not, and tell its requester who leads now."""
     me.transfer = None
     me.effects.append(TransferEnded(transfer.token, me.leader))

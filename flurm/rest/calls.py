@@ -40,6 +40,11 @@ class ApiCall:
     """
 
     def __init__(self, version: int, config: Config, rpc: ControllerRpc, signer: FrameSigner) -> None:
+        """Set up a REST request for an API version, where 42 means v0.0.42.
+
+        `rpc` sends the user's requests to the controller. `signer` authenticates the user on the connections that the
+        call opens itself, such as the one to the accounting service on first use.
+        """
         self.context = RequestContext(version, self.fetch_records)
         self.config, self.signer = config, signer
         self.name = ""
@@ -111,5 +116,8 @@ class Operation(NamedTuple):
 
 
 def with_defaults(**values: Any) -> Callable[[], SimpleNamespace]:
-    """Return a factory for a namespace with these defaults, for a query or body with no protocol record."""
+    """Return a factory of namespaces with these defaults, to hold a parsed REST query or body.
+
+    It is used where no Slurm protocol record has the right fields.
+    """
     return lambda: SimpleNamespace(**values)

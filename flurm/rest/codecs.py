@@ -54,26 +54,30 @@ class Codec(Protocol):
     """The interface for converting a value between a protocol record and JSON."""
 
     def write(self, value: Any, context: RequestContext, /) -> Any:
-        """Convert a record's value to JSON data."""
+        """Convert a value of a Slurm protocol record to JSON data for a REST response."""
 
     def read(self, data: Any, context: RequestContext, /) -> Any:
-        """Convert JSON data to a record's value. Raises ValueError if it is invalid."""
+        """Convert JSON data of a REST request to a protocol record's value. Raises ValueError if invalid."""
 
     def schema(self, version: int, schemas: Schemas, /) -> dict[str, Any]:
         """Return the OpenAPI schema for an API version, adding referenced schemas to `schemas`."""
 
 
 def _reject_read(data: Any, context: RequestContext) -> Any:
-    """Raise ValueError. This is the reader of fields that requests cannot set."""
+    """Raise ValueError. This is the parser of JSON fields that REST requests cannot set."""
     raise ValueError("FLURM does not accept this field in a request")
 
 
 def _write_unchanged(value: Any, context: RequestContext) -> Any:
+    """Return a protocol value as is, for REST fields that need no conversion to JSON."""
     return value
 
 
 class ValueCodec(NamedTuple):
-    """A codec with the same schema in every API version. With a `name`, the schema is a shared component."""
+    """A converter between a protocol value and JSON, with one OpenAPI schema for all REST API versions.
+
+    With a `name`, the schema is a shared component.
+    """
 
     json_schema: dict[str, Any]
     write: Callable[[Any, RequestContext], Any] = _write_unchanged
@@ -81,7 +85,7 @@ class ValueCodec(NamedTuple):
     name: str = ""
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
-        """Return the schema, or register it in `schemas` and return a reference if it has a name."""
+        """Return the OpenAPI schema, or register it in `schemas` and return a reference if it has a name."""
         if not self.name:
             return self.json_schema
         schemas[self.name] = self.json_schema
@@ -89,6 +93,7 @@ class ValueCodec(NamedTuple):
 
 
 def _read_string(data: Any, context: RequestContext | None = None) -> str:
+    """Return a JSON string or number as text. Raises ValueError for other types or NUL characters."""
     if isinstance(data, bool) or not isinstance(data, str | int | float):
         raise ValueError("expected a string")
     if "\0" in str(data):
@@ -113,6 +118,7 @@ def read_int(data: Any, minimum: int, maximum: int) -> int:
 
 
 def _read_float(data: Any) -> float:
+    """Read a non-negative number below NO_VAL from a JSON number or string. Raises ValueError."""
     if isinstance(data, str) and re.fullmatch(r"[0-9]{1,20}(\.[0-9]{0,20})?", data):
         data = float(data)
     if isinstance(data, bool) or not isinstance(data, int | float) or not 0 <= data < NO_VAL:
@@ -148,6 +154,7 @@ def _to_finite(value: float) -> float:
 
 
 def _uint_codec(bits: int) -> ValueCodec:
+    """Return the JSON codec for a plain unsigned integer of the given bit width."""
     return ValueCodec(_INTEGER, lambda value, _: int(value), lambda data, _: read_int(data, 0, (1 << bits) - 1))
 
 
@@ -203,6 +210,7 @@ def _uint_limit_codec(bits: int) -> ValueCodec:
 
 
 def _read_strings(data: Any, context: RequestContext) -> list[str]:
+    """Read a JSON list or a single value as a list of strings, without splitting at commas."""
     return [_read_string(item) for item in (data if isinstance(data, list) else [data])]
 
 
@@ -212,6 +220,7 @@ def _read_joined(data: Any, context: RequestContext) -> str | None:
 
 
 def _read_hostlist(data: Any, context: RequestContext) -> str | None:
+    """Join a JSON list of host names or ranges into one host list, or return None if it is empty."""
     return ",".join(_read_strings(data, context)) or None
 
 

@@ -100,4 +100,5 @@ def _describe_operation(area: str, operation: Operation, version: int, schemas: 
 
 
 def _json_content(schema: dict[str, Any]) -> dict[str, Any]:
+    """Wrap a schema in an OpenAPI `content` object for application/json."""
     return {"application/json": {"schema": schema}}

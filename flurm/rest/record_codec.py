@@ -19,7 +19,7 @@ __all__ = ["Deferred", "Flag", "FlagSet", "ListOf", "RecordCodec", "Row", "enum_
 
 
 def whole_record(record: Any) -> Any:
-    """Return the record itself. This is the `source` of a row whose codec needs several fields."""
+    """Return the record itself. This is the getter of a JSON field that derives from several fields."""
     return record
 
 
@@ -44,7 +44,7 @@ _WritePlan = list[tuple[str, Callable[[Any], Any], Callable[[Any, RequestContext
 
 
 class RecordCodec:
-    """A codec that maps a record to a JSON object through a table of rows.
+    """A converter between a Slurm protocol record and a REST JSON object, with one `Row` per key.
 
     `factory` creates the empty record that a request fills. An `optional` record may be None.
     """
@@ -52,12 +52,16 @@ class RecordCodec:
     def __init__(
         self, name: str, *rows: Row, factory: Callable[[], Any] = SimpleNamespace, optional: bool = False
     ) -> None:
+        """Define the JSON form of a protocol record by one row per key, as the OpenAPI schema `name`.
+
+        `factory` creates the empty record that a request fills. `optional` marks the schema as nullable.
+        """
         self.name, self.rows, self.factory = name, rows, factory
         self._nullable = {"nullable": True} if optional else {}
         self._plans: dict[int, _WritePlan] = {}
 
     def rows_in(self, version: int) -> list[Row]:
-        """Return the rows that exist in an API version."""
+        """Return the definitions of the JSON keys that exist in a REST API version (42 means v0.0.42)."""
         return [row for row in self.rows if row.since <= version <= row.until]
 
     def write(self, record: Any, context: RequestContext) -> Any:
@@ -85,7 +89,7 @@ class RecordCodec:
         return {"$ref": f"#/components/schemas/{name}"}
 
     def _key_tree(self, version: int) -> _Tree:
-        """Arrange the rows of an API version into nested dicts by their dotted keys."""
+        """Nest the definitions of a REST API version's JSON fields into dicts by their dotted keys."""
         tree: _Tree = {}
         for row in self.rows_in(version):
             *parents, key = row.key.split(".")
@@ -97,12 +101,15 @@ class RecordCodec:
 
 
 def _compile_plan(tree: _Tree) -> _WritePlan:
-    """Return (key, getter, writer) for each entry of a key tree."""
+    """Precompute (JSON key, getter, converter) for each field of a nested JSON object definition.
+
+    The getter takes the value from a protocol record, and the converter turns it into JSON data.
+    """
     return [(key, *_compile_node(node)) for key, node in tree.items()]
 
 
 def _compile_node(node: Row | _Tree) -> tuple[Callable[[Any], Any], Callable[[Any, RequestContext], Any]]:
-    """Return the (getter, writer) functions for a row or a nested object."""
+    """Return the functions that get a field or nested object from a record and convert it to JSON."""
     if isinstance(node, Row):
         return node.source if callable(node.source) else attrgetter(node.source or node.key), node.codec.write
     inner = _compile_plan(node)
@@ -110,11 +117,15 @@ def _compile_node(node: Row | _Tree) -> tuple[Callable[[Any], Any], Callable[[An
 
 
 def _write_object(plan: _WritePlan, record: Any, context: RequestContext) -> dict[str, Any]:
-    """Convert a record to a JSON object by running a compiled plan."""
+    """Convert a protocol record to a JSON object by applying each (key, getter, converter) in `plan`."""
     return {key: write(get(record), context) for key, get, write in plan}
 
 
 def _object_schema(tree: _Tree, version: int, schemas: Schemas) -> dict[str, Any]:
+    """Return the OpenAPI schema of an object with the nested fields in `tree`, for one API version.
+
+    Schemas that it references are added to `schemas`.
+    """
     properties = {
         key: node.codec.schema(version, schemas) if isinstance(node, Row) else _object_schema(node, version, schemas)
         for key, node in tree.items()
@@ -123,7 +134,11 @@ def _object_schema(tree: _Tree, version: int, schemas: Schemas) -> dict[str, Any
 
 
 def _fill_record(record: Any, tree: _Tree, data: Any, context: RequestContext) -> None:
-    """Store the values of a JSON object in `record`, in row order because JSON keys are unordered."""
+    """Store the values of a REST request's JSON object in `record`, as the fields in `tree` define.
+
+    They are stored in the order of `tree`, because JSON keys are unordered. Nulls are skipped, and unknown keys cause
+    warnings.
+    """
     if not isinstance(data, dict):
         raise ValueError("expected an object")
     for key in data:
@@ -182,6 +197,7 @@ class ListOf(NamedTuple):
         return values
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Return the OpenAPI schema of an array of the item type."""
         return {"type": "array", "items": self.item.schema(version, schemas)}
 
 
@@ -191,13 +207,15 @@ class Deferred(NamedTuple):
     codec: Codec
 
     def write(self, value: Any, context: RequestContext) -> Any:
+        """Convert a value to JSON with the wrapped codec. Only the parsing of requests is deferred."""
         return self.codec.write(value, context)
 
     def read(self, data: Any, context: RequestContext) -> Any:
-        """Return the JSON data unparsed."""
+        """Return a REST request's JSON data unparsed, for the handler to parse later."""
         return data
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Return the OpenAPI schema of the wrapped codec."""
         return self.codec.schema(version, schemas)
 
 
@@ -209,19 +227,24 @@ class _IgnoredField(NamedTuple):
     reason: str
 
     def write(self, value: Any, context: RequestContext) -> Any:
+        """Convert the value to JSON as usual, because the field is ignored only in REST requests."""
         return self.codec.write(value, context)
 
     def read(self, data: Any, context: RequestContext) -> None:
-        """Discard the value, and warn unless it is empty or unset."""
+        """Discard a value in a REST request, and warn that it has no effect unless it is empty or unset."""
         if data and (value := self.codec.read(data, context)) and value not in (NO_VAL16, NO_VAL, NO_VAL64):
             context.warn(f"{self.key!r} has no effect: {self.reason}", self.key.replace(".", "/"))
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Return the OpenAPI schema of the wrapped codec."""
         return self.codec.schema(version, schemas)
 
 
 def no_effect(row: Row, reason: str) -> Row:
-    """Return a copy of `row` that is ignored in requests, with a warning if its value is not empty."""
+    """Return a copy of a JSON field definition whose value is ignored in REST requests.
+
+    A non-empty value causes a warning that gives `reason`.
+    """
     return row._replace(codec=_IgnoredField(row.codec, row.key, reason), put=lambda record, value: None)
 
 
@@ -259,6 +282,10 @@ class FlagSet:
     """
 
     def __init__(self, *flags: Flag, absent: int = 0) -> None:
+        """Index the JSON names of a number's flags and states by REST API version.
+
+        `absent` is the number that corresponds to an empty list of names.
+        """
         self._absent = absent
         self._exclusive = {flag.value: flag.name for flag in flags if flag.exclusive}
         self._flags = {
@@ -285,4 +312,5 @@ class FlagSet:
         return number if names else self._absent
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Return the OpenAPI schema of an array of the flag names that exist in an API version."""
         return {"type": "array", "items": {"type": "string", "enum": [flag.name for flag in self._flags[version]]}}

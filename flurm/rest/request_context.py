@@ -18,7 +18,7 @@ _MAX_SINGLE_LOOKUPS = 20
 
 
 class Diagnostic(NamedTuple):
-    """An error or warning in a response.
+    """An error or warning in a REST response.
 
     `number` is the Slurm error number. `source` is the part of the request that it concerns.
     """
@@ -32,6 +32,7 @@ class ApiError(Exception):
     """A rejected REST request. `diagnostic` is the error to report in the response."""
 
     def __init__(self, description: str, number: int = Errno.ESLURM_REST_INVALID_QUERY, source: str = "") -> None:
+        """Describe a REST error by its message, Slurm error `number` and the request part at fault."""
         super().__init__(description)
         self.diagnostic = Diagnostic(description, number, source)
 
@@ -43,6 +44,11 @@ class RequestContext:
     """
 
     def __init__(self, version: int, fetch_records: Callable[[int, Any], list[Any]]) -> None:
+        """Start a REST request in an API version (42 means v0.0.42), with no errors or warnings.
+
+        `fetch_records(message type, filter)` queries the accounting service for TRES, QOS and associations when they
+        are needed.
+        """
         self.version = version
         self.fetch_records = fetch_records
         self.errors: list[Diagnostic] = []

@@ -43,7 +43,7 @@ class ResponseMeta(NamedTuple):
 
     @property
     def plugin(self) -> str:
-        """The name of the slurmrestd OpenAPI plugin that serves this area."""
+        """The name of the slurmrestd OpenAPI plugin for the request's path: slurmctld, slurmdbd or util."""
         return {"slurm": "slurmctld", "slurmdb": "slurmdbd"}.get(self.area, self.area)
 
     @property
@@ -53,6 +53,7 @@ class ResponseMeta(NamedTuple):
 
 
 def _accounting_plugin(meta: ResponseMeta) -> str:
+    """Return the accounting plugin name for a REST response's `meta`, or "" if accounting is disabled."""
     return "" if accounting_backend(meta.call.config) == "nobody" else "accounting_storage/slurmdbd"
 
 
@@ -84,7 +85,7 @@ _ENVELOPE = Row("meta", _META), Row("errors", ListOf(_ERROR)), Row("warnings", L
 
 
 def response_codec(name: str, rows: Iterable[Row]) -> RecordCodec:
-    """Return the codec of a complete response: `rows` plus meta, errors and warnings."""
+    """Return the JSON codec of a REST response: the fields in `rows` plus meta, errors and warnings."""
     return RecordCodec(name, *rows, *_ENVELOPE)
 
 
@@ -119,10 +120,12 @@ def response_entries(rows: Iterable[Row], result: Result | None, meta: ResponseM
 
 
 def _write_value(codec: Codec, context: RequestContext, value: Any) -> Any:
+    """Convert a value to JSON data with `codec`. The argument order suits `functools.partial`."""
     return codec.write(value, context)
 
 
 def _chunk_records(records: Iterable[Any] | None) -> Iterator[list[Any]]:
+    """Yield the records in lists of at most `CHUNK_RECORDS`, so that a response can be streamed."""
     remaining = iter(records or ())
     while chunk := list(islice(remaining, CHUNK_RECORDS)):
         yield chunk
@@ -142,6 +145,7 @@ def stream_json(document: Iterable[Entry]) -> Iterator[bytes]:
 
 
 def _encode_json(value: Any) -> bytes:
+    """Encode a value as compact JSON, replacing characters that are not valid in UTF-8."""
     try:
         return msgspec.json.encode(value)
     except UnicodeEncodeError:  # A batch script may contain bytes that are not valid UTF-8.

@@ -33,6 +33,11 @@ class BackfillState:
     """The blocked jobs and backfill reservations of one scheduling cycle."""
 
     def __init__(self, timeline: Timeline, depth: int, settings: BackfillSettings) -> None:
+        """Start a scheduling cycle with no blocked jobs; backfill reservations go into `timeline`.
+
+        `depth` is the number of blocked jobs per (partition, reservation) pair that get a backfill reservation. 0
+        disables backfill.
+        """
         self._timeline, self._depth, self._settings = timeline, depth, settings
         self.blocked: set[tuple[str, str | None]] = set()
         self.blocked_nodes = 0
@@ -50,7 +55,8 @@ class BackfillState:
     def may_backfill(self, job: Job, task_id: int | None, shape: JobShape) -> bool:
         """Return whether a job behind a blocked one may be tested for backfill, and count the test.
 
-        If no further job may be tested, also set the shape's shared pending reason.
+        If no further job may be tested, also store in `shape` the pending reason for all later jobs with the same
+        request.
         """
         settings = self._settings
         if self._depth and not self._has_test_limits:
@@ -70,7 +76,12 @@ class BackfillState:
     def block_job(
         self, job: Job, shape: JobShape, min_priority: int, closed_at: ClosedAt | None, ignored: Container[int] = ()
     ) -> PendingReason:
-        """Record a job that does not fit, reserve resources if it qualifies, and return its pending reason."""
+        """Record a job that does not fit, reserve resources if it qualifies, and return its pending reason.
+
+        `min_priority` is the priority needed for a backfill reservation. `closed_at` maps a time to the nodes that
+        other users or MCS labels keep from the job. `ignored` holds the IDs of suspended jobs that it need not wait
+        for.
+        """
         name, reason = shape.partition.name, self._unavailable_reason(shape)
         queue = name, shape.reservation
         if reason is not None and reason.reservation is None:
@@ -102,7 +113,9 @@ class BackfillState:
     ) -> PendingReason:
         """Reserve a common start for a heterogeneous job that does not fit, and return its pending reason.
 
-        The job blocks the queues of all its components, unless one needs nodes that are out of service or reserved.
+        The job blocks later jobs in each component's partition and reservation, unless a component needs nodes that are
+        out of service or reserved. For each component, `closed` maps a time to the nodes that other users or MCS labels
+        keep from it.
         """
         eligible, reason = (
             [shape.eligible for shape in het_shapes],
@@ -127,7 +140,11 @@ class BackfillState:
         return msgspec.structs.replace(reason, start_s=self._reserve_hetjob(components[0], het_shapes, closed))
 
     def _reserve_hetjob(self, job: Job, het_shapes: list[JobShape], closed: list[ClosedAt | None]) -> int:
-        """Reserve resources for all components at a common start time. Return that time, or 0 if none exists."""
+        """Make backfill reservations for all components of a heterogeneous job at a common start time.
+
+        Return that time, or 0 if none exists. For each component, `closed` maps a time to the nodes that it may not
+        use.
+        """
         timeline = self._timeline
         widest, longest_s = max(het_shapes, key=lambda e: e.demand.cpus), max(s.duration_s for s in het_shapes)
         for at_s, _, free_at_start, window in timeline.candidate_starts(
@@ -153,7 +170,7 @@ class BackfillState:
         return 0
 
     def _unavailable_reason(self, shape: JobShape) -> PendingReason | None:
-        """Return the cached reason if a shape needs out-of-service or reserved nodes, else None."""
+        """Return the cached pending reason if a request needs out-of-service or reserved nodes, or None."""
         if not shape.availability_checked:
             shape.availability_checked = True
             shape.unavailable = job_shapes.unavailable_nodes_reason(
@@ -177,7 +194,11 @@ class BackfillState:
     def _reserve(
         self, job: Job, shape: JobShape, reason: PendingReason, closed_at: ClosedAt | None, ignored: Container[int]
     ) -> PendingReason:
-        """Reserve a job's earliest start, if possible, and return `reason` with the planned time and nodes."""
+        """Reserve a job's earliest start, if any, and return `reason` with the planned time and nodes.
+
+        `closed_at` maps a time to the nodes that the job may not use. `ignored` holds the IDs of suspended jobs that it
+        need not wait for.
+        """
         timeline, window_s = self._timeline, self._settings.window_s
         self._reserved[(shape.partition.name, shape.reservation), reason.reservation] += 1
         start = timeline.earliest_start(

@@ -23,13 +23,13 @@ DEFERRED_REASON = "earlier jobs of this user take up the scheduling budget"
 
 
 class OverBudget(NamedTuple):
-    """The ids of the jobs that a cycle leaves out."""
+    """The IDs of the jobs that a scheduling cycle skips because they are too expensive to evaluate."""
 
     to_hold: tuple[int, ...] = ()
     deferred: tuple[int, ...] = ()
 
     def pending_updates(self, cluster: Cluster) -> Iterator[PendingUpdate]:
-        """Yield the updates that hold these jobs or set their pending reason."""
+        """Yield the updates that hold jobs too expensive to schedule, or set their pending reason."""
         for job in filter(None, map(cluster.jobs.get, self.to_hold)):
             if capabilities.supports_holds_in_plans(cluster):
                 yield PendingUpdate(job.id, Reason.HELD_USER, HOLD_REASON, hold_revision=job.revision)
@@ -41,7 +41,11 @@ class OverBudget(NamedTuple):
 
 
 def find_over_budget(cluster: Cluster, work_by_job: Iterable[tuple[int, int]]) -> OverBudget:
-    """Apply the budget to pairs of job id and excess work, given in queue order."""
+    """Choose the pending jobs to hold or defer because their expressions are too costly to evaluate.
+
+    `work_by_job` has (job ID, excess evaluation work) pairs in queue order. A job that exceeds SCHEDULING_BUDGET by
+    itself is held. A user's other jobs are deferred once their total exceeds it.
+    """
     # The components of a heterogeneous job start together, so they are charged together.
     groups: dict[int, dict[int, int]] = {}
     for job_id, work in work_by_job:

@@ -49,6 +49,10 @@ class EligibilityChecker:
     """The state of limits, licenses, reservations and exclusive node use during one scheduling cycle."""
 
     def __init__(self, cluster: Cluster, timeline: Timeline, backfill: BackfillState, job_cache: JobCache) -> None:
+        """Set up one scheduling cycle's accounting of limits, licenses, reservations and node owners.
+
+        The limit results that `job_cache` keeps between cycles are dropped if this cycle cannot use them.
+        """
         self._cluster, self._timeline, self._backfill, self._job_cache = cluster, timeline, backfill, job_cache
         self._layout, self._now_s = timeline.free.layout, timeline.now_s
         self.calendar = ReservationCalendar(cluster, self._now_s)
@@ -79,7 +83,10 @@ class EligibilityChecker:
     def check(
         self, job: Job, partition: Partition, reservation: str | None
     ) -> tuple[JobShape, LimitContext] | PendingReason:
-        """Return a job's shape and limits if it is eligible in a partition and reservation, else the reason."""
+        """Check whether a job may run in a partition and reservation, provided that nodes are free.
+
+        Return its resource needs and its accounting limits if so, or else its pending reason.
+        """
         spec, name = job_shapes.limit_to_deadline(self._cluster, job, partition, self._now_s), partition.name
         if (
             reservation is not None
@@ -95,14 +102,17 @@ class EligibilityChecker:
         return context.denial or shape.static_reason or self._blocking_reason(job, shape, context) or (shape, context)
 
     def _outlasts_reservation(self, shape: JobShape) -> bool:
-        """Return whether a shape's time limit extends past its reservation. False if it has no limit."""
+        """Return whether a job started now would outlast its reservation; False if it has no time limit."""
         name, duration_s = shape.reservation, shape.duration_s
         return name is not None and duration_s != YEAR_S and self.calendar.ends_before_job(name, duration_s)
 
     def shorten_to_limits(
         self, spec: JobSpec, shape: JobShape, context: LimitContext, allocation: Allocation | None = None
     ) -> JobShape:
-        """Return the shape with its time limit cut to the partition and accounting limits, if --time-min allows."""
+        """Cut a job's time limit to the partition and accounting limits, if --time-min allows.
+
+        Return the shortened request, or `shape` unchanged. Usage is computed from `allocation` if it is given.
+        """
         requested = shape.duration_s // 60
         minutes = allowed = min(requested, context.limits.relax_partition(shape.partition).max_time_min)
         minimum = spec.time_min_min or requested
@@ -119,14 +129,17 @@ class EligibilityChecker:
         return self.shape_of(shorter, shape.partition, context, shape.reservation, shape.demand.max_switches)
 
     def _limit_context(self, spec: JobSpec, partition: Partition) -> LimitContext:
-        """Return the cached limit context of a spec in a partition."""
+        """Return the cached accounting limits and account and QOS access result of a job in a partition."""
         context = self._contexts.get(key := (self._keys[spec].limit_key, partition.name))
         if context is None:
             context = self._contexts[key] = limits.limit_context_of(self._cluster, spec, partition)
         return context
 
     def prepare_limit_group(self, entry: QueueEntry) -> bool:
-        """Fill in an entry's limit group if its checks can be cached by job class. Return whether they can."""
+        """Return whether a queued job's eligibility can be cached for jobs with the same request.
+
+        If so, store its partition and limits in `entry.limit_group`, which jobs with the same limits share.
+        """
         spec, group = entry.job.spec, entry.limit_group
         partition = self._cluster.partitions.get(spec.partitions[0]) if self._can_cache else None
         if partition is None or partition.exclusive_user:
@@ -136,7 +149,7 @@ class EligibilityChecker:
         return True
 
     def check_class(self, entry: QueueEntry) -> PendingReason | None:
-        """Return the reason that makes an entry ineligible, or None, and cache it for equivalent jobs."""
+        """Return the reason that makes a queued job ineligible, or None, and cache it for equivalent jobs."""
         group, job_class = entry.limit_group, entry.job_class
         assert group.context is not None
         context, shape = (
@@ -154,7 +167,10 @@ class EligibilityChecker:
         return reason
 
     def shared_shape(self, entry: QueueEntry) -> tuple[JobShape, LimitContext] | None:
-        """Return the shape and limits for an eligible entry's class, or None if the shape depends on the user."""
+        """Return the resource needs and limits that an eligible queued job shares with equivalent jobs.
+
+        Return None if they cannot be shared, as when the usable nodes depend on the user.
+        """
         group = entry.limit_group
         if self._node_users is not None or group.context is None:
             return None
@@ -163,7 +179,7 @@ class EligibilityChecker:
         ), group.context[1]
 
     def _cache_class_shape(self, entry: QueueEntry) -> JobShape:
-        """Compute, cache and return the shape of an entry's job class."""
+        """Compute and return a queued job's resource needs, caching them for jobs with the same request."""
         assert entry.limit_group.context is not None
         shape = self.shape_of(entry.job.spec, *entry.limit_group.context, None, 0)
         self._shape_by_class[entry.job_class, entry.limit_group.max_nodes] = shape
@@ -227,7 +243,10 @@ class EligibilityChecker:
         return node_users
 
     def closed_to(self, shape: JobShape) -> ClosedAt | None:
-        """Return a function of time for the nodes that other users or MCS labels close to a shape, or None."""
+        """Return a function from a time to the mask of nodes that other users or MCS labels keep from a job.
+
+        Return None if neither user-exclusive nodes nor MCS labels apply.
+        """
         by_user = None
         if self._node_users is not None and shape.user_id is not None:
             by_user = self._node_users.closed_to(shape.user_id, exclusive=shape.is_user_exclusive)
@@ -247,7 +266,10 @@ class EligibilityChecker:
     def shape_of(
         self, spec: JobSpec, partition: Partition, context: LimitContext, reservation: str | None, max_switches: int
     ) -> JobShape:
-        """Return a job's shape in a partition and reservation, shared by all jobs with the same request."""
+        """Return a job's resource needs and eligible nodes in a partition and reservation.
+
+        All jobs with the same request share the returned object during a scheduling cycle.
+        """
         borrowed = self.calendar.borrowable_by(spec) if spec.warn_flags else ()
         request_key = self._keys[spec].request
         template_key = request_key, partition.name, context.limits.qos.flags, context.max_nodes, max_switches
@@ -277,7 +299,7 @@ class EligibilityChecker:
         constraints: ReservationConstraints,
         max_switches: int,
     ) -> JobShape:
-        """Build a shape with QOS overrides and the node and switch limits applied."""
+        """Compute a job's resource needs with QOS overrides and the node and switch limits applied."""
         request = resource_request_of(spec)
         shape = job_shapes.build_shape(
             self._cluster, self._layout, request, context.limits.relax_partition(partition), constraints

@@ -20,9 +20,10 @@ from flurm.core.select.placement import FreeResources
 
 
 class ReleaseSchedule:
-    """The expected resource releases in one cycle. Overdue jobs are assumed to end at `soon_s`."""
+    """The times at which active jobs should release their resources, as seen by one scheduling cycle."""
 
     def __init__(self, cluster: Cluster, active_jobs: ActiveJobIndex, now_s: int, soon_s: int) -> None:
+        """Index the active jobs' allocations by expected end; overdue jobs are taken to end at `soon_s`."""
         self._cluster, self._soon_s, self._by_end = cluster, soon_s, active_jobs.group_by(_fixed_end_s)
         self._by_time: dict[int, list[Allocation]] = {}
         ends_s = sorted(self._by_end)
@@ -54,7 +55,7 @@ class ReleaseSchedule:
             self.times_s.insert(index, time_s)
 
     def release_into(self, free: FreeResources, start: int, stop: int, ignored: Container[int]) -> None:
-        """Add the releases at `times_s[start:stop]` to `free`.
+        """Add to `free` the resources that jobs release at the sorted release times `times_s[start:stop]`.
 
         Cores stay reserved for suspended jobs unless their IDs are in `ignored`.
         """

@@ -38,6 +38,10 @@ class HetJobScheduler:
         limit_checker: AllocationLimitChecker,
         placer: ComponentPlacer,
     ) -> None:
+        """Bind the search to the limit and backfill state of one scheduling cycle.
+
+        `placer` selects currently free resources for a list of components, or returns None if they do not all fit.
+        """
         self._cluster, self._eligibility, self._backfill = cluster, eligibility, backfill
         self._limit_checker, self._placer = limit_checker, placer
 
@@ -132,5 +136,5 @@ class HetJobScheduler:
 
 
 def _rank_attempt(attempt: object) -> float:
-    """Rank an eligibility result: success is highest, then pending reasons by their weight."""
+    """Rank a job's eligibility result: success is highest, then the most informative pending reason."""
     return attempt.weight if isinstance(attempt, PendingReason) else math.inf

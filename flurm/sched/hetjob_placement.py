@@ -24,7 +24,11 @@ __all__ = ["place_components"]
 def place_components(
     shapes: Sequence[JobShape], candidates: Sequence[int], free: FreeResources, at_s: int
 ) -> list[Allocation] | None:
-    """Return an allocation for each shape within its candidate nodes, or None unless all fit."""
+    """Allocate `free` resources to all components of a heterogeneous job, for a start at `at_s`.
+
+    `shapes` and `candidates` hold each component's request and mask of allowed nodes. Separate nodes are preferred.
+    Return None unless all fit. `free` is not modified.
+    """
     for (order, demands), is_disjoint in product(
         _placement_strategies([other.demand for other in shapes], candidates), (True, False)
     ):
@@ -48,7 +52,10 @@ def place_components(
 
 
 def _placement_strategies(demands: list[Demand], candidates: Sequence[int]) -> Iterator[tuple[list[int], list[Demand]]]:
-    """Yield the (component order, demands) combinations to try."""
+    """Yield the (component order, demands) combinations to try when placing a heterogeneous job.
+
+    `candidates` holds each component's mask of allowed nodes.
+    """
     order = sorted(range(len(demands)), key=lambda n: (not demands[n].required, candidates[n].bit_count()))
     by_size = sorted(order, key=lambda n: (not demands[n].required, -demands[n].cpus))
     orders = [order] if by_size == order else [order, by_size]

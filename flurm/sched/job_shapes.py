@@ -33,7 +33,7 @@ from flurm.sched.timeline import YEAR_S
 
 @dataclass(slots=True, eq=False)
 class JobShape:
-    """The resource needs of a set of equivalent jobs, and this cycle's results for them."""
+    """The resource needs of a set of equivalent jobs, and one scheduling cycle's results for them."""
 
     partition: Partition
     demand: Demand = field(default_factory=Demand)
@@ -59,7 +59,7 @@ class JobShape:
     """Smaller variants tried in order to satisfy limits (`limit_fallback`)."""
 
     def fresh_copy(self, constraints: ReservationConstraints) -> JobShape:
-        """Return a copy for a new cycle, with these reservation constraints and no per-cycle results."""
+        """Return a copy for a new scheduling cycle, with these constraints and no per-cycle results."""
         return JobShape(
             self.partition,
             self.demand,
@@ -86,7 +86,10 @@ def build_shape(
     partition: Partition,
     constraints: ReservationConstraints = UNCONSTRAINED,
 ) -> JobShape:
-    """Build the shape of a request in a partition, setting `static_reason` if it cannot run there."""
+    """Resolve a request into its resource needs, eligible nodes and duration in a partition.
+
+    The result's `static_reason` is set if the job cannot run there even when the partition is idle.
+    """
     try:
         demand = demand_of(cluster, request, partition)
     except (KeyError, NodeListError, InvalidGresError):
@@ -108,7 +111,7 @@ def build_shape(
 
 
 def restrict_demand(shape: JobShape, layout: NodeLayout, max_nodes: int, max_switches: int) -> Demand:
-    """Return a shape's demand capped at `max_switches` and, if it can still fit, at `max_nodes`."""
+    """Return a job's resource needs capped at `max_switches` and, if it can still fit, at `max_nodes`."""
     demand = shape.demand
     if demand.min_nodes <= max_nodes < demand.max_nodes:
         fewer = msgspec.structs.replace(demand, max_nodes=max_nodes, target_nodes=min(demand.target_nodes, max_nodes))
@@ -119,10 +122,10 @@ def restrict_demand(shape: JobShape, layout: NodeLayout, max_nodes: int, max_swi
 def unavailable_nodes_reason(
     shape: JobShape, idle: FreeResources, now_s: int, cache: dict[int, PendingReason]
 ) -> PendingReason | None:
-    """Return the pending reason if out-of-service or reserved nodes block a shape on an idle cluster.
+    """Return the pending reason if out-of-service or reserved nodes block a job on an idle cluster.
 
     Return None otherwise. `cache` maps masks of missing nodes to reasons, because formatting thousands of names is slow
-    and many shapes miss the same nodes.
+    and many jobs miss the same nodes.
     """
     demand, end_s, needed = shape.demand, now_s + shape.duration_s, shape.demand.required or shape.eligible
     if (missing := needed & ~idle.usable) and not fits_when_idle(demand, idle.layout, shape.eligible & idle.usable):

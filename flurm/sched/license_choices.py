@@ -16,10 +16,11 @@ T = TypeVar("T")
 def choose_licenses(
     components: list[Job], prepare: Callable[[list[Job]], T | PendingReason]
 ) -> tuple[list[Job], T] | PendingReason:
-    """Return the jobs with the first license choice that `prepare` accepts, and the result of `prepare`.
+    """Pick the first combination of alternative licenses (`-L 'a|b'`) that `prepare` accepts.
 
-    If every choice is blocked, return a pending reason. A busy license is reported in preference to a limit on another
-    license.
+    Return the jobs with those licenses and the result of `prepare`, which rejects a choice by returning a pending
+    reason. If every choice is blocked, return a pending reason. A busy license is reported in preference to a limit on
+    another license.
     """
     if not any("|" in (job.spec.licenses or "") for job in components):
         return result if isinstance(result := prepare(components), PendingReason) else (components, result)

@@ -19,7 +19,7 @@ _JOB_TOTAL_MEASURES = Measure.SIZE, Measure.HELD, Measure.MINUTES, Measure.MINUT
 
 
 def reduce_shape(cluster: Cluster, shape: JobShape, violation: LimitViolation, allocation: Allocation) -> JobShape:
-    """Return a shape that uses less of the resource over its limit, or `shape` itself if none can."""
+    """Return a job request that uses less of the resource over its limit, or `shape` if none can."""
     demand = _cap_per_node(cluster, shape.demand, violation, allocation)
     if demand == shape.demand:
         demand = _cap_node_count(demand, violation, len(allocation.shares))
@@ -54,7 +54,10 @@ def _cap_per_node(cluster: Cluster, demand: Demand, violation: LimitViolation, a
 
 
 def _cap_node_count(demand: Demand, violation: LimitViolation, count: int) -> Demand:
-    """Reduce a flexible node count to as many nodes as the limit allows, assuming identical nodes."""
+    """Reduce a flexible node count to as many nodes as the limit allows, assuming identical nodes.
+
+    `count` is the number of nodes in the allocation that violated the limit.
+    """
     if count <= demand.min_nodes or violation.bound.limit.measure not in _JOB_TOTAL_MEASURES or not violation.requested:
         return demand
     max_nodes = max(

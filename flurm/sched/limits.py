@@ -24,7 +24,10 @@ _LIMIT, _SIZES = Reason.LIMIT, (Measure.SIZE, Measure.HELD)
 
 
 class LimitContext(msgspec.Struct, frozen=True, gc=False):
-    """The effective limits and access check result shared by all jobs with one limit key."""
+    """A job's effective accounting limits and account and QOS access result in one partition.
+
+    Jobs that are subject to the same limits share one instance.
+    """
 
     limits: EffectiveLimits
     denial: PendingReason | None

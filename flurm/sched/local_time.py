@@ -121,6 +121,7 @@ def next_cron_time_s(schedule: CronSchedule, after_s: int) -> int:
 
 
 def _matches_day(schedule: CronSchedule, day: date) -> bool:
+    """Return whether a date matches a cron schedule's month, day-of-month and day-of-week fields."""
     by_date, by_week = schedule.days >> day.day & 1, schedule.weekdays >> day.isoweekday() % 7 & 1
     return bool(
         schedule.months >> day.month & 1 and (by_date or by_week if schedule.either_day else by_date and by_week)

@@ -89,7 +89,7 @@ def admit_queue(
 ) -> AdmittedQueue:
     """Remove jobs from the queue that partition access, CompleteWait or federation rules block.
 
-    `completing` is the result of `completing_partitions`.
+    `order` lists the pending job IDs. `completing` names the partitions in which CompleteWait delays all starts.
     """
     if cluster.federation is None:
         return _filter_by_partition_access(cluster, order, groups_of, completing)
@@ -112,7 +112,10 @@ def admit_queue(
 def _filter_by_partition_access(
     cluster: Cluster, order: tuple[int, ...], groups_of: GroupLookup, completing: frozenset[str]
 ) -> AdmittedQueue:
-    """Restrict each queued job to the partitions that it may use now, and drop jobs that have none."""
+    """Restrict each queued job to the partitions that it may use now, and drop jobs that have none.
+
+    `completing` names the partitions in which CompleteWait delays all starts.
+    """
     cluster = expand_reservation_groups(cluster, (cluster.jobs[job_id].spec.user_id for job_id in order), groups_of)
     restricted = _restricted_partitions(cluster)
     if not restricted and not completing:
@@ -160,7 +163,10 @@ def _candidate_partitions(cluster: Cluster, job: Job, allowed: tuple[str, ...]) 
 def _allowed_partitions(
     cluster: Cluster, job: Job, restricted: set[str], groups_of: GroupLookup
 ) -> tuple[tuple[str, ...], Reason]:
-    """Return the requested partitions that a job may use, and the pending reason if there are none."""
+    """Return the requested partitions that a job may use, and the pending reason if there are none.
+
+    `restricted` names the partitions that have access rules; the others are not checked.
+    """
     user_allowed = tuple(
         name
         for name in _requested_partitions(job)
@@ -193,4 +199,5 @@ def expand_reservation_groups(cluster: Cluster, user_ids: Iterable[int], groups_
 
 
 def _requested_partitions(job: Job) -> tuple[str, ...]:
+    """Return the partitions in a job's request, or its assigned partition if the request names none."""
     return job.spec.partitions or (job.partition,)

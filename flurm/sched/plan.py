@@ -72,7 +72,11 @@ RECHECK_INTERVAL_S = 30
 
 
 def plan(cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
-    """Run one scheduling cycle. `order` lists the pending job IDs and alone determines their precedence."""
+    """Run one scheduling cycle, and return the jobs to start and the reasons that the others wait.
+
+    `order` lists the pending job IDs and alone determines their precedence. `depth` is the number of blocked jobs per
+    partition that get a backfill reservation; 0 means FIFO.
+    """
     cycle = SchedulingCycle(CycleCache(cluster, now_s), depth)
     cycle.schedule(order)
     return cycle.result()
@@ -82,6 +86,10 @@ class SchedulingCycle:
     """A scheduling cycle in progress, for the cluster state and time of its cache."""
 
     def __init__(self, memory: CycleCache, depth: int) -> None:
+        """Begin a cycle for the cluster state and time in `memory`, the cache kept between cycles.
+
+        `depth` is the number of blocked jobs per partition that get a backfill reservation; 0 means FIFO.
+        """
         cluster, now_s = memory.cluster, memory.now_s
         memory.job_cache.begin_cycle()
         memory.chunks.begin_cycle()
@@ -133,7 +141,7 @@ class SchedulingCycle:
                 self._reasons.append(chunk.reasons)
 
     def _is_chunk_unchanged(self, chunk: QueueChunk) -> bool:
-        """Return whether every job in a chunk would get the same cached pending reason as last time."""
+        """Return whether every job in a slice of the queue would get the same cached pending reason again."""
         previous, confirmed = self.cache.chunks.class_reasons(chunk), self._confirmed_reasons
         if previous.items() <= confirmed.items():
             return True
@@ -144,7 +152,7 @@ class SchedulingCycle:
         return True
 
     def _schedule_chunk(self, chunk: QueueChunk) -> None:
-        """Start each job in a chunk or record its pending reason, using cached reasons where possible."""
+        """Start each job in a slice of the queue or record its pending reason, from the cache if possible."""
         lookup, reasons = self._cached_pending_reason, dict[int, PendingReason]()
         chunk.reasons, chunk.updates, chunk.class_reasons, chunk.all_cached = reasons, {}, None, True
         for entry in chunk.entries:
@@ -185,7 +193,10 @@ class SchedulingCycle:
         return self.try_to_start(job, None) if job.array is None else self._start_array_tasks(job, job.array)
 
     def _try_and_cache(self, entry: QueueEntry) -> PendingReason | None:
-        """Try to start a job and cache any reason that applies to its whole class. None means it started."""
+        """Try to start a job, and return its pending reason, or None if it started.
+
+        A reason that applies to all later jobs with the same request is cached for them.
+        """
         if (prepared := self._eligibility.shared_shape(entry)) is None:
             return self.try_to_start(entry.job, None)
         job, (shape, context) = entry.job, prepared
@@ -238,7 +249,7 @@ class SchedulingCycle:
         return None
 
     def _place_components(self, shapes: list[JobShape]) -> list[Allocation] | None:
-        """Return an allocation for each component on the currently free resources, or None."""
+        """Place each component of a heterogeneous job on currently free resources, or return None."""
         free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
         return hetjob_placement.place_components(shapes, [*map(self._candidate_nodes, shapes)], free, self.now_s)
 
@@ -287,7 +298,10 @@ class SchedulingCycle:
         return best or PendingReason(Reason.PARTITION_DOWN)
 
     def _try_start_in_tier(self, job: Job, task_id: int | None, names: Iterable[str], tier: int) -> bool:
-        """Try to start a job on free nodes in the named partitions of one tier. Return whether it started."""
+        """Try to start a job on free nodes in those of the named partitions that have PriorityTier `tier`.
+
+        Return whether it started.
+        """
         in_tier = [item for item in map(self._partitions.__getitem__, names) if item.priority_tier == tier]
         unnamed = [*(item.name for item in self._calendar.magnetic), None]
         reservations = reservation_names(job.spec) or unnamed
@@ -318,7 +332,10 @@ class SchedulingCycle:
         )
 
     def _shared_reason(self, job: Job, shape: JobShape) -> PendingReason | None:
-        """Return the pending reason shared by the job's shape, or None if unset or the job may preempt."""
+        """Return the pending reason already found for all jobs with the same request as this one.
+
+        Return None if there is none yet or the job may preempt others.
+        """
         if shape.shared_reason is None or (self._may_preempt and self._preemptor.may_preempt(job, shape)):
             return None
         return shape.shared_reason
@@ -362,7 +379,7 @@ class SchedulingCycle:
         return None
 
     def _request_variants(self, job: Job, shape: JobShape, context: LimitContext) -> Iterable[tuple[Job, JobShape]]:
-        """Yield the (job, shape) variants to try: the full time limit, then shorter ones (--time-min).
+        """Yield the variants of a job's request to try: the full time limit, then shorter (--time-min).
 
         Shorter limits end when a reservation begins. For each limit, the --prefer variant comes first.
         """
@@ -384,14 +401,14 @@ class SchedulingCycle:
     def _shape_with_time_limit(
         self, spec: JobSpec, minutes: int | None, template: JobShape, context: LimitContext
     ) -> JobShape:
-        """Return the shape of a spec with another time limit, in the template's partition and reservation."""
+        """Return a job's resource needs with another time limit, in `template`'s partition and reservation."""
         spec = spec.with_(time_limit_min=minutes)
         return self._eligibility.shape_of(
             spec, template.partition, context, template.reservation, template.demand.max_switches
         )
 
     def _backfill_shape(self, spec: JobSpec, shape: JobShape, context: LimitContext) -> JobShape:
-        """Return the shape for which to make a backfill reservation.
+        """Return the variant of a job's request for which to make a backfill reservation.
 
         Around advance reservations this uses --time-min, or later jobs would fill the gap before the next one.
         """
@@ -400,7 +417,7 @@ class SchedulingCycle:
         return self._shape_with_time_limit(spec, min(spec.time_min_min, shape.duration_s // 60), shape, context)
 
     def _candidate_nodes(self, shape: JobShape) -> int:
-        """Return the mask of nodes on which a shape may start now."""
+        """Return the mask of nodes on which a job with this request may start now."""
         candidates = (
             shape.eligible if self.depth or shape.reservation else shape.eligible & ~self._backfill.blocked_nodes
         )
@@ -411,7 +428,10 @@ class SchedulingCycle:
         return candidates if closed_at is None else candidates & ~closed_at(self.now_s)
 
     def _place_now(self, shape: JobShape, among: int = -1) -> Allocation | None:
-        """Return an allocation that is free now and delays no backfill reservation, or None."""
+        """Return an allocation that is free now and delays no backfill reservation, or None.
+
+        `among` is the mask of nodes to consider, -1 for all. A failure on all nodes is remembered in `shape`.
+        """
         if shape.failed or shape.static_reason is not None:
             return None
         free, end_s = self.timeline.free_for(shape.duration_s), self.now_s + shape.duration_s

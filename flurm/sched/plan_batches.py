@@ -12,7 +12,7 @@ STARTS_PER_BATCH = 1000
 
 
 def split_plan(cluster: Cluster, plan: ApplyPlan) -> tuple[ApplyPlan, ApplyPlan | None]:
-    """Return the batch to propose now and the rest of the plan, or None if nothing remains."""
+    """Split a scheduling plan into the batch of job starts to commit now and the rest (None if empty)."""
     starts, cut = plan.starts, STARTS_PER_BATCH
     while cut < len(starts) and (job := cluster.jobs.get(starts[cut].job_id)) is not None and job.is_het_follower:
         cut += 1

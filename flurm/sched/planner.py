@@ -27,11 +27,16 @@ class Planner:
     """Runner of successive scheduling cycles that share a cache. Not thread-safe."""
 
     def __init__(self) -> None:
+        """Start with no previous scheduling cycle to reuse."""
         self._last: SchedulingCycle | None = None
         self._order: tuple[int, ...] = ()
 
     def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
-        """Run a scheduling cycle like `flurm.sched.plan.plan`, reusing work from the previous one."""
+        """Run a scheduling cycle like `flurm.sched.plan.plan`, reusing work from the previous one.
+
+        `order` lists the pending job IDs by precedence. `depth` is the number of blocked jobs per partition that get a
+        backfill reservation; 0 means FIFO.
+        """
         last, self._last = self._last, None  # A failure must not leave a half-updated cache.
         order = tuple(order)
         if last is None or not last.cache.can_advance(cluster, now_s):
@@ -54,7 +59,10 @@ class Planner:
 
 
 def _is_cycle_current(last: SchedulingCycle, cluster: Cluster, changed: list[int]) -> bool:
-    """Return whether a cycle's inputs are unchanged, apart from its own pending reason updates."""
+    """Return whether a scheduling cycle's inputs are unchanged, apart from its own reason updates.
+
+    `changed` lists the IDs of the jobs whose records have changed since that cycle.
+    """
     is_same = all(map(is_, _NON_JOB_TABLES(cluster), _NON_JOB_TABLES(last.cluster)))
     if not (is_same and last.cache.has_same_config(cluster)):
         return False

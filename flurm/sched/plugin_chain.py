@@ -13,7 +13,7 @@ RETRY_DELAY_S = 10.0
 
 
 class _FailureRecord(msgspec.Struct, frozen=True):
-    """A plugin's number of consecutive failures, last error and next retry time."""
+    """A scheduler plugin's number of consecutive failures, last error and next retry time."""
 
     count: int = 0
     reason: str = ""
@@ -29,33 +29,33 @@ class PluginChain(msgspec.Struct):
 
     @property
     def _chain(self) -> list[str]:
-        """The configured plugins, followed by the built-in fallbacks unless FIFO is configured."""
+        """The configured scheduler plugins, followed by the built-in fallbacks unless FIFO is configured."""
         return list(dict.fromkeys(self.configured if FIFO in self.configured else (*self.configured, BACKFILL, FIFO)))
 
     def available(self, now_s: float) -> list[str]:
-        """Return the plugins to try now, in order, without those that are stuck or await a retry."""
+        """Return the scheduler plugins to try now, in order, without those that hang or await a retry."""
         due = (
             name for name in self._chain if name == FIFO or self.failing.get(name, _FailureRecord()).retry_s <= now_s
         )
         return [name for name in due if name not in self.stuck]
 
     def is_retry_due(self, now_s: float) -> bool:
-        """Return whether the first available plugin has failed before and should be retried."""
+        """Return whether the first available scheduler plugin has failed before and should be retried."""
         return next(iter(self.available(now_s)), None) in self.failing
 
     def record_failure(self, name: str, reason: str, now_s: float) -> None:
-        """Record that a plugin raised or timed out. Delay its retry if it is stuck or keeps failing."""
+        """Record that a scheduler plugin raised or timed out; delay its retry if it hangs or keeps failing."""
         count = self.failing.get(name, _FailureRecord()).count + 1
         is_suspended = count >= MAX_FAILURES or name in self.stuck
         self.failing[name] = _FailureRecord(count, reason, now_s + RETRY_DELAY_S if is_suspended else 0.0)
 
     def record_success(self, name: str) -> None:
-        """Clear a plugin's failure record."""
+        """Clear a scheduler plugin's failure record."""
         self.failing.pop(name, None)
 
     @property
     def failure_message(self) -> str | None:
-        """A description of why a configured plugin is not being used, or None."""
+        """A description of why a configured scheduler plugin is not being used, or None."""
         fallback = next((f", falling back to {name}" for name in self._chain if name not in self.failing), "")
         suspended = (name for name in self.configured if self.failing.get(name, _FailureRecord()).retry_s)
         return next((f"scheduler {name} is failing{fallback}: {self.failing[name].reason}" for name in suspended), None)

@@ -27,6 +27,7 @@ class Policy:
     name: ClassVar[str] = ""
 
     def __init__(self) -> None:
+        """Set up the caches through which a scheduling cycle reuses the work of the previous one."""
         self._seen: tuple[object, ...] = ()
         self._order: tuple[int, ...] = ()
         self._quiet_until_s: int | None = None
@@ -94,6 +95,10 @@ class Backfill(Policy):
     name = "backfill"
 
     def __init__(self, depth: int = 1) -> None:
+        """Create a policy that reserves resources for the first `depth` blocked jobs of each partition.
+
+        A depth configured for the cluster takes precedence. Raise ValueError if `depth` is less than 1.
+        """
         super().__init__()
         if depth < 1:
             raise ValueError(
@@ -113,6 +118,10 @@ class Fairshare(Backfill):
     name = "fairshare"
 
     def __init__(self, depth: int = 1, half_life_s: int = per_user_fairshare.HALF_LIFE_S) -> None:
+        """Create a policy in which a user's past usage loses half its weight every `half_life_s`.
+
+        `depth` is the number of blocked jobs per partition that get a backfill reservation.
+        """
         super().__init__(depth)
         self.half_life_s = half_life_s
 

@@ -47,6 +47,7 @@ class AllocationLimitChecker:
     """Checker of selected allocations against association and QOS limits in one scheduling cycle."""
 
     def __init__(self, cluster: Cluster, now_s: int, eligibility: EligibilityChecker, backfill: BackfillState) -> None:
+        """Bind the checker to one scheduling cycle's limit usage and backfill state, with empty caches."""
         self._cluster, self._now_s, self._eligibility, self._backfill = cluster, now_s, eligibility, backfill
         self._on_idle_nodes: dict[tuple[JobShape, EffectiveLimits], PendingReason | None] = {}
         self._on_free_nodes: dict[tuple[JobShape, EffectiveLimits], PendingReason] = {}
@@ -54,7 +55,11 @@ class AllocationLimitChecker:
     def fit_within_limits(
         self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation, placer: Placer
     ) -> PlacementResult:
-        """Return (shape, allocation) for this or another free allocation within limits, or a pending reason."""
+        """Find free resources on which a job stays within its accounting limits, trying `allocation` first.
+
+        Return the possibly reduced request and its allocation, or a pending reason. `placer` finds another allocation
+        for a request within a node mask.
+        """
         result = self._shrink_to_limits(job, shape, context, allocation, placer)
         if not (isinstance(result, PendingReason) and result.violation):
             return result
@@ -102,7 +107,7 @@ class AllocationLimitChecker:
         return reason
 
     def _largest_type_mask(self, allocation: Allocation, shape: JobShape) -> int:
-        """Return the mask of the node with the largest share and of all similar nodes that are no smaller.
+        """Return the mask of the node on which a job gets the most, and of similar nodes no smaller than it.
 
         Nodes that the job requires are left out. If the allocation has only required nodes, return -1 (all nodes).
         """
@@ -122,10 +127,10 @@ class AllocationLimitChecker:
     def _shrink_to_limits(
         self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation, placer: Placer
     ) -> PlacementResult:
-        """Reduce a request until its allocation is within limits. Return both, or a pending reason.
+        """Reduce a request until its allocation is within limits, and return both, or a pending reason.
 
-        This retries with less of each node or GPU type. At a node count limit, it tries the nodes that the job's limit
-        group already uses.
+        This retries with less of each node or GPU type. At a node count limit, it tries the nodes that other jobs under
+        that limit already use.
         """
         eligibility = self._eligibility
         if job.spec.time_min_min:
@@ -151,7 +156,8 @@ class AllocationLimitChecker:
     ) -> list[PlacedComponent] | PendingReason:
         """Return component placements that are within limits together, or a pending reason.
 
-        Components that count against a violated limit are retried with smaller allocations.
+        Components that count against a violated limit are retried with smaller allocations. `types_left` is the number
+        of node types that may still be excluded in these retries.
         """
         if self._eligibility.power_limit.would_exceed(
             reduce(or_, (allocation.node_mask for allocation in allocations))
@@ -187,7 +193,7 @@ class AllocationLimitChecker:
         )
 
     def _exclude_largest_type(self, placed: list[PlacedComponent], bound: AppliedLimit) -> list[Component]:
-        """Return the components with the largest one excluded from its current node type.
+        """Return a heterogeneous job's components with the largest excluded from its current node type.
 
         Only components that take whole nodes or all memory and count against `bound` are considered.
         """
@@ -238,7 +244,7 @@ class AllocationLimitChecker:
         )
 
         def placer(variant: JobShape, among: int) -> Allocation | None:
-            """Place a shape on the idle eligible nodes within a mask, or return None."""
+            """Allocate idle eligible nodes within the mask `among` to a job request, or return None."""
             return constraints.place(variant.demand, idle, shape.eligible & among, self._now_s, end_s)
 
         if (allocation := placer(shape, -1)) is None:
@@ -253,14 +259,14 @@ class AllocationLimitChecker:
     def _prevents_backfill_reservation(self, reason: PendingReason) -> bool:
         """Return whether a reason is a limit violation for which no resources are reserved.
 
-        With assoc_limit_stop, a job that is blocked only by its group's other jobs still gets a reservation.
+        With assoc_limit_stop, a job that is blocked only by other jobs under the same limit still gets a reservation.
         """
         violation = reason.violation
         return violation is not None and not (self._cluster.scheduling.backfill.assoc_limit_stop and violation.used)
 
 
 def _place_within(placer: Placer, nodes: int, shape: JobShape, among: int) -> Allocation | None:
-    """Call `placer` with the intersection of two node masks."""
+    """Have `placer` find an allocation for a job on the nodes that are in both `nodes` and `among`."""
     return placer(shape, nodes & among)
 
 

@@ -47,7 +47,7 @@ class PlacementProbe(NamedTuple):
         return shape.constraints.place(shape.demand, free, self.nodes, self.now_s, self.now_s + shape.duration_s)
 
     def missing_cores(self, free: FreeResources) -> int:
-        """Return a lower bound on the number of additional cores that must become free."""
+        """Return a lower bound on the number of cores that the job needs in addition to those in `free`."""
         demand = self.shape.demand
         return 0 if demand.shared_in else demand.cpus // free.layout.max_threads - free.cores_in(self.nodes)
 
@@ -77,6 +77,7 @@ class Preemptor:
     """The preemption search and decisions of one scheduling cycle."""
 
     def __init__(self, cluster: Cluster, timeline: Timeline) -> None:
+        """Begin one scheduling cycle's preemption search, with no decisions and empty caches."""
         self._cluster, self._timeline, self._now_s = cluster, timeline, timeline.now_s
         self.decided: dict[int, Preemption] = {}
         self.wakes_s: set[int] = set()
@@ -132,9 +133,9 @@ class Preemptor:
         return self._ignorable[key]
 
     def find_option(self, job: Job, shape: JobShape, nodes: int) -> PreemptionOption | None:
-        """Find an allocation and the victims to preempt for it, or return None. Nothing is committed.
+        """Find an allocation within the mask `nodes` and the jobs to preempt for it, or return None.
 
-        Nodes with a conflicting backfill reservation are excluded.
+        Nothing is committed. Nodes with a conflicting backfill reservation are excluded.
         """
         if not self.may_preempt(job, shape):
             return None
@@ -186,7 +187,7 @@ class Preemptor:
         return self._useful[id(preemptable)]
 
     def _can_displace(self, job: Job, shape: JobShape, other: Job) -> bool:
-        """Return whether `job` may preempt `other` by rank or because `other` borrows its reservation."""
+        """Return whether `job` may preempt `other`, by rank or to reclaim its reservation (MaxStartDelay)."""
         reservation = self._cluster.reservations.get(shape.reservation or "")
         return other.partition in self._cluster.partitions and (
             preempt_rules.may_borrow(other.spec, reservation)
@@ -232,11 +233,14 @@ class Preemptor:
         return mode != SUSPEND or (job.is_launched and not job.het_components)
 
     def _add_victims_until_fit(self, candidates: Iterable[Victim], probe: PlacementProbe) -> PreemptionOption | None:
-        """Return an allocation and the shortest prefix of candidates that frees it, or None."""
+        """Return a job's allocation and the shortest prefix of `candidates` to preempt for it, or None.
+
+        `probe` tries to place the job on a given set of free resources.
+        """
         free, released, victims = self._free_soon.copy(), set(self._released), []
 
         def victim_counts() -> Iterator[int]:
-            """Release candidates one at a time, yielding each count at which enough cores may be free."""
+            """Release preemption candidates one by one, yielding each count at which enough cores may be free."""
             missing = probe.missing_cores(free)
             for victim in candidates:
                 victims.append(victim)
@@ -257,7 +261,8 @@ class Preemptor:
     def _release_victims(self, free: FreeResources, victims: Iterable[Victim], released: set[int]) -> int:
         """Add the victims' resources to `free` and return an upper bound on the number of cores released.
 
-        Cores that another job also holds stay in use. A suspended victim keeps its memory and GRES.
+        Cores that another job also holds stay in use. A suspended victim keeps its memory and GRES. `released` holds
+        the IDs of the jobs already added, which are skipped, and is updated.
         """
         jobs, cores = self._cluster.jobs, 0
         for job, nodes, mode, _ in victims:
@@ -301,7 +306,7 @@ class Preemptor:
         return PreemptionOption(allocation, list(needed.values()))
 
     def _conflicts_with(self, victim: Victim, share: NodeShare) -> bool:
-        """Return whether a victim holds cores or devices that a node share needs."""
+        """Return whether a victim holds cores or devices that the preempting job needs on one node."""
         victim_share = _share_on_node(victim.job, share.node)
         if victim_share.cores & share.cores or not (victim_share.gres and share.gres) or victim.mode == SUSPEND:
             return bool(victim_share.cores & share.cores)
@@ -341,7 +346,10 @@ def _group_key(job: Job) -> tuple[str, str | None] | None:
 
 
 def _frees_no_cores(victim: Victim, best_case_cores: list[int]) -> bool:
-    """Return whether a victim is already suspended and none of its cores can become free."""
+    """Return whether a preemption candidate is already suspended and none of its cores can become free.
+
+    `best_case_cores` has each node's mask of cores that would be free if all candidates were preempted.
+    """
     held = victim.job.allocation
     if victim.mode != SUSPEND or held is None or not held.is_idle:
         return False
@@ -349,7 +357,7 @@ def _frees_no_cores(victim: Victim, best_case_cores: list[int]) -> bool:
 
 
 def _share_on_node(job: Job, node: int) -> NodeShare:
-    """Return a job's share of a node, or an empty share if it has none."""
+    """Return the part of a job's allocation on the node with this index, or an empty one."""
     assert job.allocation is not None
     for share in job.allocation.shares:
         if share.node == node:

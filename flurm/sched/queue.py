@@ -36,6 +36,7 @@ class PendingQueue:
     """The scheduling order of pending jobs (`order`), maintained incrementally across states."""
 
     def __init__(self, cluster: Cluster, now_s: int) -> None:
+        """Sort the pending jobs that are ready at `now_s` into `order`, and track the others' begin times."""
         self._cluster, self._now_s = cluster, now_s
         self._tiers, self._qos_ranks = _partition_tiers(cluster), _qos_preempt_ranks(cluster)
         self._excess_work: dict[int, int] = {}
@@ -47,7 +48,7 @@ class PendingQueue:
         self._set_order()
 
     def _set_order(self) -> None:
-        """Set `order` to the sorted job IDs, without the jobs that exceed the scheduling budget."""
+        """Set `order` to the sorted job IDs, without the jobs that are too expensive to evaluate."""
         expensive = sorted(self._excess_work.items(), key=lambda item: self._sort_keys[item[0]])
         self.over_budget = find_over_budget(self._cluster, expensive)
         excluded = {*self.over_budget.to_hold, *self.over_budget.deferred}
@@ -79,7 +80,7 @@ class PendingQueue:
         return self
 
     def _compute_sort_keys(self, jobs: Iterable[Job]) -> dict[int, _SortKey]:
-        """Return sort keys (lowest first) by ID for the ready jobs, and record their budget use."""
+        """Return sort keys (lowest first) by ID for the ready jobs, and record any excess evaluation cost."""
         now_s, ranks, keys = self._now_s, dict[tuple[object, ...], int](), {}
         for job in jobs:
             if is_ready(job, now_s):
@@ -140,6 +141,7 @@ class BeginTimes:
     """The future begin times of pending jobs, at which the queue changes without any event."""
 
     def __init__(self, pending: Iterable[Job], now_s: int) -> None:
+        """Record the begin times (--begin) of the pending jobs that may start only after `now_s`."""
         self._times_s = {job.id: job.spec.begin_s for job in pending if job.spec.begin_s > now_s}
 
     @property
@@ -165,6 +167,7 @@ class BeginTimes:
 
 
 def _partition_tiers(cluster: Cluster) -> dict[str, int]:
+    """Return each partition's PriorityTier by partition name."""
     return {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
 
 

@@ -48,7 +48,7 @@ class ReservationConstraints(NamedTuple):
         return own is not None and not own.reservation.has_flag("FLEX") and own.reservation.next_window(time_s) is None
 
     def overlapping(self, start_s: int, end_s: int) -> list[ResolvedReservation]:
-        """Return the other reservations that overlap a time interval."""
+        """Return the reservations that the job must avoid and that overlap a time interval."""
         return [other for other in self.others if other.reservation.overlaps(start_s, end_s)]
 
     def place(
@@ -87,7 +87,7 @@ class ReservationConstraints(NamedTuple):
             )
 
     def next_windows(self, after_s: int) -> Iterator[tuple[int, int]]:
-        """Yield the (start, end) of the next occurrence of each other reservation."""
+        """Yield the (start, end) of the next occurrence of each reservation that the job must avoid."""
         return filter(None, (other.reservation.next_window(after_s) for other in self.others))
 
 
@@ -99,6 +99,7 @@ class ReservationCalendar:
     """A cluster's reservations and remaining licenses at one point in time."""
 
     def __init__(self, cluster: Cluster, now_s: int) -> None:
+        """Resolve the reservations to nodes, cores and GRES as of `now_s`, and count the free licenses."""
         self._cluster, self._now_s = cluster, now_s
         cache = _RESOLVED_CACHE.for_state(cluster)
         self.resolved: dict[str, ResolvedReservation] = {}
@@ -125,13 +126,19 @@ class ReservationCalendar:
         return tuple([resv.name for resv in self.borrowable if may_borrow(spec, resv)])
 
     def constraints_for(self, name: str | None, borrowed: tuple[str, ...] = ()) -> ReservationConstraints:
-        """Return the cached constraints for a job in the named reservation, or in none."""
+        """Return the cached constraints for a job in the named reservation, or in none.
+
+        `borrowed` names the reservations that the job may overlap under MaxStartDelay.
+        """
         if (name, borrowed) not in self._constraints:
             self._constraints[name, borrowed] = self._build_constraints(name, borrowed)
         return self._constraints[name, borrowed]
 
     def _build_constraints(self, name: str | None, borrowed: tuple[str, ...]) -> ReservationConstraints:
-        """Determine which reservations a job must avoid, given the MAINT and OVERLAP flags of its own."""
+        """Determine which reservations a job must avoid, given the MAINT and OVERLAP flags of its own.
+
+        `name` is its own reservation. `borrowed` names those that it may overlap under MaxStartDelay.
+        """
         own = self.resolved.get(name or "")
         others = [other for key, other in self.resolved.items() if other is not own and key not in borrowed]
         if own is not None and own.reservation.has_flag("MAINT", "OVERLAP"):

@@ -68,7 +68,10 @@ class PendingReason(msgspec.Struct, frozen=True, gc=False):
         return bool(self.victim_ids) or self.reason is Reason.BURST_BUFFER_STAGE_IN
 
     def is_more_informative(self, other: PendingReason) -> bool:
-        """Return whether this reason has a higher weight than `other`, or an equal one and an earlier start."""
+        """Return whether to report this reason instead of `other`, from another partition or reservation.
+
+        The reason that is closer to starting (`weight`) wins, and then the one with the earlier expected start.
+        """
         if self.weight != other.weight:
             return self.weight > other.weight
         return bool(self.start_s) and not 0 < other.start_s <= self.start_s
@@ -96,7 +99,7 @@ class Plan(msgspec.Struct, frozen=True):
         return bool(self.starts or self.outlooks or self.preemptions or self.site_factors)
 
     def bounded(self) -> Plan:
-        """Return the plan, truncated if it could be too large for one log entry."""
+        """Return the scheduling plan, truncated if it could be too large for one Raft log entry."""
         if max(len(self.starts), len(self.outlooks)) <= MAX_JOBS_PER_PLAN:
             return self
         return msgspec.structs.replace(

@@ -59,11 +59,15 @@ class BackfillReservation(NamedTuple):
 
 
 class Timeline:
-    """Current and future free resources. A cycle allocates from `free`."""
+    """A scheduling cycle's view of current and future free resources; it allocates from `free`."""
 
     def __init__(
         self, cluster: Cluster, now_s: int, free: FreeResources, active_jobs: ActiveJobIndex | None = None
     ) -> None:
+        """Start from the resources in `free`, which is modified in place, with no backfill reservations.
+
+        The cores of suspended jobs that will resume automatically are blocked. `active_jobs` is built if not given.
+        """
         self.now_s = now_s
         self.soon_s = (now_s // 60 + 1) * 60
         """The time at which overdue jobs are assumed to end."""
@@ -110,7 +114,10 @@ class Timeline:
     def reserve(
         self, job_id: int, start_s: int, duration_s: int, allocation: Allocation, free_at_start: FreeResources
     ) -> None:
-        """Add a backfill reservation for a result of `earliest_start`."""
+        """Add a backfill reservation that sets `allocation` aside for a pending job from `start_s`.
+
+        `free_at_start` holds the resources free at that time, as returned by `earliest_start`.
+        """
         # Reserve the cores exclusively: until the start, they may belong to a job that does not share.
         allocation = allocation.with_(shared_in=None)
         self._reduce_spare_memory(allocation, start_s, start_s + duration_s)
@@ -182,9 +189,11 @@ class Timeline:
         constraints: ReservationConstraints = UNCONSTRAINED,
         ignored: Container[int] = (),
     ) -> Iterator[tuple[int, int, FreeResources, FreeResources]]:  # fmt: skip
-        """Yield the times at which a demand may fit.
+        """Yield the times at which a job may fit on the nodes in the mask `candidates`.
 
-        Each item is (time, available nodes, resources free at that time, resources free for the whole run).
+        Each item is (time, available nodes, resources free at that time, resources free for the whole run). `closed_at`
+        gives the nodes that are unavailable at a time. `ignored` contains the IDs of suspended jobs that need not be
+        waited for.
         """
         releases = self._release_schedule()
         free, passed = self._first_fit(demand, candidates, closed_at, ignored)
@@ -208,7 +217,10 @@ class Timeline:
                 yield time_s, available, *_subtract_reservations(free, overlapping, time_s)
 
     def _probe_times(self, times_s: list[int], passed: int, constraints: ReservationConstraints) -> Iterator[int]:
-        """Yield start times to test: the first possible one, then later ends of jobs and reservations."""
+        """Yield start times to test: the first possible one, then later ends of jobs and reservations.
+
+        `times_s` lists the expected job ends in order, of which the first `passed` must occur before the job can fit.
+        """
         yield (first_s := times_s[passed - 1] if passed else self.now_s)
         probes = [first_s, *times_s[bisect_right(times_s, first_s) :]]
         for end_s in (resv.end_s for resv in self.reservations if resv.end_s > first_s):
@@ -226,9 +238,9 @@ class Timeline:
     def _first_fit(
         self, demand: Demand, candidates: int, closed_at: ClosedAt, ignored: Container[int]
     ) -> tuple[FreeResources, int]:
-        """Return the free resources at the earliest fit and the number of release times passed by then.
+        """Return the free resources when a job first fits, and how many job end times have passed by then.
 
-        Backfill reservations are ignored.
+        Backfill reservations are ignored. If the job never fits, the result is that after the last end.
         """
         releases = self._release_schedule()
         free, times_s = self.free.copy(), releases.times_s
@@ -256,7 +268,7 @@ class Timeline:
         return remaining * free.layout.max_threads < demand.cpus
 
     def _release_schedule(self) -> ReleaseSchedule:
-        """Return the release schedule, building it on first use."""
+        """Return the schedule by which active jobs release their resources, building it on first use."""
         if self._releases is None:
             self._releases = ReleaseSchedule(self._cluster, self.active_jobs, self.now_s, self.soon_s)
             for end_s, allocation in self._started:

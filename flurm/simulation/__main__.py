@@ -19,7 +19,7 @@ from flurm.simulation.shrink import shrink
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the requested simulations and return 0 if all passed, or 1 if any failed.
+    """Run the Raft fault simulations that the command line requests; return 0 if all pass, else 1.
 
     Invalid arguments exit with status 2.
     """
@@ -51,7 +51,10 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _run_and_report(first_seed: int, count: int, processes: int, trace_dir: Path | None, wipes: bool) -> int:
-    """Run consecutive seeds, print each failure and a summary, and return the exit status."""
+    """Simulate Raft for consecutive seeds, print failures and a summary, and return the exit status.
+
+    With `wipes`, the faults include replacing members' disks with empty ones.
+    """
     start_s, failed, steps, commits, elections = time.monotonic(), 0, 0, 0, 0
     for outcome in _run_seeds(range(first_seed, first_seed + count), processes, trace_dir, wipes):
         steps, commits, elections = steps + outcome.steps, commits + outcome.commits, elections + outcome.elections
@@ -67,7 +70,10 @@ def _run_and_report(first_seed: int, count: int, processes: int, trace_dir: Path
 
 
 def _run_seeds(seeds: range, processes: int, trace_dir: Path | None, wipes: bool) -> Iterator[raft_world.Outcome]:
-    """Yield the outcome of each seed, in completion order if several processes are used."""
+    """Yield each seed's Raft simulation result, in completion order if several processes are used.
+
+    With `wipes`, the faults include replacing members' disks with empty ones.
+    """
     run = functools.partial(_run_seed, trace_dir=trace_dir, wipes=wipes)
     if processes == 1:
         yield from map(run, seeds)
@@ -77,15 +83,20 @@ def _run_seeds(seeds: range, processes: int, trace_dir: Path | None, wipes: bool
 
 
 def _plan_for_seed(seed: int, wipes: bool) -> Plan:
+    """Generate a seed's fault schedule for the Raft simulation, with disk wipes if `wipes` is set."""
     return with_disk_wipes(generate_plan(seed)) if wipes else generate_plan(seed)
 
 
 def _run_seed(seed: int, trace_dir: Path | None, wipes: bool) -> raft_world.Outcome:
+    """Simulate Raft under the faults generated from `seed`, including disk wipes if `wipes` is set.
+
+    A trace is written to `trace_dir` if one is given.
+    """
     return _run_plan(_plan_for_seed(seed, wipes), trace_dir)
 
 
 def _run_plan(plan: Plan, trace_dir: Path | None) -> raft_world.Outcome:
-    """Run a plan, and write its trace to `trace_dir` if one is given."""
+    """Simulate Raft under a fault plan, and write the trace to `trace_dir` if one is given."""
     if trace_dir is None:
         return raft_world.run(plan)
     with (trace_dir / f"seed-{plan.seed}.jsonl").open("wb") as file:
@@ -93,7 +104,10 @@ def _run_plan(plan: Plan, trace_dir: Path | None) -> raft_world.Outcome:
 
 
 def _report_outcome(outcome: raft_world.Outcome, plan: Plan, wipes: bool = False) -> int:
-    """Print the outcome of one run, with a reduced plan if it failed, and return the exit status."""
+    """Print the result of one Raft simulation and return the exit status.
+
+    For a failure, also find and print a smaller fault plan that still fails.
+    """
     if not outcome.problem:
         print(f"seed {outcome.seed}: all invariants held, {outcome.steps} steps, {outcome.commits} entries committed")
         return 0

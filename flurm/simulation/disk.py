@@ -31,7 +31,7 @@ from flurm.raft.records import Configuration, Entry, HardState
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """The serialized state machine after the entry at `index` and `term`."""
+    """A Raft snapshot on a simulated disk: the state machine after the entry at `index` and `term`."""
 
     index: int = 0
     term: int = 0
@@ -53,6 +53,11 @@ class Disk:
     def __init__(
         self, rng: random.Random, sync_ms: tuple[float, float], call_later: CallLater, notify: Callable[[Event], None]
     ) -> None:
+        """Create empty simulated storage for one Raft member.
+
+        `sync_ms` is the (minimum, maximum) duration of a write. `call_later` schedules a callback after a delay in
+        milliseconds, and `notify` receives completion events.
+        """
         self._rng = rng
         self._sync_ms = sync_ms
         self._call_later = call_later
@@ -72,7 +77,7 @@ class Disk:
 
     @property
     def last_position(self) -> tuple[int, int]:
-        """The index and term of the last entry on disk."""
+        """The index and term of the last Raft log entry on the simulated disk."""
         if self.entries:
             return self.entries[-1].index, self.entries[-1].term
         return (self.base_index, self.snapshot.term) if self.base_index else (0, 0)
@@ -96,7 +101,7 @@ class Disk:
         return 0 <= position < len(self.entries) and self.entries[position].term == entry.term
 
     def submit(self, request: Request) -> None:
-        """Queue a request. Its result is delivered later through `notify`."""
+        """Queue a Raft log append or snapshot write. Its result is delivered later as an event."""
         self._queue.append(request)
         if not self._writing:
             self._start_write()
@@ -133,7 +138,10 @@ class Disk:
         self._call_later(duration_ms, lambda: self._finish_write(generation))
 
     def _finish_write(self, generation: int) -> None:
-        """Complete the write in progress and report its result, unless the disk has crashed since."""
+        """Complete the simulated write in progress and report its result, unless a crash intervened.
+
+        `generation` is the disk's crash count when the write started.
+        """
         if generation != self._generation:
             return
         batch, self._writing = self._writing, []
@@ -153,7 +161,10 @@ class Disk:
         return self._save_snapshot(request)
 
     def _append(self, batch: list[Append]) -> Event | None:
-        """Write a batch of appends and return the result, or None if their epoch has already failed."""
+        """Write a batch of Raft log appends to the simulated disk and return the success or failure event.
+
+        After a failure, further appends with the same or an earlier `epoch` number are dropped, and None is returned.
+        """
         epoch = batch[0].epoch
         if epoch <= self._failed_epoch:
             return None
@@ -169,6 +180,7 @@ class Disk:
         return Appended(*self.last_position, batch[0].hard_state, epoch)
 
     def _write(self, hard_state: HardState | None, entries: list[Entry]) -> None:
+        """Store Raft's hard state, if given, and then log entries, replacing any from their first index on."""
         if hard_state is not None:
             self.hard_state = hard_state
         if entries:
@@ -180,6 +192,7 @@ class Disk:
             self.entries += entries
 
     def _truncate_from(self, first_index: int) -> None:
+        """Delete the Raft log entries from `first_index` on, which must not have been compacted."""
         assert first_index > self.base_index, (
             f"cannot replace entry {first_index}: the log on disk begins after {self.base_index}"
         )

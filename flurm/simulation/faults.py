@@ -13,7 +13,7 @@ import msgspec
 
 
 class FaultKind(enum.Enum):
-    """The failures and badly timed operations that a plan can inject.
+    """The failures and badly timed operations that the Raft simulation can inject.
 
     `CUT` blocks one direction of a link. `OVERTAKE` gradually isolates the leader, so that another one is elected
     without its knowledge.
@@ -56,7 +56,7 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The input of one run: initial voters, spare members that may join, client load and faults."""
+    """The input of one Raft simulation: initial voters, spares that may join, client load and faults."""
 
     seed: int
     voters: tuple[str, ...]
@@ -103,7 +103,7 @@ _FAULT_WEIGHTS = {
 
 
 def generate_plan(seed: int) -> Plan:
-    """Generate the fault plan for a seed."""
+    """Derive a Raft simulation's cluster size, timing, client load and faults from a random seed."""
     rng = random.Random(f"plan/{seed}")
     size = rng.choice(_CLUSTER_SIZES)
     voters = tuple(_MEMBER_NAMES[:size])
@@ -136,7 +136,7 @@ def generate_plan(seed: int) -> Plan:
 
 
 def with_disk_wipes(plan: Plan) -> Plan:
-    """Return the plan with disk wipes added.
+    """Return a Raft simulation plan with added faults that replace members' disks with empty ones.
 
     Some wipes are timed so that a vote by the wiped member would lose entries.
     """
@@ -164,6 +164,10 @@ def with_disk_wipes(plan: Plan) -> Plan:
 
 
 def _random_fault(rng: random.Random, voters: tuple[str, ...], spares: tuple[str, ...], duration_ms: int) -> Fault:
+    """Return a Raft simulation fault of random kind, target and length, starting within `duration_ms`.
+
+    `spares` are the members that are not initially voters.
+    """
     all_members = voters + spares
     kind = rng.choices(list(_FAULT_WEIGHTS), list(_FAULT_WEIGHTS.values()))[0]
     at_ms = rng.randint(0, duration_ms)

@@ -18,9 +18,10 @@ class InvariantViolationError(Exception):
 
 
 class History:
-    """The cluster-wide record of elected leaders and of appended and committed entries."""
+    """A simulated Raft cluster's record of leaders and log entries, used to check safety properties."""
 
     def __init__(self) -> None:
+        """Start an empty record of a simulated Raft cluster's leaders and appended and committed entries."""
         self.leaders: dict[int, str] = {}
         self.entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.committed: list[Entry] = []

@@ -14,6 +14,7 @@ class Network:
     """The simulated links between members. Messages get independent delays, so they can be reordered."""
 
     def __init__(self, rng: random.Random, delay_ms: tuple[float, float]) -> None:
+        """Create a fault-free simulated network. `delay_ms` is the (minimum, maximum) message delay."""
         self._rng = rng
         self._delay_ms = delay_ms
         self.loss = 0.0
@@ -30,6 +31,7 @@ class Network:
         return (self._random_delay_ms(),)
 
     def _random_delay_ms(self) -> float:
+        """Draw one message's delay from the normal range, plus a random part of any injected extra delay."""
         low, high = self._delay_ms
         delay_ms = low + (high - low) * self._rng.random()
         return delay_ms + self.extra_ms * self._rng.random() if self.extra_ms else delay_ms

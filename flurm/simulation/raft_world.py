@@ -35,7 +35,7 @@ CHUNK_BYTES = 16
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """The result and statistics of a run. `problem` is empty if the run passed."""
+    """The result and statistics of one Raft simulation. `problem` is empty if it passed."""
 
     seed: int
     problem: str = ""
@@ -52,6 +52,10 @@ class SimMember:
     """A simulated Raft member with its own disk and clock. `server` is None while it is down."""
 
     def __init__(self, name: str, initial_configuration: Configuration, disk: Disk) -> None:
+        """Create a simulated Raft member that is not running yet and has an accurate clock.
+
+        `initial_configuration` is the membership that it is given at every start.
+        """
         self.name = name
         self.initial_configuration = initial_configuration
         self.disk = disk
@@ -73,7 +77,7 @@ class SimMember:
 
     @property
     def storage_state(self) -> StorageState:
-        """The state that a restart would find on the disk."""
+        """The Raft member's joining or membership status as stored on its disk; JOINING if none is."""
         identity = self.disk.hard_state.identity
         return identity.state if identity else StorageState.JOINING
 
@@ -95,7 +99,7 @@ class SimMember:
 
 
 class StepRecorder(Protocol):
-    """The interface for recording the steps of a run, implemented in `recording`."""
+    """The interface for tracing each event that the members of a simulated Raft cluster handle."""
 
     def record_start(self, world: RaftWorld) -> None:
         """Record the initial state of the cluster, before any member starts."""
@@ -108,6 +112,10 @@ class RaftWorld:
     """A simulated Raft cluster, driven by a queue of callbacks ordered by virtual time."""
 
     def __init__(self, plan: Plan, recorder: StepRecorder | None = None) -> None:
+        """Build the simulated network, disks and Raft members for a fault plan, without starting them.
+
+        `recorder`, if given, traces every event that a member handles.
+        """
         self.plan = plan
         self.now = 0.0
         self.steps = 0
@@ -133,6 +141,7 @@ class RaftWorld:
             self.members[name] = SimMember(name, configuration, self._new_disk(name))
 
     def _new_disk(self, name: str) -> Disk:
+        """Return an empty simulated disk that sends its completion events to the Raft member `name`."""
         rng = random.Random(f"disk/{name}/{self.plan.seed}")
         return Disk(rng, self.plan.sync_ms, self.call_later, lambda event: self.deliver(self.members[name], event))
 
@@ -175,7 +184,7 @@ class RaftWorld:
         return is_done()
 
     def start(self, member: SimMember) -> None:
-        """Start a member from its disk. Every second incarnation reports that its state machine lags."""
+        """Start a Raft member from its disk. On every second start, it is told its state machine lags."""
         recovered = member.disk.recover()
         limits = Limits(
             kept_entries=self.plan.kept_entries,
@@ -254,7 +263,10 @@ class RaftWorld:
             self.call_later(tick_at - self.now, lambda: self._tick(member, incarnation, tick_at))
 
     def _tick(self, member: SimMember, incarnation: int, tick_at: float) -> None:
-        """Deliver a scheduled tick, unless it is obsolete or has to be postponed."""
+        """Deliver the timer tick scheduled for `tick_at` to a Raft member, or postpone it if necessary.
+
+        The tick is dropped if it was superseded or the member has restarted since its start number `incarnation`.
+        """
         if member.server is None or member.incarnation != incarnation or member.tick_at != tick_at:
             return
         if self.now < member.paused_until:
@@ -341,6 +353,7 @@ class RaftWorld:
             self._take_snapshot(member, server)
 
     def _take_snapshot(self, member: SimMember, server: RaftServer) -> None:
+        """Queue a snapshot of a member's applied state for its disk, unless it already has one as recent."""
         index = member.applied_index
         if index > max(member.disk.snapshot.index, server.snapshot_index):
             term = self.history.committed[index - 1].term
@@ -362,6 +375,7 @@ class RaftWorld:
                 )
 
     def _send(self, sender: str, to: str, message: Message) -> None:
+        """Send a Raft message over the simulated network, which may delay, drop or duplicate it."""
         receiver = self.members.get(to)
         if receiver is not None:
             for after_ms in self.network.delivery_delays_ms(sender, to):
@@ -400,6 +414,7 @@ class RaftWorld:
         self.deliver(member, v.Propose(b"%d" % self._request_count, self._request_count))
 
     def _inject_fault(self, fault: Fault) -> None:
+        """Start a scheduled fault of any kind, unless the simulation has already ended all faults."""
         if not self.healed:
             _FAULT_INJECTORS[fault.kind](self, fault)
 
@@ -416,6 +431,7 @@ class RaftWorld:
         return self.members[fault.members[0]]
 
     def _inject_crash(self, fault: Fault) -> None:
+        """Crash the fault's target member, and schedule its restart for the end of the fault."""
         member = self._fault_target(fault)
         self.crash(member)
         self._active_crashes[member.name] = self._active_crashes.get(member.name, 0) + 1
@@ -428,14 +444,17 @@ class RaftWorld:
             self.start(member)
 
     def _crash_and_restart(self, member: SimMember) -> None:
+        """Crash a member and restart it 5 virtual milliseconds later, unless another fault keeps it down."""
         self.crash(member)
         self._active_crashes[member.name] = self._active_crashes.get(member.name, 0) + 1
         self.call_later(5.0, lambda: self._end_crash(member) if not self.healed else None)
 
     def _inject_pause(self, fault: Fault) -> None:
+        """Freeze the fault's target member, delaying all of its events until the fault ends."""
         self._fault_target(fault).paused_until = float(fault.until_ms)
 
     def _inject_partition(self, fault: Fault) -> None:
+        """Cut all links between the fault's members and the other members until the fault ends."""
         links = links_between(fault.members, [name for name in self.members if name not in fault.members])
         self.network.cut(links)
         self._schedule_undo(fault, lambda: self.network.restore(links))
@@ -451,6 +470,7 @@ class RaftWorld:
         first_follower, *other_followers = [member for member in self.members.values() if member is not leader]
 
         def cut_until_fault_ends(links: list[tuple[str, str]]) -> None:
+            """Block these (sender, receiver) links now, and restore them when the leader's isolation ends."""
             self.network.cut(links)
             self._schedule_undo(fault, lambda: self.network.restore(links))
 
@@ -474,6 +494,7 @@ class RaftWorld:
         self.call_later((fault.until_ms - self.now) / 2, isolate_leader)
 
     def _inject_link_cut(self, fault: Fault) -> None:
+        """Block messages from the fault's first member to its second until the fault ends."""
         if len(fault.members) == 2:
             links = [(fault.members[0], fault.members[1])]
             self.network.cut(links)
@@ -490,16 +511,19 @@ class RaftWorld:
         return inject
 
     def _inject_disk_full(self, fault: Fault) -> None:
+        """Make the target member's disk reject writes for lack of space until the fault ends."""
         disk = self._fault_target(fault).disk
         disk.full = True
         self._schedule_undo(fault, lambda: setattr(disk, "full", False))
 
     def _inject_disk_slow(self, fault: Fault) -> None:
+        """Add up to `fault.amount` ms to each disk write of the target member until the fault ends."""
         disk = self._fault_target(fault).disk
         disk.slow_ms = fault.amount
         self._schedule_undo(fault, lambda: setattr(disk, "slow_ms", 0.0))
 
     def _inject_disk_broken(self, fault: Fault) -> None:
+        """Make the target member's next log append fail in a way that forces it to restart."""
         self._fault_target(fault).disk.broken = True
 
     def _inject_disk_wipe(self, fault: Fault) -> None:
@@ -512,19 +536,23 @@ class RaftWorld:
             member.disk = self._new_disk(member.name)
 
     def _inject_clock_drift(self, fault: Fault) -> None:
+        """Run the target member's clock at `fault.amount` times true speed until the fault ends."""
         member = self._fault_target(fault)
         member.set_clock_rate(self.now, fault.amount)
         self._schedule_undo(fault, lambda: member.set_clock_rate(self.now, 1.0))
 
     def _trigger_snapshot(self, fault: Fault) -> None:
+        """Make the fault's target member snapshot its applied state now, if it is running."""
         member = self._fault_target(fault)
         if member.server is not None:
             self._take_snapshot(member, member.server)
 
     def _trigger_leadership_transfer(self, fault: Fault) -> None:
+        """Ask every leader to hand over to the fault's member, or to any member if `fault.leader` is set."""
         self._deliver_to_leaders(v.TransferLeadership(None if fault.leader else fault.members[0], "transfer"))
 
     def _trigger_election(self, fault: Fault) -> None:
+        """Make the fault's target member campaign for Raft leadership now."""
         self.deliver(self._fault_target(fault), v.Campaign())
 
     def _trigger_membership_change(self, fault: Fault) -> None:
@@ -560,6 +588,7 @@ class RaftWorld:
                 self.start(member)
 
     def _has_recovered(self) -> bool:
+        """Return whether a leader is committing entries and all members have caught up after the faults."""
         return not self._describe_recovery_problem()
 
     def _describe_recovery_problem(self) -> str:
@@ -612,7 +641,10 @@ _FAULT_INJECTORS: dict[FaultKind, Callable[[RaftWorld, Fault], None]] = {
 
 
 def run(plan: Plan, recorder: StepRecorder | None = None) -> Outcome:
-    """Run a plan and return its outcome. An exception in the code under test counts as a failure."""
+    """Simulate a Raft cluster under a fault plan and return the result.
+
+    An invariant violation or an exception in the code under test is returned as a failure, not raised.
+    """
     world = RaftWorld(plan, recorder)
     problem = ""
     try:

@@ -20,6 +20,7 @@ class RaftTraceRecorder:
     """Converts each step of a Raft simulation to a dictionary of plain values for `write`."""
 
     def __init__(self, write: Callable[[dict[str, Any]], object]) -> None:
+        """Start a trace of a Raft simulation. `write` receives each record as a JSON-compatible dict."""
         self._write = write
         self._logs: dict[str, list[Entry]] = {}
         self._states: dict[str, dict[str, Any]] = {}
@@ -81,7 +82,10 @@ def _member_state(member: SimMember) -> dict[str, Any]:
 
 
 def _durable_log(world: RaftWorld, member: SimMember) -> list[Entry]:
-    """Return the log that a restart would find, with the snapshot expanded from the committed history."""
+    """Return the Raft log that a simulated member would find on its disk after a restart.
+
+    Entries that its snapshot covers are filled in from the committed history.
+    """
     disk = member.disk
     if disk.continues_snapshot:
         return world.history.committed[: disk.base_index] + disk.entries
@@ -89,6 +93,7 @@ def _durable_log(world: RaftWorld, member: SimMember) -> list[Entry]:
 
 
 def _common_prefix_length(old: list[Entry], new: list[Entry]) -> int:
+    """Return how many leading entries two versions of a Raft log have in common."""
     max_length = min(len(old), len(new))
     if old[:max_length] == new[:max_length]:
         return max_length
@@ -114,6 +119,7 @@ def _describe_event(event: v.Event | None) -> tuple[str, dict[str, Any]]:
 
 
 def _to_json_value(value: Any) -> Any:
+    """Convert a Raft event's field to a JSON-compatible value, omitting the payloads of log entries."""
     match value:
         case tuple():
             return [_to_json_value(item) for item in value]

@@ -91,16 +91,18 @@ class CorruptBackupError(CorruptFileError):
     """A backup file is damaged or is not a FLURM backup."""
 
     def __init__(self, path: Path, problem: str, advice: str = _ADVICE) -> None:
+        """Report `problem` with the backup at `path`; `advice` tells the operator what to do."""
         super().__init__(path, 0, problem, advice)
 
 
 def create(
     store: Store, file: Path, cluster_name: str, get_state: Callable[[], AppliedState], history: Iterable[bytes] = ()
 ) -> Manifest:
-    """Write a backup of the state that `get_state` returns, with its blobs from `store`, to `file`.
+    """Write a backup of the cluster state that `get_state` returns to `file`.
 
-    The file is written atomically and is readable only by its owner. `get_state` is called again if a running
-    controller deletes a job's blobs in the meantime. Raises StorageError.
+    It includes the job scripts and environments from `store` and the encoded accounting pages in `history`. The file is
+    written atomically and is readable only by its owner. `get_state` is called again if a running controller deletes a
+    job's script or environment in the meantime. Raises StorageError.
     """
     for _ in range(_ATTEMPTS):
         state = get_state()
@@ -174,6 +176,7 @@ def remove_abandoned(directory: Path) -> None:
 
 
 def _has_backup_header(file: Path) -> bool:
+    """Return whether a file is a gzipped tar archive that begins with a FLURM backup's manifest."""
     with contextlib.suppress(EOFError, zlib.error, gzip.BadGzipFile), gzip.open(file) as stream:
         return stream.read(len(_MANIFEST) + 1) == f"{_MANIFEST}\0".encode()
     return False
@@ -241,7 +244,7 @@ def restore(
 
 
 def _read_existing_state(directory: Path) -> Cluster | None:
-    """Return as much of the directory's state as is readable, or None, without changing anything."""
+    """Return as much of a state directory's cluster state as is readable, or None, changing nothing."""
     try:
         latest = read_only.newest_snapshot(find_old_state_dir(directory, "snapshots"))
         state = replay(
@@ -253,7 +256,7 @@ def _read_existing_state(directory: Path) -> Cluster | None:
 
 
 def _intact_entries(directory: Path, after: int) -> Iterator[Entry]:
-    """Yield the log entries after index `after`, stopping at the first gap or corruption."""
+    """Yield a state directory's Raft log entries after index `after`, up to any gap or corruption."""
     with contextlib.suppress(StorageError):
         for index, entry in enumerate(dump.entries(directory, after + 1), after + 1):
             if entry.index != index:
@@ -262,6 +265,7 @@ def _intact_entries(directory: Path, after: int) -> Iterator[Entry]:
 
 
 def _write_archive(file: Path, manifest: Manifest, contents: Iterable[bytes]) -> None:
+    """Atomically write a backup's .tar.gz: the manifest, then `contents` as `manifest.files` names them."""
     with (
         atomic_writer(file) as raw,
         gzip.GzipFile(filename="", mode="wb", compresslevel=6, fileobj=raw) as compressed,
@@ -273,6 +277,7 @@ def _write_archive(file: Path, manifest: Manifest, contents: Iterable[bytes]) ->
 
 
 def _add_member(tar: tarfile.TarFile, name: str, content: bytes) -> None:
+    """Add `content` to a tar archive as the file `name`, with mode 0600 and the current time."""
     member = tarfile.TarInfo(name)
     member.size, member.mode, member.mtime = len(content), 0o600, int(time.time())
     tar.addfile(member, io.BytesIO(content))
@@ -318,6 +323,10 @@ def _open_tar_stream(raw: io.BufferedReader) -> io.BufferedIOBase:
 
 
 def _read_member(file: Path, tar: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:
+    """Return the content of one tar member of the backup `file`.
+
+    Raises CorruptBackupError if it is not a regular file or is too large.
+    """
     stream = tar.extractfile(member) if member.isfile() and member.size <= _MAX_MEMBER_BYTES else None
     if stream is None:
         raise CorruptBackupError(
@@ -327,6 +336,10 @@ def _read_member(file: Path, tar: tarfile.TarFile, member: tarfile.TarInfo) -> b
 
 
 def _parse_manifest(file: Path, data: bytes) -> Manifest:
+    """Decode and validate `data`, the JSON manifest of the backup `file`.
+
+    Raises CorruptBackupError, or StorageError if the backup has another format version.
+    """
     try:
         manifest = msgspec.json.decode(data, type=Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -342,7 +355,11 @@ def _parse_manifest(file: Path, data: bytes) -> Manifest:
 
 
 def _check_state(file: Path, manifest: Manifest, contents: bytes) -> Cluster:
-    """Decode a backup's snapshot, check that the manifest lists all of its blobs, and return the cluster."""
+    """Decode a backup's snapshot, `contents`, and return the cluster state.
+
+    Raises CorruptBackupError if it is unreadable or refers to a job script or environment that the manifest does not
+    list.
+    """
     try:
         cluster = snapshot.load(contents)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -360,7 +377,11 @@ def _check_state(file: Path, manifest: Manifest, contents: bytes) -> Cluster:
 def _unpack(
     file: Path, staging: Path, membership: Configuration | None, replaced: Cluster | None, hold: bool
 ) -> Manifest:
-    """Build the contents of a state directory from a backup in `staging`."""
+    """Build the contents of a state directory in `staging` from the backup `file`.
+
+    `membership` is the Raft membership to store. `replaced` is the state being replaced, whose IDs are not reused.
+    `hold` holds the restored jobs.
+    """
     with contextlib.closing(_read_verified_members(file)) as files:
         _, data = next(files)
         manifest = _parse_manifest(file, data)

@@ -20,14 +20,17 @@ MAX_BLOBS_PER_REQUEST = 1000
 
 
 class BlobRequest(msgspec.Struct, frozen=True):
-    """A request for a blob's content starting at byte `offset`."""
+    """A request to another controller for a job script or environment, starting at byte `offset`."""
 
     digest: str
     offset: int = 0
 
 
 class BlobChunk(msgspec.Struct, frozen=True):
-    """Part of a blob of `total` bytes, starting at `offset`. `total` is -1 if the sender lacks the blob."""
+    """Part of a job script or environment of `total` bytes, starting at `offset`.
+
+    `total` is -1 if the sending controller lacks it.
+    """
 
     digest: str
     offset: int
@@ -38,9 +41,9 @@ class BlobChunk(msgspec.Struct, frozen=True):
 def read_blob_chunks(
     blobs: BlobStore, requests: Iterable[BlobRequest], max_bytes: int = MAX_RESPONSE_BYTES
 ) -> list[BlobChunk]:
-    """Return the requested chunks in order, up to `max_bytes` of content in total. Raises StorageError.
+    """Return the requested parts of job scripts and environments in order, up to `max_bytes` in total.
 
-    A corrupt blob is reported as missing.
+    A corrupt one is reported as missing. Raises StorageError.
     """
     chunks: list[BlobChunk] = []
     for request in requests:
@@ -58,9 +61,13 @@ def read_blob_chunks(
 
 
 class BlobDownload:
-    """The progress of downloading the given blobs that a store lacks. The peer lacks those in `unavailable`."""
+    """The progress of downloading missing job scripts and environments from another controller.
+
+    `unavailable` has the digests of those that the other controller lacks too.
+    """
 
     def __init__(self, blobs: BlobStore, digests: Iterable[str]) -> None:
+        """Prepare to download the job scripts and environments in `digests` that the store `blobs` lacks."""
         self.unavailable: set[str] = set()
         self._blobs = blobs
         self._missing = dict.fromkeys(sorted(blobs.missing(digests)))
@@ -96,5 +103,6 @@ class BlobDownload:
         self._blobs.stage(complete)
 
     def _stop_requesting(self, digest: str) -> None:
+        """Remove a blob from those still to download, and discard any part of it received so far."""
         self._missing.pop(digest, None)
         self._partial.pop(digest, None)

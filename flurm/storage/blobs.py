@@ -42,9 +42,10 @@ _ADVICE = "Restore the file from a backup, or resubmit the job that needs it."
 
 
 class BlobMissingError(StorageError):
-    """No blob with this digest is stored."""
+    """No job script or environment with this SHA-256 digest is stored."""
 
     def __init__(self, digest: str) -> None:
+        """Report that the job script or environment with the SHA-256 `digest` is not stored."""
         super().__init__(
             f"blob {digest} (a job script or environment) was never stored on this controller, or was deleted as unused"
         )
@@ -52,9 +53,10 @@ class BlobMissingError(StorageError):
 
 
 class BlobStore:
-    """A thread-safe, content-addressed store of blobs in `directory`. Its methods raise StorageError.
+    """A thread-safe store of job scripts and environments (blobs) in `directory`, keyed by SHA-256.
 
-    With `read_only`, opening it changes nothing and is safe while another process writes.
+    Its methods raise StorageError. With `read_only`, opening it changes nothing and is safe while another process
+    writes.
     """
 
     def __init__(
@@ -66,6 +68,11 @@ class BlobStore:
         device: Device | None = None,
         read_only: bool = False,
     ) -> None:
+        """Open or create the store of job scripts and environments, removing leftover temporary files.
+
+        Blobs smaller than `pack_below` bytes share pack files, which are written through `device`. A blob is safe from
+        garbage collection for `grace_s` after it is stored. With `read_only`, nothing on disk changes.
+        """
         self.directory = directory if read_only else make_directory(directory)
         self.packs = PackFiles(directory / "packs", device=device, read_only=read_only)
         self._pack_below = pack_below
@@ -103,7 +110,7 @@ class BlobStore:
     def find_new(self, contents: Iterable[bytes]) -> tuple[list[str], dict[str, bytes]]:
         """Hash contents and return (all digests in order, the contents not yet stored by digest).
 
-        Stores nothing, but restarts the grace period of the blobs that are already present.
+        Stores nothing, but restarts the period during which these blobs are safe from garbage collection.
         """
         digests, new = [], {}
         for content in contents:
@@ -131,7 +138,10 @@ class BlobStore:
                 self._in_memory.update(new)
 
     def sync(self) -> None:
-        """Make all staged blobs durable. Raises StorageError, in which case they remain readable."""
+        """Make durable all blobs that `stage` stored without syncing.
+
+        Raises StorageError, in which case they remain readable.
+        """
         with self._sync_lock:
             in_memory = dict(self._in_memory)
             if in_memory:
@@ -174,6 +184,7 @@ class BlobStore:
         return content
 
     def __contains__(self, digest: str) -> bool:
+        """Return whether a blob with this SHA-256 digest is stored, durably or not, without verifying it."""
         is_known = digest in self.packs or digest in self._staged_files or digest in self._in_memory
         return is_known or self._path(digest).exists()
 
@@ -182,7 +193,7 @@ class BlobStore:
         return self.packs.digests() | set(self._file_digests()) | set(self._staged_files) | set(self._in_memory)
 
     def delete(self, digest: str) -> None:
-        """Remove a blob if it exists. A packed blob's space is reclaimed by `collect`."""
+        """Remove a blob if it exists; space in a shared pack file is reclaimed later, by `collect`."""
         with self._lock:
             self._remove(digest)
 
@@ -198,11 +209,14 @@ class BlobStore:
                 self.delete(digest)
 
     def garbage(self, keep: Set[str]) -> set[str]:
-        """Return the stored digests that are neither in `keep` nor within their grace period."""
+        """Return the digests of the blobs that are neither in `keep` nor stored too recently to delete."""
         return {digest for digest in self.digests() - keep if not self._is_recent(digest)}
 
     def collect(self, keep: Set[str]) -> set[str]:
-        """Delete unreferenced blobs, compact the packs, and return the deleted digests."""
+        """Delete the blobs that are neither in `keep` nor recently stored, and return their digests.
+
+        The pack files that hold small blobs are then compacted.
+        """
         collected = set()
         for digest in self.garbage(keep):
             with self._lock:
@@ -217,17 +231,17 @@ class BlobStore:
         return collected
 
     def close(self) -> None:
-        """Close the pack files."""
+        """Close the pack files, which hold the small blobs."""
         self.packs.close()
 
     def _touch(self, digest: str) -> bool:
-        """Restart a blob's grace period, and return whether it is known to be durable."""
+        """Renew a blob's protection from garbage collection, and return whether it is known to be durable."""
         with self._lock:
             self._touched[digest] = self._clock()
             return digest in self._durable or self.packs.is_durable(digest)
 
     def _is_stored(self, digest: str, content: bytes) -> bool:
-        """Restart a blob's grace period, and return whether it is stored, durably or not."""
+        """Renew a blob's protection from garbage collection; return whether it is stored, durably or not."""
         if (
             self._touch(digest)
             or self.packs.is_intact(digest)
@@ -238,6 +252,7 @@ class BlobStore:
         return len(content) >= self._pack_below and self._path(digest).exists()
 
     def _write_staged(self, contents: Mapping[str, bytes]) -> None:
+        """Write blobs, keyed by digest, without syncing: small ones to a pack, large ones to temp files."""
         small = {digest: content for digest, content in contents.items() if len(content) < self._pack_below}
         if small:
             self.packs.stage(small)
@@ -252,7 +267,7 @@ class BlobStore:
             self._staged_files[digest] = path
 
     def _finalize_staged(self, digest: str) -> None:
-        """Make a staged file durable under its final name.
+        """Make a large blob that is still in an unsynced temporary file durable under its final name.
 
         It is copied instead of renamed, because a failed sync leaves a file's content undefined.
         """
@@ -265,15 +280,18 @@ class BlobStore:
             self._remove_staged_file(digest)
 
     def _remove_staged_file(self, digest: str) -> None:
+        """Delete the unsynced temporary file of a large blob, if it has one."""
         path = self._staged_files.pop(digest, None)
         if path is not None:
             path.unlink(missing_ok=True)
 
     def _is_recent(self, digest: str) -> bool:
+        """Return whether a blob was stored or reused too recently to be garbage collected."""
         touched = self._touched.get(digest)
         return touched is not None and touched > self._clock() - self._grace_s
 
     def _remove(self, digest: str) -> None:
+        """Remove a blob from memory, the pack index and its own files; the caller holds the store's lock."""
         self._durable.discard(digest)
         self._touched.pop(digest, None)
         self._in_memory.pop(digest, None)
@@ -301,12 +319,15 @@ class BlobStore:
                 raise from_os_error("flushing job scripts and environments to disk (fsync) in", shard, error) from error
 
     def _path(self, digest: str) -> Path:
+        """Return the path that a blob has if it is large enough for a file of its own."""
         return self.directory / digest[:2] / digest[2:]
 
     def _shard_directories(self) -> Iterator[Path]:
+        """Iterate over the subdirectories for large blobs, named after a digest's first two hex digits."""
         return self.directory.glob("[0-9a-f][0-9a-f]")
 
     def _file_digests(self) -> Iterator[str]:
+        """Yield the digests of the large blobs that have their own file under its final name."""
         for shard in self._shard_directories():
             for path in shard.iterdir():
                 if len(path.name) == 62:

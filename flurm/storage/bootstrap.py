@@ -41,10 +41,10 @@ def bootstrap_state_dir(
     force: bool = False,
     membership: Configuration | None = None,
 ) -> None:
-    """Initialize a state directory with `cluster` and the blobs that it refers to, keyed by digest.
+    """Initialize a state directory with `cluster` and its job scripts and environments, keyed by digest.
 
-    As in a restore, `membership` is a single-member configuration that overrides the configuration file, and `force`
-    moves an existing state to `replaced-<time>`. A failure leaves no partial state. Raises StateDirLockedError,
+    As in a restore, `membership` is a single-member Raft configuration that overrides the configuration file, and
+    `force` moves an existing state to `replaced-<time>`. A failure leaves no partial state. Raises StateDirLockedError,
     StateExistsError or StorageError.
     """
     try:

@@ -25,14 +25,14 @@ _RESUBMIT_ADVICE = "Cancel and resubmit the jobs that need this script or enviro
 
 
 class Severity(enum.Enum):
-    """Whether a finding is real damage or a harmless note."""
+    """Whether a finding of the state directory check is real damage or a harmless note."""
 
     DAMAGE = "damage"
     NOTE = "note"
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One result of a check: the file, byte offset, problem and advice."""
+    """One result of the state directory check: the file, byte offset, problem and advice."""
 
     severity: Severity
     file: str
@@ -51,7 +51,7 @@ class CheckReport(msgspec.Struct):
 
     @property
     def is_intact(self) -> bool:
-        """Whether the check found no damage."""
+        """Whether the check found no damage in the state directory."""
         return not any(finding.severity is Severity.DAMAGE for finding in self.findings)
 
 
@@ -68,12 +68,17 @@ class _Checker:
     """One run of the state directory check, which accumulates a report."""
 
     def __init__(self, directory: Path, running: bool) -> None:
+        """Prepare an empty report on a state directory; `running` means a controller may be writing to it."""
         self._directory, self._running = directory, running
         self._report = CheckReport(str(directory), running)
         self._is_log_intact = True
         self._segments: list[read_only.Segment] = []
 
     def run(self) -> CheckReport:
+        """Check the state directory's Raft log, snapshots, term and job scripts, and return the report.
+
+        After an interrupted restore, only that is reported.
+        """
         if (self._directory / RESTORE_MARKER).exists():
             problem = "a backup restore was interrupted"
             self._add_damage(
@@ -92,6 +97,7 @@ class _Checker:
         return self._report
 
     def _check_log(self) -> None:
+        """Read every Raft log segment, report damage, gaps and incomplete writes, and summarize the log."""
         paths = read_only.segment_paths(self._directory)
         for path in paths:
             is_last = path == paths[-1]
@@ -130,6 +136,7 @@ class _Checker:
             }
 
     def _check_contiguous(self, segment: read_only.Segment) -> None:
+        """Report damage if a Raft log segment does not directly follow the last one read."""
         expected = self._segments[-1].scan.last_index + 1 if self._segments else segment.scan.first_index
         if segment.scan.first_index != expected and self._is_log_intact:
             problem = f"expected the segment that begins with entry {expected}, found {segment.scan.first_index}"
@@ -142,6 +149,7 @@ class _Checker:
             self._is_log_intact = False
 
     def _check_snapshots(self) -> list[SnapshotInfo]:
+        """Verify the state directory's snapshots, report bad ones, and return the rest, oldest first."""
         intact = []
         for path in read_only.snapshot_paths(self._directory):
             try:
@@ -160,6 +168,7 @@ class _Checker:
         return intact
 
     def _check_hard_state(self) -> None:
+        """Report damage if the stored Raft term and vote are unreadable or older than the log's last term."""
         path = self._directory / "raft" / "hard_state"
         try:
             state = hard_state.read(path)
@@ -175,7 +184,7 @@ class _Checker:
             self._add_damage(path, 0, f"expected term {last_term} or later, {detail}", hard_state.ADVICE)
 
     def _check_log_follows_snapshot(self, newest: SnapshotInfo | None) -> None:
-        """Check that the log continues from the newest intact snapshot."""
+        """Check that the Raft log continues from the newest intact snapshot."""
         index, term = (newest.index, newest.term) if newest else (0, 0)
         if not self._segments or not self._is_log_intact:
             return
@@ -197,6 +206,7 @@ class _Checker:
             )
 
     def _log_contains(self, index: int, term: int) -> bool:
+        """Return whether the Raft log has the entry (`index`, `term`) or starts directly after it."""
         first = self._segments[0].scan
         if index == first.first_index - 1:
             return term == first.previous_term
@@ -204,6 +214,7 @@ class _Checker:
         return any(entry.term == term for entry in entries)
 
     def _check_blobs(self) -> None:
+        """Verify the stored job scripts and environments, and report those that are damaged or missing."""
         blobs = BlobStore(self._directory / "blobs", read_only=True)
         for torn in blobs.packs.torn:
             self._add_note(
@@ -226,7 +237,7 @@ class _Checker:
         self._check_references(blobs)
 
     def _check_references(self, blobs: BlobStore) -> None:
-        """Check that every blob that the latest state refers to is in the blob store or the log."""
+        """Check that each job script and environment in the latest state is in `blobs` or the Raft log."""
         in_log: set[str] = set()
         state = self._replay_state(in_log)
         if state is None:
@@ -248,7 +259,10 @@ class _Checker:
             self._report.findings.append(Finding(severity, str(blobs.directory), 0, problem, _RESUBMIT_ADVICE))
 
     def _replay_state(self, in_log: set[str]) -> AppliedState | None:
-        """Rebuild the latest state, or return None if that fails. Adds the digests of logged blobs to `in_log`."""
+        """Rebuild the latest cluster state from the snapshot and Raft log, or return None if that fails.
+
+        Adds to `in_log` the digests of the job scripts and environments that the log contains.
+        """
         if not self._is_log_intact:
             return None
         newest = read_only.newest_snapshot(self._directory)
@@ -262,6 +276,7 @@ class _Checker:
             return None
 
     def _note_leftovers(self) -> None:
+        """Report leftover temporary files and set-aside or partially received snapshots as harmless notes."""
         for path in sorted(self._leftovers()):
             self._add_note(path, 0, "leftover temporary file", "The controller removes this file at its next start.")
         for path in sorted((self._directory / "snapshots").glob("*.damaged")):
@@ -275,6 +290,7 @@ class _Checker:
             self._add_note(path, 0, "a partially received snapshot", "The leader will send the rest of the snapshot.")
 
     def _leftovers(self) -> Iterator[Path]:
+        """Yield the temporary files in the state directory, or none if a controller may still use them."""
         if not self._running:
             for name in ("raft", "snapshots", "blobs"):
                 yield from (self._directory / name).rglob(f"*{TEMP_SUFFIX}")
@@ -291,16 +307,20 @@ class _Checker:
         return False
 
     def _add_corruption(self, severity: Severity, error: CorruptFileError) -> None:
+        """Add a corrupt file's error to the state directory report as a finding of the given severity."""
         self._report.findings.append(Finding(severity, str(error.path), error.offset, error.problem, error.advice))
 
     def _add_damage(self, path: Path, offset: int, problem: str, advice: str) -> None:
+        """Report real damage at byte `offset` of a file in the state directory, with advice for operators."""
         self._report.findings.append(Finding(Severity.DAMAGE, str(path), offset, problem, advice))
 
     def _add_note(self, path: Path, offset: int, problem: str, advice: str) -> None:
+        """Report a harmless finding at byte `offset` of a file in the state directory."""
         self._report.findings.append(Finding(Severity.NOTE, str(path), offset, problem, advice))
 
 
 def _format_job_ids(jobs: list[int], limit: int = 10) -> str:
+    """Format at most `limit` job IDs for a message, as in `job 7` or `jobs 7, 8 and 3 more`."""
     ids = ", ".join(map(str, jobs[:limit]))
     suffix = f" and {len(jobs) - limit} more" if len(jobs) > limit else ""
     return f"job{'s' if len(jobs) > 1 else ''} {ids}{suffix}"

@@ -28,10 +28,11 @@ _STAGING = "clearing.tmp"
 
 
 def clear(directory: Path) -> Path | None:
-    """Clear the state in `directory` and return where the old one was moved, or None if there was none.
+    """Clear the jobs, nodes and runtime changes in a state directory, keeping accounts and ID counters.
 
-    The next call completes a clear that a crash interrupted. Raises StateDirLockedError if a controller is running,
-    CorruptFileError if the state and thus its job IDs cannot be read, or StorageError.
+    Return where the old state was moved, or None if there was none. The next call completes a clear that a crash
+    interrupted. Raises StateDirLockedError if a controller is running, CorruptFileError if the state and thus its job
+    IDs cannot be read, or StorageError.
     """
     was_interrupted = (directory / RESTORE_MARKER).exists() and (directory / _STAGING).is_dir()
     if not was_interrupted and not (directory / "raft").is_dir():
@@ -47,6 +48,7 @@ def clear(directory: Path) -> Path | None:
 
 
 def _read_latest_state(directory: Path) -> AppliedState:
+    """Lock a state directory, rebuild the cluster state from its snapshot and Raft log, and unlock it."""
     store = Store(directory)
     try:
         return load_latest_state(store)
@@ -55,7 +57,10 @@ def _read_latest_state(directory: Path) -> AppliedState:
 
 
 def _stage_cleared_state(directory: Path, old: AppliedState) -> None:
-    """Build the cleared state in the staging directory, then write the marker that commits to installing it."""
+    """Build a cluster state with only the accounts and counters of `old` in a staging directory.
+
+    Then write the marker file that commits to installing it in the state directory.
+    """
     staging = directory / _STAGING
     shutil.rmtree(staging, ignore_errors=True)
     cluster = Cluster(
@@ -75,7 +80,10 @@ def _stage_cleared_state(directory: Path, old: AppliedState) -> None:
 
 
 def _swap_in_staged(directory: Path) -> Path:
-    """Move the old subdirectories to `cleared` and the staged ones into place, skipping those already moved."""
+    """Replace a state directory's contents with the prepared empty state; return where the old went.
+
+    The old subdirectories move to `cleared`. Those that an interrupted attempt already moved are skipped.
+    """
     staging, archive = directory / _STAGING, make_directory(directory / CLEARED)
     for name in STATE_SUBDIRS:
         if not (staging / name).exists():

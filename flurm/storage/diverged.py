@@ -23,7 +23,10 @@ MAX_RECENT = 4
 
 
 def archive_state(store: Store, cluster_name: str, state: AppliedState) -> Path:
-    """Durably copy `state` and the snapshots of `store` to a new subdirectory, and return it. Raises StorageError."""
+    """Save a diverged controller's `state` and snapshots in a new subdirectory of `diverged`.
+
+    The copy is durable. Return its directory. Only the first and the most recent copies are kept. Raises StorageError.
+    """
     parent = make_directory(store.directory / DIRECTORY)
     numbers = sorted(int(path.name) for path in parent.glob("*") if path.name.isdecimal())
     numbers.append(max(numbers, default=0) + 1)

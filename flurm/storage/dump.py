@@ -16,7 +16,7 @@ from flurm.storage import read_only
 
 
 def snapshot_summary(directory: Path) -> dict[str, Any] | None:
-    """Summarize the newest intact snapshot, or return None if there is none. Raises StorageError."""
+    """Summarize a state directory's newest intact snapshot, or return None. Raises StorageError."""
     newest = read_only.newest_snapshot(directory)
     if newest is None:
         return None
@@ -36,7 +36,10 @@ def snapshot_summary(directory: Path) -> dict[str, Any] | None:
 
 
 def entries(directory: Path, first: int = 1, last: int | None = None) -> Iterator[Entry]:
-    """Yield the available log entries from index `first` to `last`. Raises CorruptLogError or StorageError."""
+    """Yield a state directory's Raft log entries from index `first` to `last`, as far as available.
+
+    Raises CorruptLogError or StorageError.
+    """
     for segment in read_only.iter_segments(directory):
         if segment.scan.last_index < first or (last is not None and segment.scan.first_index > last):
             continue
@@ -46,7 +49,10 @@ def entries(directory: Path, first: int = 1, last: int | None = None) -> Iterato
 
 
 def last_index(directory: Path) -> int:
-    """Return the index of the last log entry, or 0 if there is none. Raises CorruptLogError or StorageError."""
+    """Return the index of the last Raft log entry in a state directory, or 0 if there is none.
+
+    Raises CorruptLogError or StorageError.
+    """
     index = 0
     for segment in read_only.iter_segments(directory):
         index = segment.scan.last_index
@@ -75,6 +81,7 @@ def describe_entry(entry: Entry) -> dict[str, Any]:
 
 
 def _describe_command(command: commands.AnyCommand) -> dict[str, Any]:
+    """Convert a state machine command to plain data, showing only the sizes of scripts and environments."""
     fields: dict[str, Any] = encoding.to_builtins(command)
     if blobs := commands.get_blobs(command):
         fields["blobs"] = {digest: f"{len(content)} bytes" for digest, content in blobs.items()}

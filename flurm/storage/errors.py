@@ -17,13 +17,14 @@ class StorageFullError(StorageError):
 
 
 class LogPoisonedError(StorageError):
-    """A sync failed, so the log file's content is unknown. Writes are refused until it is reopened."""
+    """A sync failed, so the Raft log file's content is unknown; writes are refused until it is reopened."""
 
 
 class CorruptFileError(StorageError):
     """A file is damaged in a way that a crash cannot explain. Such damage is never skipped."""
 
     def __init__(self, path: Path, offset: int, problem: str, advice: str) -> None:
+        """Report `problem` at byte `offset` of a file; `advice` tells the operator what to do."""
         super().__init__(f"{path} is damaged at offset {offset}: {problem}. {advice}")
         self.path, self.offset, self.problem, self.advice = path, offset, problem, advice
 
@@ -37,13 +38,14 @@ class CorruptSnapshotError(CorruptFileError):
 
 
 class CorruptBlobError(CorruptFileError):
-    """A blob's content does not match its digest."""
+    """A stored job script or environment is damaged."""
 
 
 class BlobsLostError(StorageError):
-    """Staged blobs became unreadable after a failed sync, and the caller must stage them again."""
+    """Unsynced job scripts or environments were lost in a failed sync and must be stored again."""
 
     def __init__(self, directory: Path, count: int) -> None:
+        """Report that `count` job scripts or environments in `directory` were lost in a failed fsync."""
         super().__init__(
             f"{count} blobs (job scripts or environments) in {directory} were lost after a failed fsync; the Raft "
             "log has copies"
@@ -54,6 +56,7 @@ class StateDirLockedError(StorageError):
     """Another process owns the state directory."""
 
     def __init__(self, path: Path, pid: int | None, host: str | None, since: str | None) -> None:
+        """Report that the state directory `path` is locked, naming the holder and its start time if known."""
         owner = f"process {pid} on {host}, running since {since}" if pid else "another process"
         super().__init__(
             f"state directory {path} is in use by {owner}; stop that process or use a different state directory"

@@ -95,7 +95,10 @@ def atomic_writer(path: Path, mode: int = 0o600, sync_name: bool = True) -> Iter
 
 
 def write_atomically(path: Path, chunks: Iterable[bytes], mode: int = 0o600, sync_name: bool = True) -> None:
-    """Atomically and durably replace `path` with the concatenated `chunks`. Raises StorageError."""
+    """Atomically and durably replace `path` with the concatenated `chunks`.
+
+    If `sync_name` is false, the caller must sync the directory before relying on the name. Raises StorageError.
+    """
     with atomic_writer(path, mode, sync_name) as file:
         for chunk in chunks:
             file.write(chunk)
@@ -108,7 +111,7 @@ def remove_leftovers(directory: Path) -> None:
 
 
 class Device:
-    """The log's low-level file operations. Tests and simulations substitute a faulty disk."""
+    """The state directory's low-level file operations; tests and simulations substitute a faulty disk."""
 
     def write(self, fd: int, data: bytes, offset: int) -> None:
         """Write all of `data` at `offset`. Raises OSError, possibly after a partial write."""

@@ -30,17 +30,25 @@ class HardStateFile:
     """The file that stores a member's Raft term and vote."""
 
     def __init__(self, path: Path) -> None:
+        """Use `path` for the Raft term and vote, creating its directory and removing temporary files there."""
         self.path = path
         self._saved_identity: StorageIdentity | None = None
         make_directory(path.parent)
         remove_leftovers(path.parent)
 
     def load(self) -> HardState:
-        """Return the last saved hard state, or the initial one. Raises CorruptLogError or StorageError."""
+        """Return the last saved Raft term, vote and storage identity, or their initial values.
+
+        Raises CorruptLogError or StorageError.
+        """
         return read(self.path)
 
     def save(self, state: HardState) -> None:
-        """Make `state` durable. Raises StorageError, in which case the previous state remains."""
+        """Make the Raft term, vote and storage identity durable.
+
+        The identity has its own file. Raises StorageError, in which case each file is either unchanged or fully
+        replaced.
+        """
         identity = state.identity
         files = [(self.path, msgpack.packb((state.term, state.voted_for)))]
         if identity is not None and identity != self._saved_identity:
@@ -53,9 +61,9 @@ class HardStateFile:
 
 
 def read(path: Path) -> HardState:
-    """Read a hard state file, or return the initial state if it is missing.
+    """Read the Raft term and vote from `path` and the storage identity from the file beside it.
 
-    Raises CorruptLogError or StorageError.
+    A missing file gives the initial values. Raises CorruptLogError or StorageError.
     """
     vote, identity = _read_checked(path), _read_checked(path.with_name(IDENTITY))
     term, voted_for = msgpack.unpackb(vote) if vote else (0, None)

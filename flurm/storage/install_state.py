@@ -39,6 +39,7 @@ class StateExistsError(StorageError):
     """The target directory already contains a cluster state."""
 
     def __init__(self, directory: Path, advice: str) -> None:
+        """Report that `directory` already holds a cluster state; `advice` tells the operator what to do."""
         super().__init__(f"{directory} already contains a cluster state; {advice}")
 
 
@@ -100,7 +101,10 @@ def _chown_to_owner(directory: Path, staging: int) -> None:
 
 
 def _swap_in(directory: Path, staging: Path) -> None:
-    """Move the old subdirectories aside and the staged ones into place, guarded by the marker file."""
+    """Move a state directory's contents to `replaced-<time>` and those of `staging` into their place.
+
+    A marker file prevents the directory from being opened until this is complete.
+    """
     archive = directory / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
     write_atomically(
         directory / RESTORE_MARKER, [f"{path.name}\n".encode() for path in (*_interrupted_archives(directory), archive)]
@@ -119,15 +123,17 @@ def _swap_in(directory: Path, staging: Path) -> None:
 
 
 def _interrupted_archives(directory: Path) -> list[Path]:
-    """Return the `replaced-*` directories of interrupted attempts, oldest first."""
+    """Return the `replaced-*` directories left by interrupted restores or imports, oldest first."""
     marker = directory / RESTORE_MARKER
     names = marker.read_text(errors="replace").split() if marker.is_file() else []
     return sorted(path for path in directory.glob("replaced-*") if path.name in names)
 
 
 def _state_subdirs(directory: Path) -> list[Path]:
+    """Return the paths of the subdirectories that make up a cluster state, whether or not they exist."""
     return [directory / name for name in STATE_SUBDIRS]
 
 
 def _has_content(subdir: Path) -> bool:
+    """Return whether a directory exists and contains a file at any depth."""
     return subdir.is_dir() and any(path.is_file() for path in subdir.rglob("*"))

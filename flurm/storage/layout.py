@@ -41,7 +41,7 @@ RESTORE_MARKER = "restoring"
 
 
 class Store:
-    """An open, locked state directory with its log, hard state, snapshots and blobs.
+    """An open, locked state directory with its Raft log, term and vote, snapshots and job scripts.
 
     The constructor raises StateDirLockedError, CorruptLogError or StorageError.
     """
@@ -53,6 +53,11 @@ class Store:
         device: Device | None = None,
         blob_device: Device | None = None,
     ) -> None:
+        """Lock and open a controller's state directory, creating it or recovering from a crash if needed.
+
+        `segment_bytes` is the size of a Raft log file. `device` performs the low-level writes, and `blob_device`
+        overrides it for job scripts and environments. Raises StateDirLockedError, CorruptLogError or StorageError.
+        """
         self.directory = directory
         self.writer_lock = threading.RLock()
         """Held while reopening the log or replacing its writer, which a killed process may still be doing."""
@@ -74,7 +79,7 @@ class Store:
             raise
 
     def reopen(self) -> None:
-        """Reload the snapshot and log from disk without releasing the lock, to recover from a poisoned log.
+        """Reload the snapshot and Raft log without releasing the lock, to recover from a failed sync.
 
         Writers must be stopped first. Raises CorruptLogError or StorageError.
         """
@@ -87,15 +92,17 @@ class Store:
 
     @property
     def is_deleted(self) -> bool:
-        """Whether the directory was removed after it was opened, so that writes go to unlinked files."""
+        """Whether the state directory was removed after it was opened, so that writes go to unlinked files."""
         return self.lock.is_deleted and not os.access(self.directory / "raft", os.F_OK)
 
     def _check_not_interrupted(self) -> None:
+        """Raise StorageError if a restore or clear of the state directory was left unfinished."""
         if (self.directory / RESTORE_MARKER).exists():
             problem = f"restoring a backup to {self.directory}, or clearing that directory, was interrupted"
             raise StorageError(f"{problem}: repeat `flurm backup restore --force FILE` or `flurm slurmctld -c`")
 
     def _open_newest(self) -> None:
+        """Find the newest intact snapshot, open the Raft log that follows it, and log any damage found."""
         newest = self.snapshots.newest_info()
         self.snapshot: SnapshotInfo | None = newest.snapshot
         self.segments = self._open_log(newest, self._segment_bytes, self._device)
@@ -121,7 +128,10 @@ class Store:
         )
 
     def writer(self, notify: EventCallback, refused_epoch: int = -1) -> LogWriter:
-        """Create an unstarted log writer that drops appends from `refused_epoch` or earlier."""
+        """Create an unstarted Raft log writer that reports its results to `notify`.
+
+        It drops appends from `refused_epoch` or earlier. The Raft server starts a new epoch after each failed write.
+        """
         return LogWriter(self.segments, self.hard_state, notify, self._incoming, self.blobs.sync, refused_epoch)
 
     def take_snapshot(
@@ -132,10 +142,10 @@ class Store:
         writer: LogWriter | None,
         configuration: Configuration | bytes | None = None,
     ) -> None:
-        """Write a snapshot of the state at (`index`, `term`), then compact the log up to the oldest snapshot.
+        """Write a snapshot of the state at (`index`, `term`), then compact the log to the oldest snapshot.
 
-        Staged blobs are synced first, because compaction removes their copies in the log. The call blocks on the disk.
-        Without a `writer`, the log is not compacted. Raises StorageError.
+        Job scripts and environments are synced first, because compaction removes their copies in the Raft log. The call
+        blocks on the disk. Without a `writer`, the log is not compacted. Raises StorageError.
         """
         self.blobs.sync()
         self.snapshots.write(index, term, chunks, configuration)
@@ -157,7 +167,7 @@ class Store:
         return self._outgoing.read(index, offset, size)
 
     def close(self) -> None:
-        """Close all files and release the lock. Writers must be stopped first."""
+        """Close the state directory's files and release its lock; log writers must be stopped first."""
         self.segments.close()
         self._incoming.close()
         self._outgoing.close()
@@ -165,9 +175,14 @@ class Store:
         self.lock.release()
 
     def _snapshot_position(self) -> tuple[int, int]:
+        """Return the Raft (index, term) of the snapshot found on opening, or (0, 0) if there was none."""
         return (self.snapshot.index, self.snapshot.term) if self.snapshot else (0, 0)
 
     def _open_log(self, newest: LatestSnapshotInfo, segment_bytes: int, device: Device | None) -> SegmentLog:
+        """Open the Raft log, discarding it if it ends before the newest snapshot or conflicts with it.
+
+        Raises CorruptLogError if entries are missing between the snapshot and the log.
+        """
         index, term = self._snapshot_position()
         segments = SegmentLog(self.directory / "raft", index, term, segment_bytes, device)
         base_index, _ = segments.base

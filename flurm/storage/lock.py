@@ -32,6 +32,7 @@ class StateDirLock:
     """An exclusive lock on a state directory, usable as a context manager."""
 
     def __init__(self, directory: Path) -> None:
+        """Prepare the lock on a state directory without taking it."""
         self.directory = directory
         self._path = directory / _LOCK
         self._fd = -1
@@ -65,6 +66,7 @@ class StateDirLock:
             self._fd = -1
 
     def __enter__(self) -> StateDirLock:
+        """Lock the state directory, or raise StateDirLockedError at once if another process holds it."""
         self.acquire()
         return self
 
@@ -75,7 +77,7 @@ class StateDirLock:
 
 
 def last_host(directory: Path) -> str | None:
-    """Return the host of the process that last locked the directory, or None if it is unknown."""
+    """Return the host of the process that last locked a state directory, or None if it is unknown."""
     return _read_holder(directory / _LOCK).get("host")
 
 
@@ -95,7 +97,8 @@ def local_holder_pid(directory: Path) -> int | None:
 def startup_marker(directory: Path, inherited: int | None = None) -> Iterator[int | None]:
     """Mark this process as starting a controller, and yield a descriptor that a child can inherit.
 
-    Errors are ignored, because the controller reports them itself.
+    The mark is a locked file in the state directory. `inherited` is such a descriptor from the parent process. Errors
+    are ignored, because the controller reports them itself.
     """
     fd = inherited
     with contextlib.ExitStack() as cleanup:
@@ -111,13 +114,14 @@ def startup_marker(directory: Path, inherited: int | None = None) -> Iterator[in
 
 
 def transfer_startup_marker(fd: int | None, pid: int) -> None:
-    """Record the child that inherited the `startup_marker` descriptor as the marker's holder."""
+    """Record the child `pid` as the process that is starting a controller, in the marker file `fd`."""
     if fd is not None:
         with contextlib.suppress(OSError):
             _write_holder(fd, pid)
 
 
 def _remove_if_ours(path: Path) -> None:
+    """Delete a lock file unless it names another process as its holder, ignoring errors."""
     with contextlib.suppress(OSError):
         if _read_holder(path).get("pid") in (None, os.getpid()):
             path.unlink()
@@ -136,6 +140,7 @@ def _write_holder(fd: int, pid: int | None = None) -> None:
 
 
 def _read_holder(path: Path) -> dict[str, Any]:
+    """Return the holder's `pid`, `host` and `since` from a lock file, or {} if it is unreadable."""
     try:
         holder = json.loads(path.read_bytes())
     except (OSError, ValueError):

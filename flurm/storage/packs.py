@@ -39,6 +39,8 @@ _ADVICE = "Restore the file from a backup, or resubmit the job that needs it."
 
 
 class _BlobLocation(NamedTuple):
+    """The pack file number, byte offset and length of a stored job script or environment."""
+
     pack: int
     offset: int
     length: int
@@ -48,16 +50,17 @@ class _WriteBatch:
     """The blobs written with one sync, from all callers that arrived during the previous write."""
 
     def __init__(self) -> None:
+        """Start an empty, unwritten batch of job scripts and environments that will share one sync."""
         self.blobs: dict[str, bytes] = {}
         self.done = False
         self.error: StorageError | None = None
 
 
 class PackFiles:
-    """The pack files in `directory` and their in-memory index. Its methods raise StorageError.
+    """Append-only files that each hold many small job scripts and environments (blobs), and their index.
 
-    `damaged` lists the corruption found on open, and `torn` the unsynced records lost to a power failure. With
-    `read_only`, opening changes nothing and is safe while another process writes.
+    Its methods raise StorageError. `damaged` lists the corruption found on open, and `torn` the unsynced records lost
+    to a power failure. With `read_only`, opening changes nothing and is safe while another process writes.
     """
 
     def __init__(
@@ -67,6 +70,11 @@ class PackFiles:
         device: Device | None = None,
         read_only: bool = False,
     ) -> None:
+        """Open or create `directory` and index the job scripts and environments in its pack files.
+
+        A new pack is begun once the current one has `pack_bytes`. `device` performs the low-level writes. With
+        `read_only`, nothing on disk changes. Raises StorageError.
+        """
         self.directory = directory if read_only else make_directory(directory)
         self._read_only = read_only
         self.pack_bytes = pack_bytes
@@ -98,10 +106,11 @@ class PackFiles:
             raise from_os_error("opening the stored job scripts and environments in", directory, error) from error
 
     def __contains__(self, digest: str) -> bool:
+        """Return whether a pack file holds the blob with this SHA-256 digest, durably or not."""
         return digest in self._index
 
     def digests(self) -> set[str]:
-        """Return the digests of all stored blobs, and of lost ones that must be staged again."""
+        """Return the digests of all stored blobs, and of those lost in a failed sync and not yet rewritten."""
         return set(self._index) | self._lost
 
     def put(self, blobs: Mapping[str, bytes]) -> None:
@@ -138,10 +147,10 @@ class PackFiles:
         return digest in self._index and digest not in self._volatile
 
     def sync(self) -> None:
-        """Make all staged blobs durable without blocking concurrent writers. Raises StorageError.
+        """Make durable all blobs that `stage` wrote without syncing, and do not block concurrent writers.
 
-        After a failed sync, the next call rewrites the affected blobs to another pack. If any cannot be read back,
-        every call raises BlobsLostError until they are staged again or removed.
+        Raises StorageError. After a failed sync, the next call rewrites the affected blobs to another pack. If any
+        cannot be read back, every call raises BlobsLostError until they are staged again or removed.
         """
         with self._sync_lock:
             to_rewrite = self._read_suspect_blobs()
@@ -173,6 +182,11 @@ class PackFiles:
         return contents
 
     def _sync_packs(self, unsynced: dict[int, int], staged: dict[str, int]) -> None:
+        """Sync the pack files in `unsynced`, and mark the blobs in `staged` as durable.
+
+        `unsynced` maps pack numbers to descriptors, which are closed. `staged` maps digests to pack numbers. On
+        failure, mark those blobs for rewriting and raise StorageError.
+        """
         try:
             for fd in unsynced.values():
                 self._device.sync(fd)
@@ -257,6 +271,7 @@ class PackFiles:
             os.close(self._unsynced.popitem()[1])
 
     def _close_pack(self) -> None:
+        """Close the pack file being appended to, without syncing, so that the next write begins a new one."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -276,6 +291,7 @@ class PackFiles:
                 self._changed.notify_all()
 
     def _write_batch(self, batch: _WriteBatch) -> None:
+        """Append and sync a batch of blobs, record any error in it, and wake the threads waiting to write."""
         try:
             self._append(batch.blobs, sync=True)
         except OSError as error:
@@ -295,6 +311,10 @@ class PackFiles:
                 self._changed.notify_all()
 
     def _append(self, blobs: Mapping[str, bytes], sync: bool) -> None:
+        """Append blobs, keyed by digest, to the current pack file or a new one, and index them.
+
+        They are durable on return only if `sync` is true. The caller must be the only writer. Raises OSError.
+        """
         if self._fd < 0 or self._end >= self.pack_bytes:
             self._begin_pack()
         if not sync and self._current_pack not in self._unsynced:
@@ -331,7 +351,10 @@ class PackFiles:
             raise
 
     def _sync_pack(self) -> None:
-        """Sync the current pack and its directory entry. On failure, close it and mark its staged blobs suspect."""
+        """Sync the current pack file and its directory entry.
+
+        On failure, close it, mark its unsynced blobs for rewriting and raise OSError.
+        """
         try:
             self._device.sync(self._fd)
             self._sync_directory()
@@ -343,6 +366,7 @@ class PackFiles:
             raise
 
     def _begin_pack(self) -> None:
+        """Close the current pack file and create the next one, without syncing its directory entry."""
         self._close_pack()
         path = self._path(self._current_pack + 1)
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -352,12 +376,18 @@ class PackFiles:
         self._end = 0
 
     def _sync_directory(self) -> None:
+        """Sync the directory if a pack file has been created since it was last synced."""
         with self._directory_lock:
             if not self._is_directory_synced:
                 sync_directory(self.directory)
                 self._is_directory_synced = True
 
     def _open(self) -> None:
+        """Rebuild the blob index from the pack files and, unless read-only, prepare them for writing.
+
+        The last pack is reopened for appending if it is readable to its end, and everything found is recorded as
+        durable.
+        """
         if not self._read_only:
             remove_leftovers(self.directory)
         paths = self._paths()
@@ -374,6 +404,7 @@ class PackFiles:
             self._mark_synced(self._current_pack, self._end)
 
     def _mark_synced(self, number: int, offset: int) -> None:
+        """Record in the file `synced` that all data up to byte `offset` of pack `number` is durable."""
         data = _SYNCED.pack(number, offset)
         write_atomically(self.directory / "synced", [data, _CRC.pack(google_crc32c.value(data))])
 
@@ -420,13 +451,16 @@ class PackFiles:
         return offset
 
     def _paths(self) -> list[Path]:
+        """Return the paths of the existing pack files, oldest first."""
         return sorted(self.directory.glob("pack-*.blobs"))
 
     def _path(self, number: int) -> Path:
+        """Return the path of the pack file with this sequence number, whether or not it exists."""
         return self.directory / _NAME.format(number)
 
 
 def _pack_number(path: Path) -> int:
+    """Return the sequence number in a file name of the form `pack-N.blobs`."""
     return int(path.stem.removeprefix("pack-"))
 
 

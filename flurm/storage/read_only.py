@@ -17,14 +17,14 @@ from flurm.storage.snapshots import Snapshot, SnapshotStore
 
 
 class Segment(NamedTuple):
-    """One log segment file, with its bytes and record offsets."""
+    """One file of the Raft log, with its bytes and record offsets."""
 
     path: Path
     data: bytes
     scan: SegmentScan
 
     def entries(self) -> Iterator[Entry]:
-        """Yield the segment's entries in order."""
+        """Yield the Raft log entries in this segment file in order."""
         for offset in self.scan.offsets:
             yield decode_record(self.data, offset).entry
 
@@ -40,7 +40,7 @@ def snapshot_paths(directory: Path) -> list[Path]:
 
 
 def read_segment(path: Path, is_last: bool) -> Segment | None:
-    """Read a segment, or return None if it is the last one and its creation was interrupted.
+    """Read a Raft log segment, or return None if it is the last one and its creation was interrupted.
 
     Raises CorruptLogError or StorageError.
     """
@@ -53,7 +53,10 @@ def read_segment(path: Path, is_last: bool) -> Segment | None:
 
 
 def iter_segments(directory: Path) -> Iterator[Segment]:
-    """Yield the log's segments, oldest first. Raises CorruptLogError at the first corrupt or missing one."""
+    """Yield a state directory's Raft log segments, oldest first.
+
+    Raises CorruptLogError at the first corrupt or missing one.
+    """
     paths = segment_paths(directory)
     expected = None
     for path in paths:

@@ -34,7 +34,7 @@ MAX_PAYLOAD_BYTES = 64 * 1024 * 1024
 
 
 class LogRecord(NamedTuple):
-    """A decoded log record: its entry, whether it starts a batch, and the offset after it."""
+    """A decoded Raft log record: its entry, whether it was first in its write, and the offset after it."""
 
     entry: Entry
     starts_batch: bool
@@ -46,7 +46,7 @@ class InvalidRecordError(Exception):
 
 
 def encode_record(entry: Entry, starts_batch: bool) -> bytes:
-    """Encode a Raft entry as a checksummed log record."""
+    """Encode a Raft entry as a checksummed record; `starts_batch` marks the first of one synced write."""
     kind = entry.kind | _BATCH_START if starts_batch else entry.kind
     length = _LENGTH.pack(len(entry.payload))
     body = _ENTRY_FIELDS.pack(entry.term, entry.index, kind) + entry.payload
@@ -90,19 +90,19 @@ def decode_record(data: bytes, offset: int) -> LogRecord:
 
 
 def peek_index(data: bytes, offset: int) -> int:
-    """Read the index field of a possible record at `offset`, without validation."""
+    """Read the entry index of a possible Raft log record at `offset`, without validation."""
     index: int = _INDEX.unpack_from(data, offset + _LENGTH.size + _CRC.size + 8)[0]
     return index
 
 
 def encode_header(first_index: int, previous_term: int) -> bytes:
-    """Encode the header of a segment that starts at `first_index`, after an entry of `previous_term`."""
+    """Encode the header of a Raft log file starting at `first_index`, after an entry of `previous_term`."""
     header = _HEADER.pack(_MAGIC, _VERSION, first_index, previous_term)
     return header + _CRC.pack(google_crc32c.value(header))
 
 
 def decode_header(data: bytes) -> tuple[int, int]:
-    """Decode a segment header into (first index, previous term). Raises InvalidRecordError."""
+    """Decode a Raft log file's header into (first index, previous term). Raises InvalidRecordError."""
     if len(data) < HEADER_SIZE:
         raise InvalidRecordError(
             f"truncated Raft log file: expected a segment header of {HEADER_SIZE} bytes, found {len(data)}"

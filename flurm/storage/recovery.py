@@ -46,7 +46,7 @@ class TornTail(msgspec.Struct, frozen=True):
 
 
 class SegmentScan(msgspec.Struct):
-    """The result of scanning a segment: its record offsets, end offset, last term and torn tail."""
+    """The record offsets, end offset, last term and any incomplete final write of a Raft log file."""
 
     first_index: int
     previous_term: int
@@ -62,9 +62,9 @@ class SegmentScan(msgspec.Struct):
 
 
 def scan_segment(path: Path, data: bytes, is_last: bool) -> SegmentScan | None:
-    """Verify a segment's bytes and locate its records. Raises CorruptLogError.
+    """Verify the bytes of a Raft log segment and locate its records.
 
-    Return None if it is the last segment and its creation was interrupted.
+    Return None if it is the last segment and its creation was interrupted. Raises CorruptLogError.
     """
     used = len(data.rstrip(b"\0"))
     try:
@@ -88,6 +88,7 @@ def scan_segment(path: Path, data: bytes, is_last: bool) -> SegmentScan | None:
 
 
 def _check_order(path: Path, scan: SegmentScan, entry: Entry) -> None:
+    """Raise CorruptLogError unless a Raft entry has the next index after `scan` and no lower term."""
     if entry.index != scan.last_index + 1:
         problem = f"expected entry {scan.last_index + 1}, found {entry.index}"
         raise CorruptLogError(path, scan.end, problem, DAMAGE_ADVICE)
@@ -97,7 +98,11 @@ def _check_order(path: Path, scan: SegmentScan, entry: Entry) -> None:
 
 
 def _check_is_torn_tail(path: Path, data: bytes, used: int, scan: SegmentScan, problem: str, is_last: bool) -> None:
-    """Raise CorruptLogError unless the invalid bytes after `scan.end` are a torn tail."""
+    """Raise CorruptLogError unless an interrupted write explains the invalid bytes after `scan.end`.
+
+    `data` is a Raft log segment, `used` its length without trailing zeros, and `problem` the decoding error. Only the
+    last segment can have an interrupted write.
+    """
     if not is_last:
         raise CorruptLogError(path, scan.end, problem, DAMAGE_ADVICE)
     following = _find_next_record(data, used, scan)
@@ -112,7 +117,10 @@ def _check_is_torn_tail(path: Path, data: bytes, used: int, scan: SegmentScan, p
 
 
 def _find_next_record(data: bytes, used: int, scan: SegmentScan) -> tuple[int, LogRecord] | None:
-    """Search every offset after an invalid record for a later valid one. Return (offset, record) or None."""
+    """Search a Raft log segment for a valid record after the invalid one at `scan.end`.
+
+    Every offset below `used`, the length without trailing zeros, is tried. Return (offset, record) or None.
+    """
     lowest = scan.last_index + 2
     highest = lowest + (used - scan.end) // RECORD_OVERHEAD
     for start in range(scan.end + 1, min(used, len(data) - RECORD_OVERHEAD + 1)):

@@ -46,9 +46,10 @@ _NAME = "log-{:020d}.seg"
 
 
 class _Segment:
-    """One segment file and the offsets of its entries."""
+    """One file of the Raft log and the offsets of its entries."""
 
     def __init__(self, path: Path, scan: SegmentScan) -> None:
+        """Describe the Raft log file at `path` by the indexes and record offsets in `scan`."""
         self.path = path
         self.first_index = scan.first_index
         self.previous_term = scan.previous_term
@@ -57,9 +58,11 @@ class _Segment:
 
     @property
     def last_index(self) -> int:
+        """The index of the last Raft entry in this file, or `first_index - 1` if it is empty."""
         return self.first_index + len(self.offsets) - 1
 
     def read(self, first: int, last: int) -> Iterator[Entry]:
+        """Yield this file's Raft entries from index `first` to `last` inclusive. Raises CorruptLogError."""
         if first > last:
             return
         start = self.offsets[first - self.first_index]
@@ -91,6 +94,11 @@ class SegmentLog:
         segment_bytes: int = SEGMENT_BYTES,
         device: Device | None = None,
     ) -> None:
+        """Open or create the Raft log in `directory`, discarding any write that a crash interrupted.
+
+        A new log starts after the entry (`base_index`, `base_term`). `segment_bytes` is the size of each file, and
+        `device` performs the low-level writes. Raises CorruptLogError or StorageError.
+        """
         self.directory = make_directory(directory)
         self.segment_bytes = segment_bytes
         self.torn: TornTail | None = None
@@ -132,7 +140,10 @@ class SegmentLog:
         return sum(segment.end for segment in self._segments)
 
     def has_entry(self, index: int, term: int) -> bool:
-        """Return whether (`index`, `term`) is an entry of the log or its base. Raises CorruptLogError."""
+        """Return whether the Raft log has the entry (`index`, `term`) or starts directly after it.
+
+        Raises CorruptLogError.
+        """
         if (index, term) == self.base:
             return True
         if not self.first_index <= index <= self.last_index:
@@ -240,6 +251,7 @@ class SegmentLog:
         self._poison_reason = self._poison_reason or "the log was closed"
 
     def _encode(self, entries: Sequence[Entry]) -> list[bytes]:
+        """Encode Raft entries as the records of one write; raise ValueError if out of order or too large."""
         index, term = self.last_index, self._last_term
         for entry in entries:
             if entry.index != index + 1 or entry.term < term:
@@ -260,6 +272,7 @@ class SegmentLog:
             raise from_os_error("creating a Raft log segment in", self.directory, error) from error
 
     def _begin_segment(self, first_index: int) -> None:
+        """Durably create the log file for the entries from `first_index`, and append to it from now on."""
         path = self.directory / _NAME.format(first_index)
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
@@ -299,11 +312,13 @@ class SegmentLog:
                 os.ftruncate(self._fd, self._segments[-1].end)
 
     def _open_last(self) -> None:
+        """Open the newest segment file for writing, closing the one that was open."""
         if self._fd >= 0:
             os.close(self._fd)
         self._fd = os.open(self._segments[-1].path, os.O_RDWR | os.O_CLOEXEC)
 
     def _truncate_file(self, segment: _Segment, size: int) -> None:
+        """Durably cut the open segment to `size` bytes; on failure, refuse all further writes and raise."""
         try:
             self._device.truncate(self._fd, size)
         except OSError as error:
@@ -311,25 +326,28 @@ class SegmentLog:
         segment.end = size
 
     def _sync(self, segment: _Segment) -> None:
+        """Flush the open segment to disk; on failure, refuse all further writes and raise LogPoisonedError."""
         try:
             self._device.sync(self._fd)
         except OSError as error:
             raise self._poison_with(f"syncing {segment.path}", error) from error
 
     def _poison_with(self, action: str, error: OSError) -> LogPoisonedError:
-        """Mark the log as poisoned by an I/O error, and return the exception to raise."""
+        """Refuse all further writes because `action` failed with `error`, and return the exception to raise."""
         self._poison_reason = f"{action} failed: {error.strerror or error}"
         return LogPoisonedError(
             f"{self._poison_reason}; the file's contents are uncertain, so the Raft log must be reopened"
         )
 
     def _check_usable(self) -> None:
+        """Raise LogPoisonedError if the log is closed or an I/O failure has left its content uncertain."""
         if self._poison_reason is not None:
             raise LogPoisonedError(
                 f"the Raft log in {self.directory} cannot be written: {self._poison_reason}; it must be reopened"
             )
 
     def _read_last_term(self) -> int:
+        """Read the newest entry's term from disk, or use the preceding term if the last segment is empty."""
         segment = self._segments[-1]
         if not segment.offsets:
             return segment.previous_term
@@ -337,6 +355,7 @@ class SegmentLog:
         return entry.term
 
     def _recover(self) -> None:
+        """Verify and index the existing segment files, discard an interrupted write, and open the last file."""
         paths = sorted(self.directory.glob("log-*.seg"))
         for path in paths:
             data = _read_from_disk(path)
@@ -357,6 +376,7 @@ class SegmentLog:
             self._preallocate(self._fd, self._segments[-1].end)
 
     def _check_contiguous(self, path: Path, scan: SegmentScan) -> None:
+        """Raise CorruptLogError unless a segment directly follows those loaded and has the matching name."""
         expected = self._segments[-1].last_index + 1 if self._segments else scan.first_index
         if scan.first_index != expected or path.name != _NAME.format(expected):
             problem = f"expected the segment that begins with entry {expected}, found {scan.first_index}"

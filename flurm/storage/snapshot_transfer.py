@@ -30,6 +30,8 @@ _NAME = "incoming-{:020d}-{:020d}.part"
 
 
 class _OpenSnapshot(msgspec.Struct, frozen=True):
+    """A snapshot file held open so that it can still be sent to a Raft peer after it is deleted."""
+
     info: SnapshotInfo
     fd: int
 
@@ -47,6 +49,7 @@ class SnapshotReader:
     """A thread-safe source of snapshot chunks for several concurrent receivers."""
 
     def __init__(self, snapshots: SnapshotStore) -> None:
+        """Serve the files of `snapshots` to Raft peers, opening each on first use."""
         self._snapshots = snapshots
         self._open: OrderedDict[int, _OpenSnapshot] = OrderedDict()
         self._lock = threading.Lock()
@@ -103,6 +106,7 @@ class SnapshotReceiver:
     """A single-threaded receiver of one snapshot at a time. A chunk of another snapshot restarts it."""
 
     def __init__(self, snapshots: SnapshotStore, device: Device | None = None) -> None:
+        """Prepare to receive the Raft leader's snapshots into `snapshots`, writing them through `device`."""
         self._snapshots = snapshots
         self._device = device or Device()
         self._receiving: tuple[int, int] | None = None
@@ -191,9 +195,11 @@ class SnapshotReceiver:
         return info
 
     def _discard(self) -> None:
+        """Delete and close the partially received snapshot, so that its transfer starts over."""
         if self._receiving is not None:
             self._path(self._receiving).unlink(missing_ok=True)
         self.close()
 
     def _path(self, position: tuple[int, int]) -> Path:
+        """Return the path of the partial file for the snapshot at this Raft (index, term)."""
         return self._snapshots.directory / _NAME.format(*position)

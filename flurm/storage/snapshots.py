@@ -86,6 +86,7 @@ class SnapshotStore:
     """The snapshot files in `directory`. Its methods raise StorageError."""
 
     def __init__(self, directory: Path) -> None:
+        """Create the snapshot directory if needed, and remove the temporary files that a crash left there."""
         self.directory = make_directory(directory)
         self._lock = threading.Lock()
         remove_leftovers(directory)
@@ -200,6 +201,7 @@ class SnapshotStore:
         return sorted(self.directory.glob("snapshot-*.snap"))
 
     def _drop_old(self, min_index: int = 0) -> None:
+        """Delete all but the newest RETAINED_SNAPSHOTS snapshots, and any before log index `min_index`."""
         try:
             with self._lock:
                 for age, path in enumerate(reversed(self.paths())):
@@ -211,10 +213,13 @@ class SnapshotStore:
 
 
 def _index_of(path: Path) -> int:
+    """Return the Raft log index in a snapshot's file name."""
     return int(path.stem.removeprefix("snapshot-"))
 
 
 class _Header(msgspec.Struct, frozen=True):
+    """The decoded header of a snapshot file: its Raft log position, compression and membership."""
+
     index: int
     term: int
     compression: Compression
@@ -224,6 +229,7 @@ class _Header(msgspec.Struct, frozen=True):
 def _encode_header(
     index: int, term: int, configuration: Configuration | bytes | None, compression: Compression
 ) -> bytes:
+    """Encode a snapshot file's checksummed header; the Raft `configuration` may already be encoded."""
     encoded = configuration.encode() if isinstance(configuration, Configuration) else configuration or b""
     header = _HEADERS[_VERSION].pack(_MAGIC, _VERSION, index, term, compression, len(encoded)) + encoded
     return header + _CRC.pack(google_crc32c.value(header))
@@ -240,6 +246,7 @@ def _file_chunks(header: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _compress(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the pieces of one zlib stream of all chunks, compressed at the fastest level."""
     compressor = zlib.compressobj(level=1)
     for chunk in chunks:
         yield compressor.compress(chunk)
@@ -247,6 +254,7 @@ def _compress(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _decompress(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the decompressed pieces of a zlib stream that is split into chunks."""
     decompressor = zlib.decompressobj()
     for chunk in chunks:
         yield decompressor.decompress(chunk)
@@ -268,6 +276,7 @@ def _open_snapshot(path: Path) -> tuple[_Header, Iterator[bytes]]:
 
 
 def _read_header(path: Path, file: BinaryIO) -> _Header:
+    """Read and verify the header of an open snapshot file. Raises CorruptSnapshotError."""
     start = file.read(_START.size)
     magic, version = _START.unpack(start) if len(start) == _START.size else (start, 0)
     if magic != _MAGIC or version not in _HEADERS:
@@ -296,7 +305,7 @@ def _read_header(path: Path, file: BinaryIO) -> _Header:
 
 
 def _read_content(path: Path, file: BinaryIO) -> Iterator[bytes]:
-    """Yield the stored content that follows the header, and verify it against the footer at the end."""
+    """Yield a snapshot file's stored content after its header, verify the footer, and close the file."""
     with file:
         start = file.tell()
         length, crc, tail = 0, 0, b""

@@ -38,9 +38,10 @@ def load_latest_state(store: Store) -> AppliedState:
 def replay(
     base: Snapshot | None, entries: Iterable[Entry], on_blobs: Callable[[Mapping[str, bytes]], object]
 ) -> AppliedState:
-    """Apply log entries on top of a snapshot, passing the blobs in them to `on_blobs`.
+    """Apply Raft log entries on top of a snapshot, or of an empty cluster, and return the state.
 
-    Raises msgspec.DecodeError for content that this release does not know.
+    The job scripts and environments in the entries are passed to `on_blobs`, keyed by digest. Raises
+    msgspec.DecodeError for content that this release does not know.
     """
     cluster, index, term = Cluster(), 0, 0
     if base is not None:

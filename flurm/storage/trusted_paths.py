@@ -27,7 +27,10 @@ CreateCallback = Callable[[int], object]
 
 
 def open_file(path: Path, flags: int, mode: int = 0o600) -> int:
-    """Open a file, refusing untrusted symbolic and hard links, and return its descriptor. Raises OSError."""
+    """Open a file, refusing symbolic and hard links that other users may have planted.
+
+    Return its descriptor. Raises OSError.
+    """
     with _errors_with_path(path):
         parent, name = _open_parent(path)
         try:
@@ -105,7 +108,10 @@ def _errors_with_path(path: Path) -> Iterator[None]:
 
 
 def _open_parent(path: Path, on_create: CreateCallback | None = None) -> tuple[int, str]:
-    """Resolve a path through trusted symlinks, and return (parent directory descriptor, final name)."""
+    """Resolve a path, refusing other users' symlinks; return (parent directory descriptor, final name).
+
+    If `on_create` is given, missing parents are created and it is called with the descriptor of each.
+    """
     names, links = list(reversed(path.absolute().parts)), 0
     with contextlib.ExitStack() as cleanup:
         fd = -1
@@ -125,7 +131,10 @@ def _open_parent(path: Path, on_create: CreateCallback | None = None) -> tuple[i
 
 
 def _read_trusted_link(directory: int, name: str, path: Path) -> Path | None:
-    """Return a symlink's target, or None if `name` is not one. Raises PermissionError if it is untrusted."""
+    """Return the target of the symlink `name` in an open directory, or None if it is none or in /proc.
+
+    Raises PermissionError, naming `path`, if an untrusted user owns the link.
+    """
     if not _nofollow_flag(directory) or (link := files.read_symlink(directory, name)) is None:
         return None
     uid, target = link

@@ -39,7 +39,7 @@ log = structlog.get_logger(__name__)
 
 
 class WriterStats(msgspec.Struct):
-    """Cumulative statistics of a log writer."""
+    """Cumulative statistics of the thread that writes the Raft log."""
 
     syncs: int = 0
     entries: int = 0
@@ -51,22 +51,25 @@ class WriterStats(msgspec.Struct):
 
 
 class _Compact(msgspec.Struct, frozen=True):
+    """A request to the Raft log writer to delete the segments that hold no entry after index `upto`."""
+
     upto: int
 
 
 class _Stop(msgspec.Struct, frozen=True):
-    pass
+    """A request to the Raft log writer thread to exit after the work queued before it."""
 
 
 _Request: TypeAlias = Append | StoreChunk | _Compact | _Stop
 
 
 class LogWriter:
-    """A thread that owns the segment log and hard state from `start` to `stop`, and writes them in groups.
+    """A thread that owns the Raft log, term and vote from `start` to `stop`, and writes them in groups.
 
     `notify` runs on that thread and must not block or raise. `incoming` receives snapshot chunks. `sync_blobs` is
-    called before log entries that may hold a blob's only durable copy are discarded. `refused_epoch` is the epoch in
-    which the previous writer failed, which its owner may not know yet.
+    called before log entries that may hold the only durable copy of a job script or environment are discarded. The Raft
+    server starts a new epoch after each failed write. `refused_epoch` is the one in which the previous writer failed,
+    which its owner may not know yet.
     """
 
     def __init__(
@@ -78,6 +81,12 @@ class LogWriter:
         sync_blobs: Callable[[], None] = lambda: None,
         refused_epoch: int = -1,
     ) -> None:
+        """Set up, without starting it, the thread that writes the Raft log, term and vote.
+
+        `notify` gets each result on that thread. `incoming` stores snapshot chunks. `sync_blobs` makes job scripts and
+        environments durable before a received snapshot replaces the log. Appends up to `refused_epoch` are dropped; the
+        Raft server starts a new epoch after each failed write.
+        """
         self.counters = WriterStats()
         self.refused_epoch = refused_epoch
         self._segments = segments
@@ -108,6 +117,7 @@ class LogWriter:
         self._put(_Compact(upto))
 
     def _put(self, request: _Request) -> None:
+        """Queue a request for the Raft log writer thread, or raise queue.Full instead of blocking."""
         if self._queue.qsize() >= MAX_QUEUED:
             raise queue.Full
         self._queue.put(request)
@@ -124,6 +134,7 @@ class LogWriter:
             raise StorageError(f"the Raft log writer did not finish within {timeout_s:g} s: the disk is not responding")
 
     def _run(self) -> None:
+        """Process queued Raft log requests until stopped, and report a crash as a fatal append failure."""
         try:
             while self._process(self._queue.get()):
                 pass
@@ -164,6 +175,10 @@ class LogWriter:
         return group, None
 
     def _write(self, group: list[Append]) -> None:
+        """Write consecutive Raft appends with one sync of the log, and report success or failure.
+
+        Appends that were issued before the Raft server learned of an earlier failure are dropped silently.
+        """
         self._epoch = group[0].epoch
         if self._epoch <= self.refused_epoch:
             return
@@ -177,6 +192,10 @@ class LogWriter:
         self._notify(Appended(self._segments.last_index, self._segments.last_term, hard_state, self._epoch))
 
     def _store(self, hard_state: HardState | None, entries: list[Entry]) -> HardState | None:
+        """Durably write the Raft term and vote, if given, and then the entries; return `hard_state`.
+
+        Existing entries from the first new index onward are replaced.
+        """
         if hard_state is not None:
             self._hard_state.save(hard_state)
         if entries:
@@ -184,6 +203,7 @@ class LogWriter:
         return hard_state
 
     def _report_failure(self, error: StorageError) -> None:
+        """Log, count and report a failed Raft append, and drop later ones until the server has seen it."""
         self.refused_epoch = self._epoch
         self.counters.failures += 1
         self.counters.failure = str(error)
@@ -194,6 +214,10 @@ class LogWriter:
         self._notify(AppendFailed(self._segments.last_index, kind, str(error), self._epoch))
 
     def _store_chunk(self, chunk: StoreChunk) -> None:
+        """Store a chunk of the Raft leader's snapshot and report the result.
+
+        After the last chunk, the log is made to continue from that snapshot.
+        """
         assert self._incoming is not None, "this log writer is not set up to receive snapshots"
         stored = self._incoming.store(chunk)
         if isinstance(stored, SnapshotInfo):
@@ -222,6 +246,7 @@ class LogWriter:
         self._notify(SnapshotStored(snapshot.index, snapshot.term, snapshot.configuration or chunk.configuration))
 
     def _compact(self, upto: int) -> None:
+        """Delete the Raft log segments that hold no entry after index `upto`, only logging a failure."""
         try:
             self._segments.truncate_prefix(upto)
         except StorageError as error:
@@ -229,6 +254,7 @@ class LogWriter:
             log.warning("Raft log compaction failed; will retry after the next snapshot", upto=upto, reason=str(error))
 
     def _update_stats(self, entries: list[Entry]) -> None:
+        """Count one successful sync of these Raft entries, and clear the last error if there are any."""
         self.counters.failure = None if entries else self.counters.failure
         self.counters.syncs += 1
         self.counters.entries += len(entries)
@@ -237,17 +263,23 @@ class LogWriter:
 
 
 def _failure_kind(error: StorageError) -> FailureKind:
+    """Classify a storage error for the Raft server: disk full, log must be reopened, or other failure."""
     if isinstance(error, StorageFullError):
         return FailureKind.FULL
     return FailureKind.POISONED if isinstance(error, LogPoisonedError) else FailureKind.FAILED
 
 
 def _payload_bytes(append: Append) -> int:
+    """Return the total payload size of the Raft entries in an append request."""
     return sum(len(entry.payload) for entry in append.entries)
 
 
 def _can_batch(last: Append, append: Append) -> bool:
-    """Return whether `append` directly follows `last` in the same epoch and carries no hard state."""
+    """Return whether the Raft log write `append` can share a sync with the preceding one, `last`.
+
+    Its entries must follow directly, with no storage failure in between (the same epoch), and it must carry no term or
+    vote.
+    """
     if append.hard_state is not None or append.epoch != last.epoch or not append.entries or not last.entries:
         return False
     return append.entries[0].index == last.entries[-1].index + 1

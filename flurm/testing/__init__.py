@@ -133,7 +133,7 @@ def use_cluster(config: Path) -> Iterator[Cluster]:
 
 
 def _clean_environment() -> Mapping[str, str]:
-    """Return the environment without the variables that match CLUSTER_ENV_PREFIXES."""
+    """Return the environment without the variables that select a cluster or set its commands' options."""
     return {name: value for name, value in os.environ.items() if not name.startswith(CLUSTER_ENV_PREFIXES)}
 
 

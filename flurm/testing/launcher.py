@@ -94,7 +94,10 @@ def _temp_root() -> Path:
 
 
 def _start_cluster(directory: Path, cleanup: contextlib.ExitStack, options: dict[str, Any]) -> Path:
-    """Start the daemons, wait until all nodes are idle, and return the path of the flurm.toml."""
+    """Start a test cluster's daemons, wait until all nodes are idle, and return its flurm.toml path.
+
+    Their shutdown is registered in `cleanup`.
+    """
     config = _write_config(directory, **options)
     commands = {"controller": ["flurm.cli.main", "foreground"]}
     for node in load(config).nodes:
@@ -131,6 +134,7 @@ def _is_ready(cluster: Cluster, directory: Path, daemons: dict[str, subprocess.P
 
 
 def _read_log_tail(directory: Path, daemon: str) -> str:
+    """Return the last ten lines of a test cluster daemon's log, `<daemon>.log` in `directory`."""
     return "\n".join((directory / f"{daemon}.log").read_text(errors="replace").splitlines()[-10:])
 
 
@@ -177,6 +181,7 @@ def _validate_extra_toml(toml: str, fixed: Collection[str]) -> Collection[str]:
 
 
 def _free_ports(count: int) -> list[int]:
+    """Return `count` distinct random TCP ports that are free on loopback now, without reserving them."""
     ports: set[int] = set()
     while len(ports) < count:
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port := secrets.choice(_PORTS))):

@@ -72,6 +72,7 @@ def _flurm_variables(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 def _cluster_variables() -> dict[str, str]:
+    """Return the environment variables that select a cluster or set its commands' options."""
     return {name: value for name, value in os.environ.items() if name.startswith(testing.CLUSTER_ENV_PREFIXES)}
 
 

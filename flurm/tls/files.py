@@ -130,6 +130,7 @@ def find_issuers(certificate: x509.Certificate, path: Path) -> list[CertificateI
 
 
 def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
+    """Return whether `certificate` names `authority` as its direct issuer and has its valid signature."""
     try:
         certificate.verify_directly_issued_by(authority)
     except (ValueError, TypeError, InvalidSignature):
@@ -138,6 +139,7 @@ def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) ->
 
 
 def _read(path: Path, remedy: str) -> bytes:
+    """Read a certificate or key file. On failure, raise CertificateError with `remedy` as advice."""
     try:
         return path.read_bytes()
     except OSError as error:

@@ -144,6 +144,10 @@ def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now_s: float, days: int,
     not_after: datetime | None = None,
 ) -> x509.CertificateBuilder:  # fmt: skip
+    """Start an X.509 certificate with a random serial number, valid for `days` but not past `not_after`.
+
+    Its start is backdated to allow for clock skew.
+    """
     now = datetime.fromtimestamp(int(now_s), UTC)
     until = now + timedelta(days=days)
     return (
@@ -163,7 +167,10 @@ def _sign(
     signer: PrivateKeyTypes,
     signer_public: object,
 ) -> IssuedCertificate:
-    """Add the key identifiers that strict verifiers require, and sign the certificate."""
+    """Sign a certificate with the issuer's key `signer`, and return it with its own `key` as PEM.
+
+    The key identifiers that strict verifiers require are added first.
+    """
     subject_key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     authority_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer_public)  # type: ignore[arg-type]
     builder = builder.add_extension(subject_key_id, critical=False).add_extension(authority_key_id, critical=False)
@@ -173,6 +180,7 @@ def _sign(
 
 
 def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
+    """Return the X.509 key usage for a CA (certificates and CRLs) or a controller (signatures only)."""
     return x509.KeyUsage(
         digital_signature=not signs_certificates, key_cert_sign=signs_certificates, crl_sign=signs_certificates,
         content_commitment=False, key_encipherment=False, data_encipherment=False, key_agreement=False,
@@ -181,6 +189,7 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 
 def _build_alt_names(uri: str, hosts: Iterable[str]) -> x509.SubjectAlternativeName:
+    """Build X.509 subject alternative names from an identity URI and host names or IP addresses."""
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
     for host in hosts:
         try:

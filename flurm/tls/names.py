@@ -21,7 +21,10 @@ def cluster_uri(cluster: str) -> str:
 
 
 def parse_uri(uri: str) -> tuple[str, str, str] | None:
-    """Split a FLURM URI into (cluster, kind, name), or return None for others. A CA has no kind or name."""
+    """Split a certificate's `flurm://CLUSTER/KIND/NAME` identity into (cluster, kind, name).
+
+    A CA has no kind or name. Return None for any other URI.
+    """
     if not uri.startswith(SCHEME):
         return None
     match uri.removeprefix(SCHEME).split("/"):

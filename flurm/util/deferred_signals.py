@@ -28,6 +28,7 @@ def defer_signals() -> Iterator[Sequence[int]]:
     received: list[int] = []
 
     def restore_handlers() -> None:
+        """Reinstall the SIGINT, SIGTERM and SIGHUP handlers that were in place before the deferral."""
         for signum, handler in old_handlers.items():
             signal.signal(signum, handler)
 

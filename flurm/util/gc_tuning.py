@@ -26,7 +26,7 @@ def tune_gc() -> None:
 
 @cache
 def untrack_map_nodes() -> None:
-    """Exclude the internal nodes of all `Map`s from cycle collection, like the records in them.
+    """Exclude the internal nodes of every `immutables.Map` from cycle collection, like their records.
 
     This is for the controller. Each update of a large table creates a few nodes, and the collector would follow 32
     pointers from each, once per generation. With a million jobs, that takes a fifth of the run time and causes pauses
@@ -42,7 +42,7 @@ def untrack_map_nodes() -> None:
     node_type_ids = {id(type(root)) for size in (1, 32) for root in gc.get_referents(Map(dict.fromkeys(range(size))))}
 
     def untrack_young_nodes(phase: str, _: dict[str, int]) -> None:
-        """Untrack the `Map` nodes in the youngest generation at the start of a collection."""
+        """Remove the youngest `immutables.Map` nodes from garbage collection at the start of a collection."""
         if phase == "start":
             young: list[object] = []
             map_nodes = compress(young, map(node_type_ids.__contains__, map(id, map(type, young))))

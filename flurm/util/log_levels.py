@@ -26,6 +26,7 @@ class NamedLogger(structlog.PrintLogger):
     """A structlog logger that records the name of its module."""
 
     def __init__(self, stream: Any, name: str) -> None:
+        """Create a logger that prints to `stream`; `name` is the module whose log level applies to it."""
         super().__init__(stream)
         self.module = name
 
@@ -34,6 +35,7 @@ class LogLevels:
     """The global log level and the per-module overrides."""
 
     def __init__(self, level: str = "info") -> None:
+        """Record the global log level, with no per-module overrides and without configuring structlog."""
         self.level = level
         self.modules: dict[str, str] = {}
 
@@ -64,6 +66,7 @@ class LogLevels:
         return level_number(self.level)
 
     def __str__(self) -> str:
+        """Format the global log level and each module's override as a two-column table."""
         overrides = "".join(f"\n{module:<32} {level}" for module, level in sorted(self.modules.items()))
         return f"{'everything':<32} {self.level}{overrides}"
 

@@ -86,8 +86,8 @@ def _make_blocking(stream: TextIO, original: TextIO | None) -> TextIO:
     """Wrap a standard stream so that it blocks even if O_NONBLOCK is set.
 
     Python would drop output that does not fit and treat a pause in the input as EOF. The flag cannot be cleared,
-    because all users of the pipe share it and may set it at any time. Replaced, closed and seekable streams are
-    returned unchanged.
+    because all users of the pipe share it and may set it at any time. A stream that is closed, seekable or no longer
+    the interpreter's `original` (such as `sys.__stdout__`) is returned unchanged.
     """
     if stream is not original or not isinstance(stream, io.TextIOWrapper) or stream.closed or stream.seekable():
         return stream
@@ -102,6 +102,7 @@ class _BlockingFile(io.RawIOBase):
     """A raw stream whose reads and writes block even on a non-blocking file descriptor."""
 
     def __init__(self, fd: int, *, is_input: bool) -> None:
+        """Wrap `fd` for blocking reads if `is_input`, or else blocking writes, without taking ownership."""
         self.name, self._is_input = fd, is_input
 
     def fileno(self) -> int:
@@ -117,6 +118,7 @@ class _BlockingFile(io.RawIOBase):
         return not self._is_input
 
     def readinto(self, buffer: Any) -> int:
+        """Read into `buffer`, waiting for data even with O_NONBLOCK; return the byte count, or 0 at EOF."""
         while True:
             try:
                 return os.readv(self.name, [buffer])
@@ -124,6 +126,7 @@ class _BlockingFile(io.RawIOBase):
                 _wait_until_ready(self.name, is_input=True)
 
     def write(self, data: Any) -> int:
+        """Write all of `data`, waiting for space even with O_NONBLOCK, and return its length."""
         write_all(self.name, data)
         return len(data)
 

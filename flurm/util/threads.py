@@ -67,7 +67,8 @@ def hand_off_dispatcher() -> None:
 def blocking_section() -> Iterator[None]:
     """Mark a block that waits for an external service, such as a name service.
 
-    This hands off the dispatcher and enters the hook that was set with `set_blocking_hook`.
+    This moves any other actors that share the thread to another one, and enters the hook that was set with
+    `set_blocking_hook`.
     """
     hand_off_dispatcher()
     thread = threading.current_thread()
@@ -80,14 +81,20 @@ def blocking_section() -> Iterator[None]:
 
 
 def set_blocking_hook(hook: BlockingHook | None) -> None:
-    """Set the hook that `blocking_section` enters on the current actor thread. None clears it."""
+    """Set a context manager factory to use while this actor thread waits for an external service.
+
+    `blocking_section` enters it. None clears it.
+    """
     thread = threading.current_thread()
     if isinstance(thread, ProcessThread):
         thread.blocking_hook = hook
 
 
 def background_thread(purpose: str, work: Callable[[], object], *, owner: str | None = None) -> threading.Thread:
-    """Create a named daemon thread for `work` without starting it. The owner defaults to the caller's."""
+    """Create an unstarted daemon thread for `work`, named `owner: purpose`.
+
+    `owner` defaults to the actor that the calling thread belongs to, or else the application.
+    """
     return threading.Thread(target=work, name=format_thread_name(purpose, owner), daemon=True)
 
 
@@ -107,22 +114,22 @@ def run_in_thread(purpose: str, work: Callable[[], _T]) -> Future[_T]:
 
 
 def create_thread_pool(purpose: str, max_workers: int) -> ThreadPoolExecutor:
-    """Create a thread pool whose threads are named after the current owner and `purpose`."""
+    """Create a thread pool whose threads are named after the calling actor, if any, and `purpose`."""
     return ThreadPoolExecutor(max_workers, thread_name_prefix=format_thread_name(purpose))
 
 
 def rename_current_thread(purpose: str) -> None:
-    """Name the current thread, which was created elsewhere, after its owner and `purpose`."""
+    """Name the current thread, created elsewhere, after `purpose` and its owning actor or application."""
     threading.current_thread().name = format_thread_name(purpose)
 
 
 def adopt_library_threads(name: str, purpose: str) -> None:
-    """Attribute a library's threads called `name` to the current owner, with the given purpose."""
+    """Attribute a library's threads called `name` to the calling actor or application, with a purpose."""
     _library_threads[name] = format_thread_name(purpose)
 
 
 def count_threads_by_owner() -> ThreadCounts:
-    """Return the number of running background threads by owner and purpose."""
+    """Return the number of running background threads by owning actor (or application) and purpose."""
     counts: ThreadCounts = defaultdict(Counter)
     for thread in threading.enumerate():
         owner, colon, purpose = _library_threads.get(thread.name, thread.name).partition(": ")
@@ -132,12 +139,15 @@ def count_threads_by_owner() -> ThreadCounts:
 
 
 def format_thread_name(purpose: str, owner: str | None = None) -> str:
-    """Return the thread name `owner: purpose`. The owner defaults to that of the current thread."""
+    """Return the thread name `owner: purpose`.
+
+    `owner` defaults to the actor that the calling thread belongs to, or else the application.
+    """
     return f"{owner or _current_owner()}: {purpose}"
 
 
 def _current_owner() -> str:
-    """Return the running actor's label, or else the current thread's owner, or APPLICATION."""
+    """Return the label of the actor that this thread runs or was created for, or else APPLICATION."""
     thread = threading.current_thread()
     if isinstance(thread, ProcessThread) and thread.process is not None:
         label: str = thread.process.label

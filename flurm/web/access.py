@@ -35,14 +35,20 @@ _OWNER_ONLY = "this cluster serves only its owner: run `flurm login` as the owne
 
 
 class AccessControl:
-    """ASGI middleware that applies the `Host` and owner-only checks before any route runs."""
+    """ASGI middleware that rejects anonymous requests with a `Host` header that is not allowed.
+
+    With `owner_only` set, it also rejects users other than the cluster's owner and root. Both checks precede all
+    routes.
+    """
 
     def __init__(self, app: ASGIApp, system: ControllerSystem) -> None:
+        """Wrap the ASGI application `app`, with a separate thread limit for verifying credentials."""
         self._app, self._system = app, system
         # Verifying a token may wait for the name service, which must not use up the threads of /health and /metrics.
         self._threads = anyio.CapacityLimiter(_MAX_THREADS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Pass an HTTP request to the wrapped application, unless its `Host` or user is rejected."""
         handler = await self._check_access(Request(scope)) or self._app
         await handler(scope, receive, send)
 
@@ -92,6 +98,7 @@ def may_view(system: ControllerSystem, request: Request) -> bool:
 
 
 def _has_credential(system: ControllerSystem, request: Request) -> bool:
+    """Return whether the HTTP request carries a valid token or login cookie."""
     from flurm.web.pages import sessions
 
     return HttpUser.try_authenticate(system, request, sessions.read_session_token(system, request)) is not None

@@ -59,11 +59,15 @@ def _monitoring_routes(system: ControllerSystem, viewer: Viewer) -> list[Route]:
     """Return the read-only routes for metrics, health, status, the supervision tree and traces."""
 
     def viewer_of(request: Request) -> Viewer:
-        """Return the viewer for the request's authenticated user, or else the default viewer."""
+        """Return the PrivateData filter for the request's authenticated user, or else the default one.
+
+        An administrator's default is always kept.
+        """
         user = None if viewer.is_administrator else HttpUser.try_authenticate(system, request)
         return Viewer(system, user.uid) if user else viewer
 
     def metrics(request: Request) -> Response:
+        """Serve `/metrics`: the Prometheus metrics that the requester may see."""
         return Response(
             generate_latest(ControllerCollector(system, viewer_of(request))), media_type=CONTENT_TYPE_LATEST
         )
@@ -108,15 +112,18 @@ def _monitoring_routes(system: ControllerSystem, viewer: Viewer) -> list[Route]:
         }
 
     def api_status(request: Request) -> Response:
+        """Serve the controller's status as JSON; with `?now`, run a health check first."""
         if "now" in request.query_params:  # Otherwise use the health checker's cached result.
             with contextlib.suppress(OtpError):
                 system.call("flurm_health_checker", "health", 2.0)
         return JSONResponse(build_status())
 
     def api_tree(request: Request) -> Response:
+        """Serve the controller's supervision tree as JSON."""
         return JSONResponse(system.tree())
 
     def api_trace(request: Request) -> Response:
+        """Serve recent tracing spans as JSON, selected by the `limit` and `name` query parameters."""
         try:
             query = GetRecentSpans(int(request.query_params.get("limit", 100)), request.query_params.get("name"))
         except ValueError:

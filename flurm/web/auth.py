@@ -62,17 +62,18 @@ class HttpUser:
     """An authenticated HTTP user on whose behalf RPCs can be made, and the client's address."""
 
     def __init__(self, system: ControllerSystem, identity: Identity, peer: tuple[str, int] = THIS_HOST) -> None:
+        """Represent the already authenticated `identity`. `peer` is the HTTP client's (host, port)."""
         self.system = system
         self.uid, self.gid = identity.uid, identity.gid
         self.peer = peer
 
     @classmethod
     def authenticate(cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None) -> HttpUser:
-        """Return the user who sent the request. Raises CredentialError.
+        """Return the user who sent the HTTP request. Raises CredentialError.
 
         The first available credential is used: `token` (such as a cookie's), slurmrestd's token header, `Authorization:
-        Bearer`, then the peer of the users' socket. Root and SlurmUser may act as another user through slurmrestd's
-        user name header.
+        Bearer`, then the peer credentials of the REST API's Unix socket. Root and SlurmUser may act as another user
+        through slurmrestd's user name header.
         """
         authority, username = system.env.authority, _requested_user_name(request)
         scheme, _, bearer_token = request.headers.get("Authorization", "").partition(" ")
@@ -221,6 +222,7 @@ def _decode_jobs_lazily(data: bytes, version: int) -> Record:
     )
 
     def iter_jobs(offset: int) -> Iterator[JobInfo]:
+        """Decode the jobs of a RESPONSE_JOB_INFO body one by one, starting at byte `offset`."""
         for _ in range(int.from_bytes(data[:_LENGTH_BYTES])):
             job, offset = unpack_at(JobInfo, data, offset, version)
             yield job

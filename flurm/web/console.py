@@ -39,12 +39,19 @@ class ConsoleRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def routes(system: ControllerSystem) -> list[Route]:
-    """Return the console routes, creating the system's evaluator if necessary."""
+    """Return the admin console's HTTP routes for evaluating, completing and tracing.
+
+    Create the controller's expression evaluator if necessary.
+    """
     if system.env.console is None:
         system.env.console = Evaluator(lambda: build_namespace(system))
     evaluator: Evaluator = system.env.console
 
     def evaluate(body: ConsoleRequest) -> dict[str, Any]:
+        """Run admin console input and return its "error", "printed" output and result as "text".
+
+        If `body.json` is set, "value" also holds the result as data.
+        """
         result = evaluator.evaluate(body.source, body.session, body.timeout_s)
         response = {"error": result.error, "printed": result.printed, "text": formatting.format_value(result.value)}
         if body.json:
@@ -52,9 +59,11 @@ def routes(system: ControllerSystem) -> list[Route]:
         return response
 
     def complete(body: ConsoleRequest) -> list[str]:
+        """Return the admin console's tab completions for the name at the end of `body.source`."""
         return evaluator.complete(body.source, body.session)
 
     def trace(request: Request) -> Response:
+        """Stream the messages of the actor named in the URL as lines, up to the query's `most`."""
         try:
             max_events = int(request.query_params.get("most", DEFAULT_MAX_EVENTS))
             lines = trace_process(system, request.path_params["name"], max_events)
@@ -73,6 +82,7 @@ def _json_route(path: str, handler: Callable[[ConsoleRequest], Any]) -> Route:
     """Return a POST route that decodes a `ConsoleRequest` and runs `handler` in a worker thread."""
 
     async def endpoint(request: Request) -> Response:
+        """Pass an admin console request to its handler and reply with JSON, or with 400 if malformed."""
         try:
             body = msgspec.json.decode(await request.body(), type=ConsoleRequest)
         except msgspec.MsgspecError as error:

@@ -17,6 +17,7 @@ def routes(system: ControllerSystem) -> list[Route]:
     """Return the `/control/stop` and `/control/kill/NAME` routes."""
 
     def stop(request: Request) -> Response:
+        """Ask the controller to shut down, and respond without waiting for it."""
         system.env.control.request_stop("flurm stop")
         return JSONResponse({"stopping": True})
 

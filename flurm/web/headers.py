@@ -23,13 +23,17 @@ _RAW = [(name.lower().encode(), value.encode()) for name, value in HEADERS.items
 
 
 class SecurityHeadersMiddleware:
-    """ASGI middleware that adds each of `HEADERS` to responses that do not set it."""
+    """ASGI middleware that adds missing security headers, such as Content-Security-Policy."""
 
     def __init__(self, app: Any) -> None:
+        """Wrap the ASGI application whose responses get the security headers."""
         self._app = app
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        """Run the wrapped ASGI application, adding missing security headers to its response."""
+
         async def send_with_headers(message: Any) -> None:
+            """Send an ASGI message, adding missing security headers if it starts a response."""
             if message["type"] == "http.response.start":
                 existing = list(message.get("headers", ()))
                 names = {name for name, _ in existing}

@@ -4,7 +4,10 @@ from typing import Literal, NamedTuple
 
 
 class MetricDefinition(NamedTuple):
-    """One metric. A counter is exported with the suffix `_total`, and also without it if `has_alias` is set."""
+    """The type, name, help text and label names of a Prometheus metric.
+
+    A counter is exported with the suffix `_total`, and also without it if `has_alias` is set.
+    """
 
     type: Literal["counter", "gauge", "histogram"]
     name: str
@@ -14,10 +17,12 @@ class MetricDefinition(NamedTuple):
 
 
 def _gauge(name: str, text: str, *labels: str) -> MetricDefinition:
+    """Define a Prometheus gauge with the help `text` and these label names."""
     return MetricDefinition("gauge", name, text, labels)
 
 
 def _counter(name: str, text: str, *labels: str, has_alias: bool = False) -> MetricDefinition:
+    """Define a Prometheus counter with the help `text`; `has_alias` adds a copy without `_total`."""
     return MetricDefinition("counter", name, text, labels, has_alias)
 
 

@@ -36,12 +36,16 @@ class ControllerCollector(Collector):
     """A Prometheus collector of the controller's metrics for one scrape, limited to what `viewer` may see."""
 
     def __init__(self, system: ControllerSystem, viewer: Viewer) -> None:
+        """Prepare one Prometheus scrape of the controller, limited to what `viewer` may see."""
         self._system = system
         self._viewer = viewer
         self._process = ProcessCollector(registry=None)
 
     def collect(self) -> Iterator[Metric]:
-        """Yield FLURM's metrics with their aliases, then the standard process metrics."""
+        """Yield FLURM's Prometheus metrics, then the standard process metrics.
+
+        Some counters are also yielded without their `_total` suffix.
+        """
         for family in self._families():
             yield family
             if DEFINITIONS[family.name].has_alias:
@@ -69,14 +73,17 @@ class ControllerCollector(Collector):
 
 
 def _family(name: str, value: float | None = None) -> CounterMetricFamily | GaugeMetricFamily:
-    """Create a counter or gauge from its definition. A metric with labels takes no value and starts empty."""
+    """Create the Prometheus counter or gauge `name`, with its declared help text and labels.
+
+    A metric with labels takes no value and starts empty.
+    """
     definition = DEFINITIONS[name]
     family = CounterMetricFamily if definition.type == "counter" else GaugeMetricFamily
     return family(name, definition.help, value, labels=definition.labels or None)
 
 
 def _alias(family: Metric) -> Metric:
-    """Return a copy of a counter without the `_total` suffix."""
+    """Return a copy of a Prometheus counter that is exported without the `_total` suffix."""
     plain = Metric(family.name, family.documentation, "unknown")
     for sample in family.samples:
         plain.add_sample(family.name, sample.labels, sample.value)
@@ -97,6 +104,7 @@ def _cluster_metrics(viewer: Viewer) -> Iterator[Metric]:
 
 
 def _job_event_metrics(published: Published) -> Iterator[Metric]:
+    """Yield the counters of submitted, completed and failed jobs, and of ended jobs by state."""
     counters = published.job_counters
     ended = counters.ended if counters is not None else {}
     submitted = counters.submitted if counters is not None else 0
@@ -130,6 +138,7 @@ def _partition_metrics(context: Context) -> Iterator[Metric]:
 
 
 def _node_metrics(nodes: list[Node]) -> Iterator[Metric]:
+    """Yield gauges of the total, idle, allocated, down and drained nodes among `nodes`."""
     idle = allocated = down = 0
     for node in nodes:
         if node.is_unexpectedly_down:
@@ -166,6 +175,7 @@ def _resource_metrics(nodes: list[Node]) -> Iterator[Metric]:
 
 
 def _controller_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
+    """Yield metrics on the release, current failures, accounting, TLS expiry and span export."""
     info = _family("flurm_build_info")
     info.add_metric((env.release,), 1)
     yield info
@@ -186,6 +196,7 @@ def _controller_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
 
 
 def _scheduler_metrics(published: Published) -> Iterator[Metric]:
+    """Yield the histogram of scheduling cycle durations, if the scheduler has reported any."""
     statistics = published.cycles
     if statistics is None:
         return
@@ -198,6 +209,7 @@ def _scheduler_metrics(published: Published) -> Iterator[Metric]:
 
 
 def _rpc_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
+    """Yield metrics on handled and refused RPCs, connections, request memory and concurrency."""
     service = env.service
     family = _family("flurm_protocol_requests")
     for msg_type, calls in env.counters.by_type.copy().items():
@@ -222,6 +234,7 @@ def _rpc_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
 
 
 def _munge_metrics(service: MungeService | None) -> Iterator[Metric]:
+    """Yield whether the controller serves a MUNGE socket and, if so, its request and drop counts."""
     server = service.socket if service is not None else None
     yield _family("flurm_munge_served", int(server is not None))
     if server is None:
@@ -237,6 +250,7 @@ def _munge_metrics(service: MungeService | None) -> Iterator[Metric]:
 
 
 def _raft_metrics(published: Published) -> Iterator[Metric]:
+    """Yield metrics on the Raft term, commit index, leadership and longest silence, if known."""
     status = published.consensus
     if status is None:
         return
@@ -250,6 +264,7 @@ def _raft_metrics(published: Published) -> Iterator[Metric]:
 
 
 def _replica_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
+    """Yield metrics on whether this controller's state matches the others', and on its repairs."""
     comparison = env.published.comparison
     yield _family("flurm_state_diverged", int(env.published.is_diverged))
     yield _family("flurm_state_disputed", int(comparison.agreement is Agreement.DISPUTED))
@@ -259,6 +274,7 @@ def _replica_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
 
 
 def _storage_metrics(published: Published) -> Iterator[Metric]:
+    """Yield metrics on Raft log writes, snapshots and checkpoints, including their failures."""
     writer = published.log_writer
     if writer is not None:
         yield _family("flurm_storage_syncs", writer.counters.syncs)
@@ -275,6 +291,7 @@ def _storage_metrics(published: Published) -> Iterator[Metric]:
 
 
 def _actor_metrics(system: ControllerSystem) -> Iterator[Metric]:
+    """Yield each actor's restart, mailbox and message metrics, and the dispatcher's overruns."""
     restarts = _family("flurm_process_restarts")
     mailbox = _family("flurm_process_mailbox")
     counts = system.env.overloads.restarts

@@ -74,7 +74,7 @@ _NOT_FOUND_ERRORS = (
 
 
 def routes(system: ControllerSystem) -> list[Route]:
-    """Return the REST API's routes, which are served over TCP and on the users' socket."""
+    """Return the slurmrestd-compatible API's routes, served over TCP and on a Unix socket."""
     methods = ["GET", "POST", "DELETE"]
     areas = {area: RestApp(system, is_rate_limited=area == "slurm") for area in ("slurm", "slurmdb", "util")}
     roots = "/", "//"  # Clients may join a base URL that ends with a slash to a path that starts with one.
@@ -85,6 +85,7 @@ def routes(system: ControllerSystem) -> list[Route]:
 
 
 def _serve_openapi(request: Request) -> Response:
+    """Respond with the REST API's OpenAPI document as JSON."""
     from flurm.rest.openapi import openapi_document
 
     return Response(openapi_document(), media_type=JSON)
@@ -100,6 +101,10 @@ def _parse_query(request: Request) -> dict[str, Any]:
 
 
 def _http_status(error_code: int, method: str) -> int:
+    """Map a Slurm error code to an HTTP status, by default 422.
+
+    An unknown node, partition or reservation gives 404 if `method` is GET.
+    """
     if method == "GET" and error_code in _NOT_FOUND_ERRORS:
         return 404
     return next((status for status, codes in _ERRORS_BY_STATUS.items() if error_code in codes), 422)
@@ -117,6 +122,10 @@ class RestApp:
     """The ASGI application for one area of the REST API: /slurm, /slurmdb or /util."""
 
     def __init__(self, system: ControllerSystem, *, is_rate_limited: bool = False) -> None:
+        """Set up separate thread limits for the REST API's authentication, updates and other work.
+
+        With `is_rate_limited`, requests count against the user's RPC rate limit.
+        """
         self._system = system
         self._is_rate_limited = is_rate_limited
         self._threads = anyio.CapacityLimiter(THREADS)
@@ -124,6 +133,7 @@ class RestApp:
         self._update_threads = anyio.CapacityLimiter(BLOCKING_THREADS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Authenticate, execute and answer one REST request, within the user's concurrency limit."""
         request = Request(scope, receive)
         try:
             user = await anyio.to_thread.run_sync(self._authenticate, request, limiter=self._auth_threads)
@@ -190,6 +200,7 @@ async def _send_chunk(send: Send, chunk: bytes, *, more: bool) -> bool:
 
 
 async def _cancel_on_disconnect(receive: Receive, scope: anyio.CancelScope) -> None:
+    """Wait for the HTTP client to disconnect, then cancel `scope`."""
     while (await receive())["type"] != "http.disconnect":
         pass
     scope.cancel()
@@ -199,6 +210,7 @@ class _RestExchange:
     """The blocking work of one REST request: executing it and encoding the response."""
 
     def __init__(self, user: HttpUser, request: Request, body: bytes) -> None:
+        """Hold a REST request for later execution, and choose JSON or YAML from its Accept header."""
         self._user, self._request, self._body = user, request, body
         self._call: ApiCall | None = None
         self._chunks: Iterator[bytes] = iter(())

@@ -47,12 +47,14 @@ def web_ui_routes(system: ControllerSystem, *, fixed_uid: int | None = None) -> 
 
     @cache
     def get_site() -> Any:
+        """Return the state that all web UI pages share, creating it on the first request."""
         return resolve_start("flurm.web.pages.site:Site")(system, fixed_uid)
 
     def make_route(path: str, handler_name: str, target: str, method: str = "GET") -> Route:
         """Return a route that lazily imports the named handler and calls it with `target`."""
 
         async def endpoint(request: Request) -> Response:
+            """Serve a web UI request through the route's handler, importing it on first use."""
             response: Response = await resolve_start(f"flurm.web.pages.handlers:{handler_name}")(
                 get_site(), request, target
             )

@@ -65,6 +65,7 @@ class Viewer:
     """A view of the controller's current state, filtered for one UID."""
 
     def __init__(self, system: ControllerSystem, uid: int) -> None:
+        """Create a view of the controller's state that shows only what `uid` may see."""
         self._system = system
         self._uid = uid
 

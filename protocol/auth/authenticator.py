@@ -98,6 +98,16 @@ class Authenticator:
         privileged_only: bool = False,
         replay_cache: ReplayCache | None = None,
     ) -> None:
+        """Configure which credentials a daemon accepts and how it signs its own.
+
+        `signer` signs messages, and its type selects the primary auth plugin. `launch_signer` signs launch credentials.
+        A credential that is restricted to a reader must be for the signer's uid or one of `reader_uids`. `replay_cache`
+        rejects reused MUNGE credentials.
+
+        User tokens are verified with `jwt_key` or the identity `provider`'s public keys. `user_claim` is an additional
+        claim that may hold the user name, which `user_ids` resolves to (uid, gid). Users in `privileged_uids` may act
+        as others; with `privileged_only`, nobody else is served.
+        """
         self.signer = signer
         self.launch_signer = launch_signer
         self.jwt_key = jwt_key
@@ -172,11 +182,18 @@ class Authenticator:
         return self._verify_token(token, now_s)[1]
 
     def get_token_lineage(self, token: str, now_s: float) -> list[TokenId]:
-        """Return the ancestors for a new token that is requested with this one. Raises CredentialError."""
+        """Return the IDs of the tokens through which this JWT was obtained, oldest first, then its own.
+
+        A new token that is requested with this one lists them, so that their logout revokes it too. Raises
+        CredentialError.
+        """
         return self._verify_token(token, now_s)[2]
 
     def _verify_token(self, token: str, now_s: float) -> tuple[str, Identity, list[TokenId]]:
-        """Verify a JWT and check for revocation. Return (user name, identity, token lineage)."""
+        """Verify a user's JWT and check for revocation. Return (user name, identity, token IDs).
+
+        The IDs are those of the tokens through which it was obtained, followed by its own. None of them may be revoked.
+        """
         claims = self.verify_claims(token, now_s)
         name = get_claimed_user_name(claims, self._user_claim)
         holder = self._lookup_user(name)

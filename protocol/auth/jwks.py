@@ -25,6 +25,7 @@ class ProviderKeys:
     """An identity provider's RSA public keys by key id. The set is empty until `load` is called."""
 
     def __init__(self) -> None:
+        """Start without identity provider keys, so that every token is rejected until `load` is called."""
         self._keys: dict[str, RSAPublicKey] = {}
 
     def load(self, key_set: bytes) -> None:

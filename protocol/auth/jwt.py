@@ -62,7 +62,10 @@ class JwtSigner(msgspec.Struct, frozen=True):
 def make_user_token(
     key: TokenKey, user_name: str, now_s: float, lifespan_s: int = DEFAULT_LIFESPAN_S, ancestors: Sequence[TokenId] = ()
 ) -> str:
-    """Return a token for `user_name` that is valid for `lifespan_s`, but no longer than any of its `ancestors`."""
+    """Return a JWT for `user_name` that is valid for `lifespan_s`, but no longer than any ancestor.
+
+    `ancestors` identifies the chain of tokens through which this one was requested, oldest first.
+    """
     expires_s = min([int(now_s) + lifespan_s, *(ancestor.expires_s for ancestor in ancestors)])
     claims: dict[str, Any] = {"exp": expires_s, "iat": int(now_s), "sun": user_name}
     if ancestors:
@@ -71,9 +74,9 @@ def make_user_token(
 
 
 def parse_token_lineage(claims: dict[str, Any], uid: int) -> list[TokenId]:
-    """Return a verified token's ancestors, oldest first, and then the token itself.
+    """Return the IDs of the tokens through which a verified JWT was obtained, followed by its own.
 
-    Raises MalformedCredential.
+    The oldest comes first. `uid` is the JWT's owner. Raises MalformedCredential.
     """
     try:
         return [

@@ -28,7 +28,7 @@ def body_digest(msg_type: int, body: bytes) -> bytes:
 
 
 def clear_digest_cache() -> None:
-    """Release the large bodies in the digest cache, which might otherwise never be evicted."""
+    """Release the large message bodies in the K12 digest cache, which might otherwise never be evicted."""
     _large_body_cache.clear()
 
 

@@ -15,6 +15,10 @@ class SingleMessageReader:
     """
 
     def __init__(self, header_size: int, get_length: Callable[[bytearray], int]) -> None:
+        """Start an empty buffer for one message.
+
+        `get_length` returns the total message length from the first `header_size` bytes, or raises DecodeError.
+        """
         self._header_size, self._get_length = header_size, get_length
         self._data = bytearray()
 

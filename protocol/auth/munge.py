@@ -95,6 +95,7 @@ class UnsupportedMeans(MalformedCredential):
     """An unsupported MUNGE algorithm or format. `part` is "version", "cipher", "mac" or "zip"."""
 
     def __init__(self, part: str, detail: str) -> None:
+        """Name the unsupported `part` of a MUNGE credential: "version", "cipher", "mac" or "zip"."""
         super().__init__(f"unsupported MUNGE {part}: {detail}")
         self.part = part
 
@@ -125,12 +126,14 @@ class MungeKey:
     __slots__ = ("cipher_key", "mac_key")
 
     def __init__(self, secret: bytes) -> None:
+        """Derive the cipher and MAC keys from munge.key's contents. Raises ValueError below 32 bytes."""
         if len(secret) < 32:
             raise ValueError(f"a MUNGE key of {len(secret)} bytes is too short; the minimum is 32 bytes")
         self.cipher_key = hashlib.sha1(secret + b"1").digest()  # noqa: S324  # required by MUNGE
         self.mac_key = hashlib.sha1(secret + b"2").digest()  # noqa: S324  # required by MUNGE
 
     def __repr__(self) -> str:
+        """Return a placeholder that keeps the key material out of logs."""
         return "MungeKey(...)"
 
 
@@ -297,7 +300,7 @@ def _unarmor(text: str | None) -> bytes:
 
 
 def _split_credential(raw: bytes) -> tuple[bytes, bytes, bytes]:
-    """Split a binary MUNGE credential into (outer part, MAC, encrypted inner part)."""
+    """Split a binary MUNGE credential into (plaintext header with IV, MAC, encrypted remainder)."""
     if len(raw) < 5:
         raise MalformedCredential("the MUNGE credential is truncated")
     if raw[0] != _VERSION:
@@ -330,7 +333,7 @@ def _decode_credential(key: MungeKey, raw: bytes) -> Credential:
 
 
 def _decrypt(block_cipher: BlockCipher, secret: bytes, iv: bytes, ciphertext: bytes) -> bytes:
-    """Decrypt a credential's inner part, then check and remove the padding."""
+    """Decrypt the encrypted part of a MUNGE credential, then check and remove the padding."""
     if not ciphertext or len(ciphertext) % block_cipher.block_size:
         raise MalformedCredential("the MUNGE credential is truncated")
     padded = block_cipher.decrypt(secret, iv, ciphertext)
@@ -341,7 +344,7 @@ def _decrypt(block_cipher: BlockCipher, secret: bytes, iv: bytes, ciphertext: by
 
 
 def _parse_inner(inner: bytes, realm: bytes, mac: bytes, algorithms: tuple[int, int, int]) -> Credential:
-    """Build a `Credential` from the decrypted and decompressed inner part."""
+    """Parse a MUNGE credential's decrypted and decompressed data: times, ids, restrictions and payload."""
     try:
         addr_end = _SALT_BYTES + 1 + inner[_SALT_BYTES]
         encoded_s, ttl_s, uid, gid, for_uid, for_gid = _INNER.unpack_from(inner, addr_end)

@@ -94,11 +94,13 @@ def _make_aes_cipher(key_size: int) -> BlockCipher:
         return Cipher, algorithms.AES128 if key_size == 16 else algorithms.AES256, modes.CBC
 
     def encrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
+        """Encrypt whole blocks with AES-CBC, without adding padding."""
         cipher, algorithm, mode = load_library()
         ciphertext: bytes = cipher(algorithm(key), mode(iv)).encryptor().update(data)
         return ciphertext
 
     def decrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
+        """Decrypt whole blocks with AES-CBC, without removing padding."""
         cipher, algorithm, mode = load_library()
         plaintext: bytes = cipher(algorithm(key), mode(iv)).decryptor().update(data)
         return plaintext
@@ -134,6 +136,7 @@ def _make_hmac(name: str, size: int) -> Mac:
     get_keyed_hmac = lru_cache(16)(lambda key: hmac.new(key, digestmod=name))
 
     def digest(key: bytes, data: bytes) -> bytes:
+        """Return the HMAC of `data`, reusing the cached initial state for `key`."""
         mac = get_keyed_hmac(key).copy()
         mac.update(data)
         return mac.digest()

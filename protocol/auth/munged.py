@@ -156,6 +156,7 @@ class MungeReader(SingleMessageReader):
     """A buffer for one munged message with a body of at most MAX_BODY bytes."""
 
     def __init__(self) -> None:
+        """Start an empty buffer for one munged socket message, whose header gives its length."""
         super().__init__(_HEADER.size, lambda head: _HEADER.size + _read_header(head)[2])
 
 
@@ -232,6 +233,10 @@ class Munged:
     """munged's request handling, without I/O. `addr` is the packed IPv4 origin of its credentials."""
 
     def __init__(self, key: MungeKey, *, addr: bytes = b"\x7f\0\0\1") -> None:
+        """Set up munged's request handling with the cluster's key and an empty replay cache.
+
+        `addr` is the packed IPv4 address that new credentials name as their origin.
+        """
         self._key = key
         self._addr = addr
         self._replay_cache = ReplayCache()
@@ -316,6 +321,10 @@ class _BodyReader:
     """A bounds-checked sequential reader for the body of a munged message."""
 
     def __init__(self, message: bytes, length: int) -> None:
+        """Start reading after a munged message's header. `length` is the declared size of the body.
+
+        Raises DecodeError if `message` is shorter than that.
+        """
         if len(message) < _HEADER.size + length:
             raise DecodeError("munge message", "", len(message), f"truncated: expected {length} bytes")
         self._data = message[: _HEADER.size + length]
@@ -334,9 +343,11 @@ class _BodyReader:
         return self._data[start : self._offset]
 
     def read_u8(self, field: str) -> int:
+        """Consume one byte of a munged message as an integer. `field` names it in a DecodeError."""
         return self.read(1, field)[0]
 
     def read_u32(self, field: str) -> int:
+        """Consume a big-endian 32-bit integer of a munged message. `field` names it in a DecodeError."""
         return int.from_bytes(self.read(4, field), "big")
 
     def read_bytes8(self, field: str) -> bytes:

@@ -26,6 +26,7 @@ class ReplayCache:
     """The set of used, unexpired credentials. It holds at most `capacity` entries of about 100 bytes."""
 
     def __init__(self, capacity: int = 4_000_000) -> None:
+        """Create an empty record of used MUNGE credentials that holds at most `capacity` over all users."""
         self.capacity = capacity
         self._by_expiry: dict[int, dict[int, set[bytes]]] = {}
         """Expiry time -> uid -> MAC prefixes."""
@@ -34,6 +35,7 @@ class ReplayCache:
         self._last_purge_s = 0
 
     def __len__(self) -> int:
+        """Return the number of stored credentials, including expired ones that are not yet purged."""
         return self._count
 
     def has_seen(self, credential: Credential) -> bool:

@@ -46,9 +46,10 @@ _VERSION_BYTES = 2
 
 
 class SackReader(SingleMessageReader):
-    """A buffer for one SACK request."""
+    """A buffer for one request on the SACK socket, which creates and verifies auth/slurm tokens."""
 
     def __init__(self) -> None:
+        """Start an empty buffer for one SACK socket request, whose header gives its length."""
         super().__init__(_HEADER.size, _request_length)
 
 
@@ -101,6 +102,7 @@ def _request_length(header: bytearray) -> int:
 
 
 def _pack_request(version: int, request_type: int, body: bytes) -> bytes:
+    """Prepend the SACK socket header to `body`: protocol version, length and request type."""
     return _HEADER.pack(version, _HEADER.size - _VERSION_BYTES + len(body), request_type) + body
 
 

@@ -129,9 +129,10 @@ class TokenSigner(msgspec.Struct, frozen=True):
         restrict_uid: int = ANY,
         **extra_claims: Any,
     ) -> str:
-        """Create a signed token for `context` with this signer's identity.
+        """Create a signed auth/slurm token with this signer's identity.
 
-        `extra_claims` adds or overrides claims, such as a job user's `uid` and `gid`, `id` or `sbcast`.
+        `context` is its purpose: "auth", "sack", "launch", "sbcast" or "net". `extra_claims` adds or overrides claims,
+        such as a job user's `uid` and `gid`, `id` or `sbcast`.
         """
         issued_s = int(now_s)
         claims = {

@@ -54,6 +54,7 @@ class TokenKey:
     __slots__ = ("name", "secret")
 
     def __init__(self, secret: bytes, name: str | None = None) -> None:
+        """Store an HS256 secret and its optional key id (`kid`). Raises ValueError if the secret is empty."""
         if not secret:
             raise ValueError("the token signing key is empty")
         self.secret, self.name = secret, name
@@ -67,6 +68,7 @@ class TokenKey:
         return self
 
     def __repr__(self) -> str:
+        """Return a placeholder that keeps the secret out of logs."""
         return "TokenKey(...)"
 
 

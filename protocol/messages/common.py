@@ -89,7 +89,7 @@ class JobDefaults(Record):
 
 
 class ConfigPluginParams(Record):
-    """A plugin's name and settings in `BuildInfoResponse`."""
+    """A plugin's name and settings in the response to `scontrol show config`."""
 
     name: str | None = None
     key_pairs: list[ConfigKeyPair] | None = None

@@ -558,7 +558,7 @@ class ConfigRequest(Record):
 
 
 class ConfigFile(Record):
-    """The name and content of one file in `ConfigResponse`."""
+    """The name and content of one configuration file that the controller sends in configless mode."""
 
     exists: bool = False
     execute: bool = False

@@ -120,7 +120,7 @@ class AccountingUpdate(Record):
 
 
 class BufferItem(Record):
-    """One encoded message in a `BufList`."""
+    """One encoded message in a batch between federation siblings (REQUEST_CTLD_MULT_MSG or its reply)."""
 
     buf_size: int = 0
     data: bytes = b""

@@ -665,7 +665,7 @@ class PrologLaunch(Record):
 
 
 class SwitchSuspendInfo(Record):
-    """An empty placeholder for the switch plugin's data in `SuspendStep`."""
+    """An empty placeholder for the switch plugin's data in REQUEST_SUSPEND_INT."""
 
     WIRE = ()
 

@@ -59,7 +59,7 @@ __all__ = [
 
 
 class JobOptionInfo(Record):
-    """One plugin option and its argument in `JobOptions`."""
+    """One SPANK plugin option and its argument in a task launch request."""
 
     type: int = 0
     option: str | None = None
@@ -85,7 +85,7 @@ class JobOptions(Record):
 
 
 class JobRecordCommon(Record):
-    """The fields of a `JobRecord` that are also in job info responses (since 24.11)."""
+    """The fields of the job record sent to stepmgr that are also in job info responses (since 24.11)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     account: str | None = None
@@ -253,7 +253,7 @@ class AcctPolicyLimit(Record):
 
 
 class JobRecordChainedSteps(Record):
-    """One step in a 24.05 `JobRecord`, followed by a flag that says whether another step follows."""
+    """One step in the 24.05 job record sent to stepmgr, with a flag that says whether another follows."""
 
     step: LoadStepState = msgspec.field(default_factory=LoadStepState)
     next_flag: int = 0

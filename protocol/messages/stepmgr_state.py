@@ -33,7 +33,7 @@ __all__ = [
 
 
 class LoadJobFedDetails(Record):
-    """A job's federation state in a `JobRecord`: its origin, lock and siblings."""
+    """A job's federation state in the job record sent to stepmgr: its origin, lock and siblings."""
 
     has_cluster_lock: int | bool = 0
     cluster_lock: int = 0
@@ -61,7 +61,7 @@ class LoadJobFedDetails(Record):
 
 
 class LoadJobDetails(Record):
-    """A job's resource request and submission options in a `JobRecord`."""
+    """A job's resource request and submission options in the job record sent to stepmgr."""
 
     details_accrue_time: int = 0
     details_begin_time: int = 0
@@ -223,7 +223,7 @@ class LoadJobDetails(Record):
 
 
 class LoadStepState(Record):
-    """The saved state of one step in a `JobRecord`."""
+    """The saved state of one step in the job record sent to stepmgr."""
 
     step_id: int = 0
     step_het_comp: int = 0

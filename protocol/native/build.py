@@ -91,7 +91,10 @@ def _find_compiler() -> list[str]:
 
 
 def _main() -> None:
-    """Update the source digests and build all components in place, printing any build errors."""
+    """Build the C extension, batch script starter and SPANK library in place, printing any errors.
+
+    First write the digests of the C sources into the Python modules that check them.
+    """
     for module_path, prefix in ((HERE / "__init__.py", '_load(sources="'), (NODE_DIR / "starter.py", 'SOURCES = "')):
         before = module_path.read_text()
         if (after := re.sub(rf"(?<={re.escape(prefix)})\w+", digest(module_path.parent), before)) != before:

@@ -60,7 +60,10 @@ def job_text_events(
 def _text_events(
     cluster: Cluster, scripts: Iterable[Script], read_blob: Callable[[str], bytes]
 ) -> Iterator[AccountingEvent]:
-    """Yield one event for each distinct script or environment that should be stored."""
+    """Yield an accounting event for each distinct job script or environment that should be stored.
+
+    `read_blob` loads the contents by digest.
+    """
     pairs = (zip(jobs.stored_digests(cluster, script), (True, False), strict=True) for script in scripts)
     for digest, is_script in dict.fromkeys(item for pair in pairs for item in pair):
         with contextlib.suppress(StorageError):  # on log replay, the job may have been reported and purged long ago
@@ -73,9 +76,9 @@ def _text_events(
 
 
 def _imported_scripts(change: ChangeSet, events: list[AccountingEvent]) -> list[Script]:
-    """Return the scripts of imported jobs with a start event in `events`.
+    """Return the scripts of the jobs imported from slurmctld that have a start event in `events`.
 
-    The history has them under slurmctld's digests, if at all.
+    The accounting database has them under slurmctld's digests, if at all.
     """
     after = change.outcome.cluster
     ids = (item.job_id for kind, item in events if kind == Dbd.DBD_JOB_START)
@@ -93,20 +96,20 @@ def _new_job_scripts(change: ChangeSet) -> list[Script]:
 
 
 def full_state_events(cluster: Cluster, now_s: int) -> Iterator[AccountingEvent]:
-    """Return events that describe all of the cluster's current nodes, reservations, jobs and steps."""
+    """Return accounting events for all of the cluster's current nodes, reservations, jobs and steps."""
     return _record_events(
         ChangeSet(WakeJobs(now_s=now_s), Cluster(shape_version=-1), Outcome(cluster), [*sorted(cluster.jobs)])
     )
 
 
 def job_state_events(cluster: Cluster, ids: list[int], now_s: int) -> Iterator[AccountingEvent]:
-    """Return events that describe the current state of the given jobs and their steps."""
+    """Return accounting events that describe the current state of the given jobs and their steps."""
     without_jobs = Cluster(nodes=cluster.nodes, reservations=cluster.reservations)
     return _record_events(ChangeSet(WakeJobs(now_s=now_s), without_jobs, Outcome(cluster), [*ids]))
 
 
 def _record_events(change: ChangeSet) -> Iterator[AccountingEvent]:
-    """Yield the events for the nodes, reservations, jobs and steps that a command changed."""
+    """Yield the accounting events for the nodes, reservations, jobs and steps that a command changed."""
     after, enforced = change.outcome.cluster, change.outcome.cluster.accounting.enforced
     if after.nodes is not change.before.nodes:
         yield from nodes.node_events(change)

@@ -99,7 +99,7 @@ def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
 
 
 def _default_description(command: Any) -> tuple[str, dict[str, Any]]:
-    """Split a command's fields into its target and its details, which are keyed by their stored names."""
+    """Split a command into its audit trail target and its other fields, keyed by serialized name."""
     targets = (getattr(command, name, None) for name in _TARGET_FIELDS)
     target = ".".join(_format_value(item) for item in targets if item is not None)
     omitted = _OMITTED_FIELDS | {"priority"} if _is_hold_or_release(command) else _OMITTED_FIELDS
@@ -108,7 +108,7 @@ def _default_description(command: Any) -> tuple[str, dict[str, Any]]:
 
 
 def _describe_trigger(trigger: Trigger) -> tuple[str, dict[str, Any]]:
-    """Return the target and detail fields of a new trigger."""
+    """Return the audit trail's target and detail fields for a new strigger trigger."""
     resource = next((item.name for item in TriggerResource if item == trigger.resource), trigger.resource)
     details = {
         name: item for name, item in to_builtins(trigger).items() if name not in (*_OMITTED_FIELDS, "resource_id")
@@ -135,6 +135,7 @@ def _format_uid(uid: int) -> str:
 
 
 def _format_flags(kind: type[IntFlag], bits: int) -> str:
+    """Format a mask as comma-separated names of `kind`'s flags, or as a number if none matches."""
     return _format_value(tuple(flag for flag in kind if flag & bits)) or str(bits)
 
 
@@ -149,6 +150,7 @@ def _describe_set_usage(command: c.SetUsage, registry: Registry) -> tuple[str, s
 
 
 def _is_hold_or_release(command: Any) -> bool:
+    """Return whether a command is a job update that holds (priority 0) or releases the job."""
     return isinstance(command, c.UpdateJob) and command.priority in (0, UNLIMITED)
 
 
@@ -168,7 +170,10 @@ def _format_value(value: Any) -> str:
 
 
 def _format_details(values: dict[str, Any]) -> str:
-    """Flatten nested fields into space-separated `name=value` pairs, omitting internal fields."""
+    """Flatten an audited command's nested fields into space-separated `name=value` pairs.
+
+    Fields that the controller added to the command are omitted.
+    """
     visible = {name: value for name, value in values.items() if name not in _INTERNAL_FIELDS}
     return " ".join(
         _format_details(value) if isinstance(value, dict) else _format_field(name, value)
@@ -184,7 +189,7 @@ def _format_field(name: str, value: Any) -> str:
 
 
 def _format_outcome(reply: Reply) -> str:
-    """Summarize a reply as `done` or as the names of its distinct results."""
+    """Summarize a command's reply for the audit trail as `done` or its distinct results' names."""
     reply = reply.refusal or reply if isinstance(reply, CrontabSet) else reply
     results = reply.results if isinstance(reply, Results) else [reply] if isinstance(reply, Rejected) else []
     return (

@@ -244,7 +244,10 @@ def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
 
 
 def _blocking_reason(job: Job) -> int:
-    """Return the job's pending reason code, or 0 for Priority and Resources. The history keeps the last one."""
+    """Return the job's pending reason code for accounting, or 0 for Priority and Resources.
+
+    The accounting database keeps the last such reason.
+    """
     reason = info_jobs.reason_code(job, NEWEST)
     return 0 if reason in (JobReason.PRIORITY, JobReason.RESOURCES) else reason
 
@@ -268,13 +271,14 @@ def _node_size_cache(fingerprint: str, shape_version: int) -> NodeSizesCache:
 
 
 def format_job_tres(amounts: tres.Amounts) -> str:
-    """Format amounts as a TRES string for the history, omitting zero memory and billing."""
+    """Format amounts as accounting's `id=amount` TRES string, omitting zero memory and billing."""
     return ",".join(
         [f"{key}={amount}" for key, amount in amounts.items() if key and (amount or key not in (MEMORY, BILLING))]
     )
 
 
 def _fill_array_fields(record: DbdJobStart, cluster: Cluster, job: Job) -> None:
+    """Set the job array fields of a DBD_JOB_START record, including an array's pending tasks."""
     if (array := job.array) is not None:
         record.array_job_id, record.array_max_tasks = array.job_id, info_jobs.wire_array_throttle(array)
         record.array_task_id = NO_VAL if array.task_id is None else array.task_id
@@ -285,6 +289,7 @@ def _fill_array_fields(record: DbdJobStart, cluster: Cluster, job: Job) -> None:
 
 
 def _fill_allocation_fields(record: DbdJobStart, cluster: Cluster, job: Job) -> None:
+    """Set the start time, partition, nodes and allocated TRES of a started job's DBD_JOB_START record."""
     if job.allocation is not None and job.state is not JobState.PENDING and job.start_s:
         allocated = tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
         record.start_time = job.start_s if job.queued_s == job.run_queued_s else job.queued_s
@@ -318,7 +323,10 @@ def _completion_event(job: Job, state: int, change: ChangeSet) -> AccountingEven
 
 
 def _failed_node(job: Job, change: ChangeSet) -> str | None:
-    """Return the node that registered without the job, else its first node that is down or deleted, else None."""
+    """Return the name of the node that caused a job's NODE_FAIL, or None if it is unknown.
+
+    This is the node that registered without the job, or else the job's first node that is down or deleted.
+    """
     if isinstance(change.command, RegisterNode) and change.command.name in job.node_names:
         return change.command.name
     nodes = change.outcome.cluster.nodes

@@ -58,6 +58,7 @@ def down_node_events(cluster: Cluster, since_s: int) -> list[AccountingEvent]:
 
 
 def _node_state_event(cluster: Cluster, name: str, now_s: int) -> AccountingEvent:
+    """Return a node's DBD_NODE_STATE event: DOWN with reason and TRES if unavailable, otherwise UP."""
     record, node = DbdNodeState(name, new_state=NodeStateChange.UP, event_time=now_s), cluster.nodes.get(name)
     if node is not None and (outage := _outage(node)) is not None:
         record.new_state, (record.state, record.reason), record.reason_uid = (
@@ -76,6 +77,7 @@ def _tres_of_named_nodes(cluster: Cluster, names: list[str]) -> str:
 
 
 def _format_total_tres(cluster: Cluster, nodes: list[Node]) -> str:
+    """Format the nodes' summed CPUs, memory, count, billing and GRES as an `id=amount` TRES string."""
     cpus, memory_mib = sum(node.cpus for node in nodes), sum(node.real_memory_mib for node in nodes)
     billing, gres = _total_billing(cluster, nodes), _format_gres_suffix(cluster, nodes)
     return f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={billing},6=0,7=0,8=0{gres}"

@@ -69,6 +69,7 @@ def _is_launched(job: Job | None) -> bool:
 
 
 def _batch_step_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield the accounting event for a job's batch step if the change started or ended that step."""
     command, after, step = change.command, change.outcome.cluster, Step(BATCH_STEP, _BATCH_SPEC, (), job.start_s)
     if _is_launched(job) and not _is_launched(old_job) and job.allocation is not None:
         host = after.nodes[job.node_names[0]]
@@ -97,7 +98,10 @@ def _extern_step_event(old_job: Job | None, job: Job, change: ChangeSet) -> Acco
 
 
 def _end_s(old_job: Job | None, change: ChangeSet) -> int:
-    """Return the command's time, but no earlier than the job's start, which another leader's clock may have set."""
+    """Return the end time for a batch or extern step: the time of the command that caused `change`.
+
+    It is no earlier than the job's start, which another leader's clock may have set.
+    """
     return max(change.command.now_s, old_job.start_s if old_job is not None and not old_job.is_pending else 0)
 
 
@@ -107,6 +111,7 @@ def _record_submit_time(job: Job, step: Step) -> int:
 
 
 def _step_start_event(cluster: Cluster, job: Job, step: Step) -> AccountingEvent:
+    """Return the DBD_STEP_START event with a step's nodes, tasks and allocated TRES."""
     spec, names, queued_s = step.spec, [share.node for share in step.shares], _record_submit_time(job, step)
     allocated = sum((share.held for share in step.shares), NO_RESOURCES)
     shares, mask = job.allocation.shares if job.allocation else (), cluster.mask_of(names)

@@ -73,12 +73,14 @@ def create_engine(url: str) -> sa.Engine:
 
 
 class Database:
-    """A connection pool for the history database, which is migrated to the current schema when opened.
+    """A connection pool for the accounting database, which holds the history of jobs and usage.
 
-    Thread-safe, with one writer at a time. Methods raise `AccountingUnavailableError` if the database fails.
+    The database is migrated to the current schema when opened. Thread-safe, with one writer at a time. Methods raise
+    `AccountingUnavailableError` if the database fails.
     """
 
     def __init__(self, url: str) -> None:
+        """Connect to the accounting database at `url`, and create or migrate its tables."""
         self._engine = create_engine(url)
         self._write_lock = threading.RLock()
         self.corruption: str | None = None
@@ -163,6 +165,7 @@ class Database:
 
 
 def _inode(file: Path) -> int | None:
+    """Return a file's inode, or None if it is missing. Other errors raise `AccountingUnavailableError`."""
     try:
         return file.stat().st_ino
     except FileNotFoundError:
@@ -172,6 +175,7 @@ def _inode(file: Path) -> int | None:
 
 
 def _tune_sqlite(connection: Any, record: object) -> None:
+    """Enable write-ahead logging with a size limit, and full syncing, on a new SQLite connection."""
     for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864"):
         connection.execute(f"PRAGMA {pragma}")
 
@@ -188,6 +192,10 @@ def _check_encoding(connection: sa.Connection) -> None:
 
 
 def _is_schema_current(connection: sa.Connection) -> bool:
+    """Return whether the accounting database is at this release's Alembic revision.
+
+    This also ends the connection's read transaction.
+    """
     has_revision = sa.inspect(connection).has_table(_revision.name)
     is_current = has_revision and connection.scalar(_revision.select()) == schema.REVISION
     connection.rollback()  # otherwise a migration would wait for this read transaction
@@ -208,6 +216,10 @@ def _schema_lock(connection: sa.Connection) -> Iterator[None]:
 
 
 def _migrate(connection: sa.Connection) -> None:
+    """Upgrade the accounting database to the current schema with Alembic.
+
+    Raises `AccountingUnavailableError` if a newer release has written it.
+    """
     from alembic import command, config, util
 
     settings = config.Config(attributes={"connection": connection})

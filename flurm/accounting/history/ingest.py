@@ -41,10 +41,16 @@ _MAX_DEFERRED_STEP_ENDS = 2000
 class EventWriter:
     """A writer of one cluster's accounting events within a database transaction.
 
-    Creating it locks the cluster's progress row against other writers. Call `finish` before the commit.
+    Creating it locks out other writers by locking the row that tracks the cluster's Raft log position and usage rollup.
+    Call `finish` before the commit.
     """
 
     def __init__(self, connection: sa.Connection, cluster: str) -> None:
+        """Lock and read the row that tracks a cluster's Raft log position and usage rollup.
+
+        The row is created if it is missing. The lock lasts for `connection`'s transaction, in which accounting events
+        are then written.
+        """
         self._connection, self._cluster = connection, cluster
         self._buffered_rows: dict[sa.Table, dict[tuple[Any, ...], rows.Row]] = defaultdict(dict)
         self._array_submit_times: dict[tuple[int, int], int] = {}
@@ -59,7 +65,7 @@ class EventWriter:
         self.position, self.time_s, self.rolled_until = progress.position, progress.time, progress.rolled_until
 
     def has_applied(self, index: int, time_s: int) -> bool:
-        """Return whether the log entry has already been written.
+        """Return whether the accounting events of this Raft log entry have already been written.
 
         An entry with an old index but a newer time than any seen belongs to another log: the cluster was reset or
         restored from a backup.
@@ -67,7 +73,10 @@ class EventWriter:
         return 0 < index <= self.position and time_s <= self.time_s
 
     def apply(self, events: Iterable[AccountingEvent], index: int = 0, time_s: int = 0) -> None:
-        """Apply the events of log entry `index`, or events from outside the log if `index` is 0."""
+        """Apply the accounting events of Raft log entry `index` to the database. Rows may be buffered.
+
+        `index` is 0 for events from outside the log.
+        """
         self.position, self.time_s = index or self.position, max(time_s, self.time_s)
         event_list = list(events)
         already_ended = {_completion_job_key(record) for _, record in event_list if self._is_stale_node_failure(record)}
@@ -76,11 +85,15 @@ class EventWriter:
                 self._apply_event(kind, record, serial)
 
     def finish(self) -> None:
-        """Flush the buffered rows and update the cluster's progress row."""
+        """Write the buffered accounting rows and store the cluster's Raft log position and rollup time."""
         self._flush()
         self._update(t.progress, sa.true(), time=self.time_s, rolled_until=self.rolled_until)
 
     def _apply_event(self, kind: int, record: Any, serial: int) -> None:
+        """Turn one accounting event of type `kind` into database changes, which may be buffered.
+
+        `serial` is the event's position within its log entry, which keeps sacctmgr transaction rows distinct.
+        """
         match record:
             case wire.DbdJobStart():
                 self._apply_job_start(record)
@@ -145,10 +158,10 @@ class EventWriter:
         self._buffer_row(t.jobs, row, row.get("start") or row["eligible"])
 
     def _move_earlier_runs(self, started: dict[tuple[int, int], rows.Row]) -> None:
-        """Move finished runs to an earlier submit time when new runs in `started` reuse their keys.
+        """Move finished job runs to an earlier submit time when new runs reuse their database keys.
 
-        A controller restored from a backup reruns jobs that have run since, under the same submit time. An event for a
-        pending job never moves a row.
+        `started` maps (job id, submit time) to the new runs' rows. A controller restored from a backup reruns jobs that
+        have run since, under the same submit time. An event for a pending job never moves a row.
         """
         job = t.jobs.c
         ids = in_numbers(job.jobid, (job_id for job_id, _ in started))
@@ -171,7 +184,7 @@ class EventWriter:
                     self._connection.execute(table.update().where(where).values(submit=free_s, position=self.position))
 
     def _belongs_to_resized_row(self, record: wire.DbdJobStart) -> bool:
-        """Return whether a start record describes a post-resize row but carries the original submit time."""
+        """Return whether a DBD_JOB_START describes a job after a resize but has the original submit time."""
         if record.job_state & _RESIZING:
             return record.submit_time < record.eligible_time < NO_VAL
         if record.job_state and record.nodes and record.start_time < record.eligible_time:
@@ -227,7 +240,10 @@ class EventWriter:
         self._flush()
 
     def _buffer_row(self, table: sa.Table, row: rows.Row, affects_usage_from_s: int = 0) -> None:
-        """Merge a row into the write buffer, and invalidate the rollup from the given time if it is nonzero."""
+        """Merge column values into the pending write of the accounting row with the same primary key.
+
+        If `affects_usage_from_s` is nonzero, usage from that time on is rolled up again.
+        """
         row["position"] = self.position
         if table is not t.transactions:
             row.setdefault("cluster", self._cluster)
@@ -298,9 +314,10 @@ class EventWriter:
         self._buffer_row(t.jobs, job | {"state": state, "suspended": seconds}, now_s)
 
     def _record_node_event(self, node: str, now_s: int, values: rows.Row | None) -> None:
-        """End a node's open event and start one with `values`, unless nothing has changed.
+        """End a node's open event (`sacctmgr show event`) and start one with the column `values`.
 
-        An empty `node` means the cluster. If `values` is None, the node is up and no event starts.
+        Nothing happens if the values are unchanged. An empty `node` means the cluster. If `values` is None, the node is
+        up and no event starts.
         """
         ongoing = self._select(t.events, (t.events.c.node_name == node) & (t.events.c.end > now_s))
         if values and any(event.start <= now_s and values.items() <= event._asdict().items() for event in ongoing):
@@ -339,7 +356,10 @@ class EventWriter:
 
 
 def _is_different_run(new: rows.Row, old: Any) -> bool:
-    """Return whether `new` describes a later run than the finished row `old`, not a late or duplicate event."""
+    """Return whether the job row `new` is a later run of the finished job row `old`.
+
+    A late or duplicate event about the same run is not.
+    """
     if old.end == NEVER or old.end_state == JobStateFlag.REVOKED:
         return False
     if "start" in new:
@@ -355,4 +375,5 @@ def _completion_job_key(record: object) -> tuple[int, int] | None:
 
 
 def _primary_key(table: sa.Table, row: rows.Row) -> tuple[Any, ...]:
+    """Return a row's values for the table's primary key columns."""
     return tuple([row[name] for name in _PRIMARY_KEYS[table]])

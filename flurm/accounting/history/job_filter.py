@@ -108,6 +108,7 @@ def _job_id_conditions(selected: list[SelectedStep]) -> Iterator[Any]:
 
 
 def _time_and_state_conditions(cond: DbJobCond) -> Iterator[Any]:
+    """Yield the SQL conditions for sacct's time window and --state, or for a runaway job search."""
     start_s, end_s = cond.usage_start, cond.usage_end
     if cond.flags & JobCondFlag.RUNAWAY:
         yield job.end == t.NEVER
@@ -137,12 +138,12 @@ def _state_condition(state: int, start_s: int, end_s: int) -> Any:
 
 
 def selected_array_task(selected: SelectedStep) -> int:
-    """Return the single array task id that a `-j` item selects, or NO_VAL."""
+    """Return the single array task id that a `sacct -j` item selects, or NO_VAL."""
     return NO_VAL if selected.step_id.sluid or selected.array_bitmap else min(selected.array_task_id, NO_VAL)
 
 
 def is_job_selected(row: dict[str, Any], selected: SelectedStep, flags: int) -> bool:
-    """Return whether a job row matches a `-j` item such as `7`, `7_3`, `7+1` or a SLUID."""
+    """Return whether a job row matches a `sacct -j` item such as `7`, `7_3`, `7+1` or a SLUID."""
     job_id, task = selected.step_id.job_id, row["array_task_id"]
     if selected.step_id.sluid:
         return t.to_signed(selected.step_id.sluid) in (row["sluid"], row["db_index"])

@@ -76,6 +76,10 @@ class _JobSearch:
     """One sacct query, which first finds the matching job keys and then loads the records in batches."""
 
     def __init__(self, cond: wire.DbJobCond, txn: RegistryTransaction, connection: sa.Connection) -> None:
+        """Prepare a sacct query for the filter `cond`, without reading the database yet.
+
+        `txn` supplies the caller, the current time and the associations.
+        """
         self._cond, self._txn, self._connection = cond, txn, connection
         self._truncates_times = not cond.flags & (JobCondFlag.NO_TRUNC | JobCondFlag.RUNAWAY)
         self._text_kinds = [
@@ -111,7 +115,7 @@ class _JobSearch:
         return [key for key in latest.values() if key]
 
     def _load_rows(self, table: sa.Table, keys: list[tuple[int, int, str]]) -> dict[tuple[Any, ...], list[Row]]:
-        """Return a table's rows for the given jobs, grouped by job key."""
+        """Return a table's rows for the given jobs, grouped by (job id, submit time, cluster)."""
         names, by_job = table.c.keys(), defaultdict(list)
         for row in self._connection.execute(
             table.select().where(in_numbers(table.c.jobid, [k[0] for k in keys]))
@@ -120,7 +124,10 @@ class _JobSearch:
         return by_job
 
     def load_jobs(self, keys: list[tuple[int, int, str]]) -> Iterator[wire.DbJob]:
-        """Yield the selected and readable jobs among `keys`, with their matching steps."""
+        """Yield sacct's records, with matching steps, for the (job id, submit time, cluster) `keys`.
+
+        Jobs that `-j` does not select or that the client may not read are skipped.
+        """
         jobs, suspensions = self._load_rows(t.jobs, keys), self._load_rows(t.suspensions, keys)
         only_pending = parse_numbers(self._cond.state_list) == [JobState.PENDING]
         steps = self._load_rows(t.steps, [] if only_pending or self._cond.flags & JobCondFlag.NO_STEP else keys)
@@ -141,7 +148,7 @@ class _JobSearch:
             yield job
 
     def _selected_steps(self, row: Row) -> set[int]:
-        """Return the step ids that `-j` selects for this job. NO_VAL stands for the whole job."""
+        """Return the step ids that `sacct -j` selects for this job. NO_VAL stands for the whole job."""
         ids = "jobid", "array_job_id", "het_job_id", "sluid", "db_index"
         keys = {(row["array_job_id"], row["array_task_id"]), *((row[column], NO_VAL) for column in ids)}
         selected = (selector for key in keys for selector in self._selectors.get(key, ()))
@@ -156,7 +163,7 @@ class _JobSearch:
         return not self._text_kinds or row["uid"] == self._txn.uid or self._txn.admin_level >= AdminLevel.OPERATOR
 
     def _association_fields(self, cluster: str, association_id: int, wckey: str) -> Row:
-        """Return the job fields that come from the registry: user, position in the tree and wckey id."""
+        """Return the sacct job fields that come from its association: user, tree position and wckey id."""
         assoc = self._associations.get((cluster, association_id))
         if assoc is None:
             return {"lft": 0}
@@ -168,6 +175,10 @@ class _JobSearch:
         }
 
     def _build_job(self, row: Row, suspensions: list[Row]) -> wire.DbJob:
+        """Convert a job's database row and suspension periods to sacct's record, without its steps.
+
+        This also fetches the reservation name and, if requested, the script or environment.
+        """
         owner = self._owner(row["cluster"], row["associd"], row["wckey"] or "")
         job = wire.DbJob(**{name: row[name] for name in _JOB_COLUMNS}, **owner)
         job.state = row["state"] if job.end == NEVER else row["end_state"]
@@ -188,6 +199,10 @@ class _JobSearch:
         return job
 
     def _build_step(self, row: Row, job: Row, suspensions: list[Row]) -> wire.DbStep:
+        """Convert a step's database row to sacct's record, given its job's row and suspension periods.
+
+        A step whose job has ended without it is reported as cancelled at the job's end.
+        """
         step = wire.DbStep(**{name: row[name] for name in _STEP_COLUMNS})
         step.step_id = wire.StepId(0, row["jobid"], row["step"], row["component"])
         step.stats = wire.DbStepStats(
@@ -222,7 +237,7 @@ class _JobSearch:
 
 
 class ActiveJob(NamedTuple):
-    """A job that is pending or running according to the history."""
+    """A job that is pending or running according to the accounting database."""
 
     id: int
     cluster: str
@@ -238,7 +253,10 @@ def find_active_jobs(connection: sa.Connection) -> list[ActiveJob]:
 
 
 def _amend(action: int, job: wire.DbJob, values: Row, txn: RegistryTransaction) -> None:
-    """Add a change of a job record to the transaction and log it."""
+    """Add new column `values` for a job's accounting record to the transaction, and log the change.
+
+    `action` is the DBD message type that `sacctmgr show transactions` reports.
+    """
     txn.events.append((FlurmEventType.AMENDMENT, JobAmendment(job.cluster or "", job.jobid, job.submit, values)))
     txn.log_action(action, str(job.jobid), ", ".join(f"{k}={v}" for k, v in values.items()), clusters=job.cluster)
 
@@ -283,14 +301,16 @@ def end_runaway_jobs(request: wire.DbdJobs, txn: RegistryTransaction, connection
 
 
 def _step_sort_key(step: Row) -> tuple[bool, int, int]:
+    """Return a key that sorts special steps, such as batch and extern, before the numbered steps."""
     return step["step"] < MAX_NORMAL_STEP, step["step"], step["component"]
 
 
 def _selected_step_id(selected: wire.StepId) -> int:
-    """Convert a wire step id to the internal one, keeping NO_VAL for the whole job."""
+    """Pack a selected step's number and hetjob component into one id. NO_VAL means the whole job."""
     return NO_VAL if selected.step_id == NO_VAL else step_ids.from_wire(selected)
 
 
 def _is_step_selected(step: Row, selected: set[int]) -> bool:
+    """Return whether a step's database row matches any of the step ids given with `sacct -j`."""
     step_id = step_ids.from_wire(wire.StepId(step_id=step["step"], step_het_comp=step["component"]))
     return any(step_id_matches(selector, step_id) for selector in selected)

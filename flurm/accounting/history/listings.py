@@ -95,7 +95,7 @@ def get_reservations(
 def _runs_by_reservation(rows: list[Any], now_s: int, connection: sa.Connection) -> dict[tuple[str, int], list[_Run]]:
     """Return the job runs in these reservations, by cluster and reservation id.
 
-    No index covers this, so one query serves all reservations.
+    Each run is (start, end, allocated TRES). No index covers this, so one query serves all reservations.
     """
     job, runs = t.jobs.c, defaultdict(list)
     in_window = job.end > min(row.start for row in rows), job.start.between(1, min(max(row.end for row in rows), now_s))
@@ -108,7 +108,10 @@ def _runs_by_reservation(rows: list[Any], now_s: int, connection: sa.Connection)
 
 
 def _reservation_with_usage(row: Any, runs: list[_Run], txn: RegistryTransaction) -> wire.DbReservation:
-    """Build a reservation's wire record with the TRES seconds used by `runs` and its unused time."""
+    """Build a reservation's sreport record with the TRES seconds its jobs used and its unused time.
+
+    `runs` holds the (start, end, allocated TRES) of those jobs.
+    """
     reserved, from_s, until_s = tres.parse_amounts(row.tres_str), row.start, min(row.end, txn.now_s)
     used: Counter[int] = Counter()
     for start_s, end_s, allocated in runs:

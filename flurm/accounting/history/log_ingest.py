@@ -25,7 +25,7 @@ _BAD_VALUE_ERRORS = (sa.exc.StatementError, OverflowError, ValueError)
 
 
 def applied_index(database: Database, cluster: str) -> int:
-    """Return the index up to which the database has all of the cluster's log entries."""
+    """Return the Raft log index up to which the database has all of the cluster's accounting events."""
     with database.reading() as connection:
         return connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == cluster)) or 0
 
@@ -36,7 +36,7 @@ def ingest_batches(
     fill_gap: Callable[[int, int], None],
     save_rejected: Callable[[str, bytes, str], None],
 ) -> None:
-    """Write event batches to the database, skipping entries that it already has.
+    """Write batches of accounting events to the database, skipping Raft entries that it already has.
 
     `fill_gap(after, upto)` is called for entries missing before a batch, and `save_rejected(name, content, reason)` for
     each event that the database cannot store.
@@ -61,7 +61,7 @@ def ingest_batches(
 
 
 def _write(database: Database, batches: list[EventBatch]) -> None:
-    """Write one cluster's batches and its new log position in a single transaction."""
+    """Write one cluster's accounting events and its new Raft log position in a single transaction."""
     with database.writing() as connection:
         writer = EventWriter(connection, batches[0].cluster)
         for batch in batches:
@@ -92,7 +92,10 @@ def _check_storable(
 
 
 def cancel_runs(database: Database, cluster: str, job_keys: set[tuple[int, int]], at_s: int) -> None:
-    """Cancel the unfinished runs among the `(job id, submit time)` keys that had started by `at_s`."""
+    """Record as cancelled the unfinished jobs in `job_keys` that had started by `at_s`.
+
+    The keys are `(job id, submit time)`.
+    """
     job = t.jobs.c
     with database.writing() as connection:
         writer = EventWriter(connection, cluster)
@@ -106,9 +109,10 @@ def cancel_runs(database: Database, cluster: str, job_keys: set[tuple[int, int]]
 def resync_history(
     database: Database, cluster: str, events: list[event_types.AccountingEvent], ids: list[int], now_s: int
 ) -> None:
-    """Bring the history in line with `events`, which describe the current state, after events were lost.
+    """Bring the accounting database in line with the cluster's current state after events were lost.
 
-    Unfinished jobs that are not in `ids` are ended, as are outdated runs of those that are.
+    `events` describe that state, and `ids` lists its jobs. Unfinished jobs that are not in `ids` are ended, as are
+    outdated runs of those that are.
     """
     with database.writing() as connection:
         writer = EventWriter(connection, cluster)
@@ -130,7 +134,10 @@ def resync_history(
 def _end_stale_runs(
     connection: sa.Connection, writer: EventWriter, cluster: str, events: list[event_types.AccountingEvent], now_s: int
 ) -> None:
-    """End the runs and suspensions of current jobs that are still open only in the history."""
+    """End the job runs and suspensions that are still open only in the accounting database.
+
+    `events` describe the cluster's current jobs; other jobs are left alone.
+    """
     current = {record.job_id: record for _, record in events if isinstance(record, DbdJobStart)}
 
     def open_rows(table: sa.Table) -> list[tuple[DbdJobStart, int]]:
@@ -156,7 +163,7 @@ def _end_stale_runs(
 def _stored_reservations(
     connection: sa.Connection, cluster: str, current: list[DbReservation], now_s: int
 ) -> list[DbReservation]:
-    """Return the history's unfinished reservations, plus all its rows for those in `current`."""
+    """Return the accounting database's unfinished reservations, plus all rows of those in `current`."""
     columns = t.reservations.c
     where = (columns.cluster == cluster) & (
         (columns.end > now_s) | in_numbers(columns.id, [0, *(resv.id for resv in current)])

@@ -32,7 +32,7 @@ _TABLES = (*t.HISTORY_TABLES, t.progress)
 
 
 class Page(msgspec.Struct):
-    """A batch of raw rows from one history table."""
+    """A batch of raw rows from one accounting table, for another controller, a backup or an archive."""
 
     table: str
     columns: list[str]
@@ -40,7 +40,10 @@ class Page(msgspec.Struct):
 
 
 class PageCursor(msgspec.Struct):
-    """The table and last key at which a reader resumes, given that it has everything up to log index `position`."""
+    """The table and last primary key at which a copy of the accounting database resumes.
+
+    The receiver already has everything up to Raft log index `position`; -1 requests all rows.
+    """
 
     position: int = -1
     table: int = 0
@@ -50,19 +53,25 @@ class PageCursor(msgspec.Struct):
 
 
 def initial_cursor(database: Database, position: int, now_s: int) -> PageCursor:
-    """Return the first cursor for copying into a database that is complete up to `position` (0 if empty)."""
+    """Return the cursor that starts copying missing accounting rows into `database`.
+
+    The database is complete up to Raft log index `position`, which is 0 if it is empty.
+    """
     with database.reading() as connection:
         rolled_until = connection.scalar(sa.select(sa.func.min(t.progress.c.rolled_until))) or 0
     return PageCursor(position, rolled_until=min(rolled_until, now_s)) if position else PageCursor()
 
 
 def make_page(table: sa.Table, rows: Sequence[Any]) -> Page:
-    """Build a page from complete rows of a table."""
+    """Package complete rows of an accounting table with its table and column names."""
     return Page(str(table.name), [str(column.name) for column in table.c], [tuple(row) for row in rows])
 
 
 def read_page(database: Database, cursor: PageCursor) -> tuple[Page, PageCursor | None]:
-    """Return the next page, which may be empty, and the cursor after it, or None as the cursor at the end."""
+    """Return the next batch of rows in a copy of the accounting database, and the cursor after it.
+
+    The batch may be empty. The cursor is None at the end.
+    """
     table, page_rows, size = _TABLES[cursor.table], [], 0
     key = sa.tuple_(*table.primary_key)
     query = table.select().where(key > cursor.key if cursor.key else sa.true()).order_by(*table.primary_key)
@@ -85,7 +94,10 @@ def read_page(database: Database, cursor: PageCursor) -> tuple[Page, PageCursor 
 
 
 def _missing_rows_condition(table: sa.Table, cursor: PageCursor) -> sa.ColumnElement[bool]:
-    """Return an SQL condition for rows that the reader lacks: newer ones, and usage it has not rolled up."""
+    """Return an SQL condition for the accounting rows that the receiver of a copy lacks.
+
+    These are rows newer than its Raft log position, and usage that it has not rolled up.
+    """
     is_newer = table.c.position > cursor.position
     if table is not t.usage:
         return is_newer
@@ -98,7 +110,7 @@ def _missing_rows_condition(table: sa.Table, cursor: PageCursor) -> sa.ColumnEle
 
 
 def dump_pages(database: Database) -> Iterator[bytes]:
-    """Yield the whole history as encoded, non-empty pages."""
+    """Yield the whole accounting database as encoded, non-empty batches of rows."""
     cursor: PageCursor | None = PageCursor()
     while cursor is not None:
         page, cursor = read_page(database, cursor)
@@ -107,7 +119,10 @@ def dump_pages(database: Database) -> Iterator[bytes]:
 
 
 def drop_outdated_rows(database: Database, page: Page) -> Page:
-    """Return a backup page without the rows for which the database has an equally new or a finished version."""
+    """Return a backup's batch of accounting rows without those that the database supersedes.
+
+    A row is dropped if the database has an equally new or a finished version.
+    """
     table = {item.name: item for item in _TABLES}[page.table]
     key, rows = table.primary_key.columns.keys(), [dict(zip(page.columns, row, strict=True)) for row in page.rows]
     keys = [tuple(row[name] for name in key) for row in rows]
@@ -128,9 +143,10 @@ def drop_outdated_rows(database: Database, page: Page) -> Page:
 
 
 def load_page(database: Database, page: Page, *, is_full_copy: bool = False) -> None:
-    """Upsert a page's rows. Raises LookupError for an unknown table.
+    """Upsert a copied batch of rows into the accounting database.
 
-    The database keeps its own log position unless `is_full_copy` says that all its data comes from the page's source.
+    The database keeps its own Raft log position unless `is_full_copy` says that all its data comes from the batch's
+    source. Raises LookupError for an unknown table.
     """
     table = {candidate.name: candidate for candidate in _TABLES}[page.table]
     columns = {*table.c.keys()} - ({"position", "time"} if table is t.progress and not is_full_copy else set())

@@ -50,9 +50,10 @@ def _cutoff_time(age: int, now_s: int) -> int:
 def purge_next_batch(
     database: Database, ages: Mapping[str, int], directory: Path, now_s: int, clusters: list[str]
 ) -> bool:
-    """Purge one batch of expired rows, or first roll up their usage. Return False if nothing has expired.
+    """Purge one batch of expired accounting rows, or first roll up their usage.
 
-    An empty `clusters` means all clusters. Raises `AccountingUnavailableError` or StorageError.
+    `ages` maps record kinds such as "job" to Slurm purge ages, and archives go to `directory`. An empty `clusters`
+    means all clusters. Returns False if nothing has expired. Raises `AccountingUnavailableError` or StorageError.
     """
     for kind, age in ages.items():
         for column in _AGE_COLUMNS[kind]:
@@ -71,7 +72,10 @@ def purge_next_batch(
 
 
 def _select_expired(column: Any, before_s: int, clusters: list[str]) -> Any:
-    """Return a query for one batch of rows older than `before_s`, sparing texts that jobs still refer to."""
+    """Return a query for one batch of accounting rows whose time `column` is before `before_s`.
+
+    Scripts and environments that jobs still refer to are spared.
+    """
     table = column.table
     if table is t.usage:
         before_s = month_start(before_s)  # daily and monthly usage are sums of the hourly rows
@@ -92,6 +96,7 @@ def _delete_rows(database: Database, table: sa.Table, rows: Sequence[Any], seale
 
 
 def _write_archive(directory: Path, page: pages.Page, now_s: int) -> None:
+    """Atomically save accounting rows as gzipped JSON, in a file named by table, date and hash."""
     content = msgspec.json.encode(page)
     name = f"{page.table}-{time.strftime('%Y-%m-%d', time.localtime(now_s))}-{hashlib.sha256(content).hexdigest()[:16]}"
     write_atomically(make_directory(directory) / f"{name}.json.gz", [gzip.compress(content)])

@@ -21,9 +21,10 @@ _row_decoder: msgspec.json.Decoder[Row] = msgspec.json.Decoder(Row)
 
 
 class RegistryRolledBackError(AccountingUnavailableError):
-    """The database has lost registry changes that it previously held."""
+    """flurmdbd's database has lost changes to accounts, users or QOS that it previously held."""
 
     def __init__(self) -> None:
+        """Set the message, which explains the lost account changes and which daemons to restart."""
         super().__init__(
             "the database has lost accounts or account changes, probably because it was restored or recreated: "
             "once its contents are correct, restart flurmdbd, and then each slurmctld"
@@ -31,9 +32,9 @@ class RegistryRolledBackError(AccountingUnavailableError):
 
 
 def load_latest(database: Database, cached: Registry) -> Registry:
-    """Return `cached` updated with all later changes in the database, made by any daemon.
+    """Return the `cached` accounts, users and QOS with all later changes in flurmdbd's database.
 
-    Raises `RegistryRolledBackError` if the database is older than `cached`.
+    Any daemon may have made them. Raises `RegistryRolledBackError` if the database is older than `cached`.
     """
     with database.reading() as connection:
         version = _stored_version(connection)
@@ -48,7 +49,10 @@ def load_latest(database: Database, cached: Registry) -> Registry:
 
 
 def _stored_version(connection: sa.Connection) -> int:
-    """Return the registry version in the database, or 0 if it has no registry or tables."""
+    """Return the version of the accounts, users and QOS in the database, or 0 if it has none.
+
+    A database without tables also gives 0.
+    """
     try:
         return connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == "")) or 0
     except sa.exc.ProgrammingError:
@@ -59,20 +63,29 @@ def _stored_version(connection: sa.Connection) -> int:
 
 
 def check_continuity(database: Database, cached: Registry) -> None:
-    """Raise `RegistryRolledBackError` unless a full reload equals `cached` plus the later changes."""
+    """Check that the database still holds the `cached` accounts, users and QOS.
+
+    Raises `RegistryRolledBackError` unless a full reload equals `cached` plus the later changes.
+    """
     incremental, full = load_latest(database, cached), load_latest(database, INITIAL_REGISTRY)
     if any(incremental.rows_since(full)) or any(full.rows_since(incremental)):
         raise RegistryRolledBackError
 
 
 def check_writable(database: Database) -> None:
-    """Raise `AccountingUnavailableError` if a registry commit would fail. The registry is unchanged."""
+    """Raise `AccountingUnavailableError` if sacctmgr changes could not be written to the database.
+
+    No account data is changed.
+    """
     with database.writing() as connection:
         EventWriter(connection, "")
 
 
 def commit_rows(database: Database, base_version: int, rows: Iterable[Row], events: Sequence[AccountingEvent]) -> bool:
-    """Write rows and events as the next registry version. Return False if `base_version` is outdated."""
+    """Write changed sacctmgr entities and their events to the database as version `base_version + 1`.
+
+    Returns False if `base_version` is no longer the stored version.
+    """
     with database.writing() as connection:
         writers = {"": EventWriter(connection, "")}
         if writers[""].position != base_version:
@@ -89,5 +102,6 @@ def commit_rows(database: Database, base_version: int, rows: Iterable[Row], even
 
 
 def _encode_row(row: Row) -> dict[str, object]:
+    """Return the SQL columns that store an account, user or other entity: kind, key hash and JSON."""
     digest = hashlib.sha256(row.key.encode()).hexdigest()
     return {"kind": row.__struct_config__.tag, "digest": digest, "record": msgspec.json.encode(row).decode()}

@@ -40,7 +40,7 @@ _parse_tres = lru_cache(4096)(tres.parse_amounts)
 
 
 def roll_up_due(database: Database, now_s: int) -> bool:
-    """Roll up at most one more day for each cluster that is behind. Return False if none is."""
+    """Roll up at most one more day of usage for each cluster that is behind. Return False if none is."""
     with database.reading() as connection:
         behind = list(
             connection.scalars(sa.select(t.progress.c.cluster).where(t.progress.c.rolled_until < hour_start(now_s)))
@@ -68,7 +68,10 @@ def roll_up_range(database: Database, start_s: int, end_s: int) -> None:
 
 
 def _roll_up_day(connection: sa.Connection, cluster: str, start_s: int, last_s: int) -> int:
-    """Roll up hours until the end of the day or `last_s`, update the sums, and return the time reached."""
+    """Roll up a cluster's hourly usage from `start_s` until the end of that day or `last_s`.
+
+    This also updates the daily and monthly sums, and returns the time reached.
+    """
     sealed_s = connection.scalar(sa.select(t.progress.c.sealed_until).where(t.progress.c.cluster == cluster))
     start_s = hour_start(max(start_s, sealed_s or 0))
     end_s = min(day_start(start_s, 1), last_s)
@@ -99,6 +102,7 @@ def _usage_condition(cluster: str, period: int, start_s: int, end_s: int) -> Any
 def _replace_usage_rows(
     connection: sa.Connection, cluster: str, period: int, start_s: int, end_s: int, rows: list[Any]
 ) -> None:
+    """Replace a cluster's usage in `[start_s, end_s)` with `rows`. `period` is HOUR, DAY or MONTH."""
     connection.execute(t.usage.delete().where(_usage_condition(cluster, period, start_s, end_s)))
     if rows:
         position = connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == cluster))
@@ -109,6 +113,8 @@ class _HourlyUsage:
     """A cluster's usage over a range of hours, computed from its jobs, node events and reservations."""
 
     def __init__(self, connection: sa.Connection, cluster: str, start_s: int, end_s: int) -> None:
+        """Read the cluster's jobs, events and reservations in `[start_s, end_s)` and sum usage per hour."""
+
         def select_overlapping(table: sa.Table, begin: Any, *columns: Any) -> Any:
             """Stream the cluster's rows of a table that overlap the hours being rolled up."""
             query = sa.select(*columns or [table]).where(

@@ -41,7 +41,7 @@ _CONTINUATION_FLAGS = tuple(map(int, (JobStateFlag.RESIZING, JobStateFlag.REQUEU
 
 
 def job_start_row(record: wire.DbdJobStart) -> Row:
-    """Return the column values for a pending or running job."""
+    """Return the accounting job table's column values for a pending or running job."""
     state = record.job_state & JOB_STATE_BASE
     row = {name: getattr(record, name) for name in _JOB_FIELDS} | {
         "jobid": record.job_id,
@@ -69,7 +69,7 @@ def job_start_row(record: wire.DbdJobStart) -> Row:
 
 
 def job_end_row(record: wire.DbdJobComplete) -> Row:
-    """Return the column values for a job that has ended or continues in another row."""
+    """Return the accounting job table's column values for a completion, requeue or resize."""
     row = {
         "jobid": record.job_id,
         "submit": record.submit_time,
@@ -93,6 +93,7 @@ def job_end_row(record: wire.DbdJobComplete) -> Row:
 
 
 def _step_key_columns(record: wire.DbdStepStart | wire.DbdStepComplete) -> Row:
+    """Return the columns that identify a step's accounting row: job, submit time, step and component."""
     step_id = record.step_id
     return {
         "jobid": step_id.job_id,
@@ -103,7 +104,7 @@ def _step_key_columns(record: wire.DbdStepStart | wire.DbdStepComplete) -> Row:
 
 
 def step_start_row(record: wire.DbdStepStart) -> Row:
-    """Return the column values for a started step."""
+    """Return the accounting step table's column values for a started step."""
     return {
         **_step_key_columns(record),
         **{name: getattr(record, name) for name in _STEP_FIELDS},
@@ -116,7 +117,7 @@ def step_start_row(record: wire.DbdStepStart) -> Row:
 
 
 def step_end_row(record: wire.DbdStepComplete) -> Row:
-    """Return the column values for a finished step."""
+    """Return the accounting step table's column values for a finished step."""
     jobacct = record.jobacct
     return _step_key_columns(record) | {
         "end": record.end_time,

@@ -34,11 +34,12 @@ def _integer_columns(names: str = "", **defaults: int) -> list[sa.Column[int]]:
 
 
 def _text_columns(names: str) -> list[sa.Column[str]]:
+    """Define a nullable text column for each of the space-separated `names`."""
     return [sa.Column(name, TEXT) for name in names.split()]
 
 
 def _table(name: str, key: str, *rest: Any) -> sa.Table:
-    """Define the table `flurm_<name>` with a `position` column.
+    """Define the accounting table `flurm_<name>`, adding a `position` column for the Raft log index.
 
     `key` lists the primary key columns. A name ending in `$` is a string, and the others are integers.
     """

@@ -29,9 +29,10 @@ _MAX_ZONE_SPREAD_S = 26 * HOUR_S
 
 
 def _usage_window(cond: Any, owner_kind: int, txn: RegistryTransaction, connection: sa.Connection) -> tuple[int, Any]:
-    """Return the filter's start time and an SQL condition for usage rows of the coarsest period that fits.
+    """Return an sreport filter's start time and an SQL condition for its usage rows.
 
-    The window defaults to yesterday.
+    The rows are those of the coarsest period (month, day or hour) that fits the window, which defaults to yesterday.
+    `owner_kind` is CLUSTER, ASSOCIATION or WCKEY.
     """
     start_s = hour_start(cond.usage_start + HOUR_S // 2) if cond.usage_start else day_start(txn.now_s, -1)
     end_s = max(hour_start(cond.usage_end + HOUR_S - 1) if cond.usage_end else day_start(txn.now_s), start_s + HOUR_S)
@@ -53,12 +54,16 @@ def _usage_window(cond: Any, owner_kind: int, txn: RegistryTransaction, connecti
 
 
 def _sum_allocated_seconds(connection: sa.Connection, where: Any) -> Any:
-    """Return `(cluster, id, part, TRES id, seconds)` totals of the matching usage rows."""
+    """Return `(cluster, id, part, TRES id, seconds)` totals of the matching usage rows.
+
+    `id` and `part` are the association and QOS ids, or the uid and wckey name.
+    """
     key = u.cluster, u.id, u.part, u.tres
     return connection.execute(sa.select(*key, sa.func.sum(u.alloc_secs)).where(where).group_by(*key).order_by(*key))
 
 
 def _tres_record(txn: RegistryTransaction, tres_id: int, count: int = 0) -> wire.DbTresNoalloc:
+    """Build the slurmdbd record of a TRES with the given count. An unknown id gets the type `?`."""
     return to_wire.tres_record(
         next((row for row in txn.registry.tres.values() if row.id == tres_id), Tres("?", tres_id)), count
     )

@@ -52,7 +52,10 @@ def convert_rows(table: sa.Table, rows: Iterable[Row], cluster: str) -> Iterator
 
 
 def read_tables(source: SlurmdbdReader, registry: Registry) -> Iterator[tuple[sa.Table, Iterable[Row], str]]:
-    """Yield `(target table, rows, cluster)` for the whole history. Rows still have slurmdbd's column names."""
+    """Yield `(FLURM table, rows, cluster)` for all of slurmdbd's job, event and usage history.
+
+    The rows still have slurmdbd's column names.
+    """
     transactions = (
         {**row, "serial": 0, "where_query": row["name"], "clusters": row["cluster"]} for row in source.rows("txn")
     )
@@ -82,6 +85,7 @@ def _read_jobs(source: SlurmdbdReader, cluster: str) -> Iterator[Row]:
 
 
 def _convert_job(row: Row) -> Row:
+    """Normalize a row of slurmdbd's job table and add the end state and CPU count that FLURM stores."""
     return row | {
         "end_state": row["state"],
         "nodelist": row["nodelist"] if row["time_start"] else None,
@@ -92,7 +96,10 @@ def _convert_job(row: Row) -> Row:
 
 
 def _read_with_job_keys(source: SlurmdbdReader, cluster: str, name: str) -> Iterator[Row]:
-    """Yield a cluster table's rows with their job's id and submit time, counting orphaned rows as skipped."""
+    """Yield the rows of slurmdbd's `<cluster>_<name>_table` with their job's id and submit time.
+
+    Rows whose job no longer exists are counted as skipped.
+    """
     table, jobs = source.table(f"{cluster}_{name}"), source.table(f"{cluster}_job")
     query = sa.select(table, jobs.c.id_job, jobs.c.time_submit).outerjoin(jobs, jobs.c.job_db_inx == table.c.job_db_inx)
     for row in source.rows(query):
@@ -102,6 +109,7 @@ def _read_with_job_keys(source: SlurmdbdReader, cluster: str, name: str) -> Iter
 
 
 def _convert_step(row: Row) -> Row:
+    """Adapt a row of slurmdbd's step table: unsigned numbers, CPU microseconds and JSON statistics."""
     stat_names = (name for name in row if name.startswith("tres_usage_") or name in ("act_cpufreq", "consumed_energy"))
     stats = {name.removeprefix("tres_usage_"): row[name] for name in stat_names if row[name]}
     return row | {
@@ -145,7 +153,10 @@ def _read_usage(source: SlurmdbdReader, registry: Registry, cluster: str, period
 
 
 def _read_rollup_progress(source: SlurmdbdReader, cluster: str) -> dict[str, Any]:
-    """Return the progress row that resumes rollups where slurmdbd stopped."""
+    """Return the `rolled_until` and `sealed_until` times that resume rollups where slurmdbd stopped.
+
+    Usage before `sealed_until` is never recomputed.
+    """
     done_s = max((row["hourly_rollup"] for row in source.rows(f"{cluster}_last_ran")), default=0)
     first_s = min((row["time_start"] for row in source.rows(f"{cluster}_event")), default=t.NEVER)
     return {"rolled_until": done_s or first_s, "sealed_until": done_s}

@@ -28,7 +28,7 @@ _NOT_EMPTY_MESSAGE = "flurmdbd's database already contains accounts; import into
 
 
 class ImportCounts(NamedTuple):
-    """The counts of imported rows by table (`taken`) and of skipped items by reason (`left`)."""
+    """A slurmdbd import's rows imported by table (`taken`) and items skipped by reason (`left`)."""
 
     taken: dict[str, int]
     left: dict[str, int]

@@ -23,7 +23,10 @@ Defaults = dict[str, dict[str, str]]
 
 
 def read_registry(source: SlurmdbdReader, uid_of: Callable[[str], int | None]) -> r.Registry:
-    """Build a registry from slurmdbd's tables. Names are lowercased even if slurmdbd preserved their case."""
+    """Read the clusters, accounts, users, associations, QOS and related rows from slurmdbd's tables.
+
+    Names are lowercased even if slurmdbd preserved their case.
+    """
     accounts: Defaults = defaultdict(dict)
     wckeys: Defaults = defaultdict(dict)
     rows, coordinated = list(_read_global_rows(source)), defaultdict(list)
@@ -67,6 +70,7 @@ def _read_limits(row: dict[str, Any], record_type: Any) -> r.Limits:
 
 
 def _split_commas(text: str | None) -> tuple[str, ...]:
+    """Split a comma-separated list, dropping empty items. None gives an empty tuple."""
     return tuple(filter(None, (text or "").split(",")))
 
 
@@ -103,7 +107,10 @@ def _read_global_rows(source: SlurmdbdReader) -> Iterator[r.Row]:
 def _read_cluster_rows(
     source: SlurmdbdReader, cluster: str, accounts: Defaults, wckeys: Defaults
 ) -> Iterator[r.Association | r.WcKey]:
-    """Yield a cluster's associations and wckeys, collecting users' defaults in `accounts` and `wckeys`."""
+    """Yield a cluster's associations and wckeys from slurmdbd's tables.
+
+    Users' defaults are added to `accounts` and `wckeys`, by user and then by cluster.
+    """
     for row in source.rows(f"{cluster}_assoc"):
         account, user, partition, parent = (
             ascii_lower(row[name]) for name in ("acct", "user", "partition", "parent_acct")

@@ -25,6 +25,7 @@ class SlurmdbdReader:
     """A reader of slurmdbd's tables. `skipped` counts the items that are not imported, by reason."""
 
     def __init__(self, connection: sa.Connection) -> None:
+        """List the tables of the slurmdbd database behind `connection`, and mark them all as unread."""
         self._connection, self._metadata = connection, sa.MetaData()
         self.table_names = set(sa.inspect(connection).get_table_names())
         self.unread = set(self.table_names)
@@ -85,7 +86,7 @@ def _connect(engine: sa.Engine) -> Iterator[sa.Connection]:
 
 
 def needs_import(database: Database) -> bool:
-    """Return whether the database has slurmdbd's tables but no FLURM registry."""
+    """Return whether the database has slurmdbd's tables but no FLURM accounts or users yet."""
     with database.reading() as connection:
         return _has_unimported_data(connection)
 
@@ -103,6 +104,7 @@ def url_needs_import(url: str) -> bool:
 
 
 def _has_unimported_data(connection: sa.Connection) -> bool:
+    """Return whether the database has slurmdbd's tables but no FLURM accounts or users yet."""
     has_table = sa.inspect(connection).has_table
     return has_table(_SLURMDBD_MARKER_TABLE) and not (
         has_table(t.registry.name) and connection.scalar(t.registry.select().limit(1))

@@ -24,6 +24,7 @@ __all__ = ["add", "add_coordinators", "add_on_clusters", "get", "modify", "remov
 
 
 def _find_matching(cond: wire.DbAccountCond, txn: RegistryTransaction) -> list[Account]:
+    """Return the accounts that match a sacctmgr filter's names, descriptions and organizations."""
     with_deleted = cond.with_deleted or cond.flags & AccountFlag.DELETED
     return [
         row
@@ -82,7 +83,11 @@ def _update(action: int, row: Account, record: wire.DbAccount, txn: RegistryTran
 
 
 def _add(name: str, parent: str, record: wire.DbAccount, txn: RegistryTransaction) -> bool:
-    """Add an account and return True, or return False if it exists and the client may manage it."""
+    """Add an account and return True, or return False if it already exists.
+
+    The organization defaults to `parent`, or below root to `name`. Raises `PersistentRpcError` if the account exists
+    and the client may not manage it.
+    """
     row = Account(name, name, name if parent == ROOT else parent)
     if is_new := not txn.registry.has(row):
         _update(Dbd.DBD_ADD_ACCOUNTS, row, record, txn)

@@ -175,6 +175,7 @@ def _check_default_qos(rows: list[Association], txn: RegistryTransaction) -> Non
 
 
 def _may_change(row: Association, txn: RegistryTransaction) -> bool:
+    """Return whether the client is an operator or coordinates the account above this association."""
     return txn.can_manage(row.account if row.user else row.parent, row.cluster)
 
 
@@ -211,7 +212,7 @@ def modify(request: wire.DbdModifyAssocs, txn: RegistryTransaction) -> wire.DbdL
 
 
 def _check_move(row: Association, parent: str, txn: RegistryTransaction) -> None:
-    """Reject a move to a parent that is missing, would form a cycle, or is not managed by the client."""
+    """Reject a new parent account that is missing, would form a cycle or is not the client's to manage."""
     ancestors = [ancestor.account for ancestor in txn.registry.lineage(txn.registry.association(row.cluster, parent))]
     if not ancestors or row.account in ancestors:
         reason = (

@@ -15,6 +15,7 @@ __all__ = ["add", "add_tres", "get", "get_tres", "modify", "remove"]
 
 
 def _find_matching(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[ClusterRecord]:
+    """Return the clusters that match a filter's names, versions, federations, classification and flags."""
     return [
         row
         for row in list_rows(txn.registry.sites, cond.with_deleted)
@@ -27,7 +28,7 @@ def _find_matching(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[C
 
 
 def get(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[wire.DbCluster]:
-    """Return the matching clusters as wire records, using only the registry."""
+    """Return the matching clusters as slurmdbd records, without their TRES, nodes or usage."""
     return [*map(to_wire.RegistryView(txn.registry).cluster, _find_matching(cond, txn))]
 
 

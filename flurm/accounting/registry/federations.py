@@ -24,6 +24,7 @@ NO_MEMBERSHIP = {"federation": "", "fed_id": 0, "fed_state": int(FederationState
 
 
 def _find_matching(cond: wire.DbFederationCond, txn: RegistryTransaction) -> list[Federation]:
+    """Return the federations that match a sacctmgr filter's names and member clusters."""
     with_cluster = {
         cluster.federation
         for cluster in list_rows(txn.registry.sites)

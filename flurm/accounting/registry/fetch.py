@@ -36,9 +36,10 @@ def fetch_registry_rows(
     uids_of: Callable[[list[str]], dict[str, int | None]],
     cached: Registry,
 ) -> Iterator[Row]:
-    """Yield the accounting daemon's registry rows that concern `cluster`.
+    """Yield the users, associations, QOS and other entities of `cluster` from the accounting daemon.
 
-    `call_dbd` sends a request and returns the response. `cached` is the previous copy, whose users keep their uids.
+    `call_dbd` sends a request and returns the response. `cached` is the previous copy, whose users keep their uids;
+    `uids_of` resolves the other users' names.
     """
     call_dbd = partial(_call_and_sanitize, call_dbd)
     cond = wire.DbAssocCond(None, [cluster], without_parent_limits=1, with_raw_qos=1)
@@ -67,7 +68,7 @@ def _fetch_federation(call_dbd: Callable[[int, Any], Any], cluster: str, cached:
 
 
 def _fetch_qos(call_dbd: Callable[[int, Any], Any]) -> Iterator[Qos]:
-    """Yield a row for every QOS."""
+    """Yield every QOS of the accounting daemon, which `call_dbd` sends requests to."""
     for record in call_dbd(Dbd.DBD_GET_QOS, wire.DbQosCond()).items or ():
         preempts = tuple(bit_indexes(record.preempt_bitstr.mask)) if record.preempt_bitstr else ()
         yield Qos(
@@ -93,7 +94,10 @@ def _fetch_resources(call_dbd: Callable[[int, Any], Any], cluster: str) -> Itera
 def _user_rows(
     users: Sequence[Any], uids: dict[str, int | None], cluster: str, assocs: Sequence[Any], keys: Sequence[Any]
 ) -> Iterator[User]:
-    """Convert user records to rows, taking their defaults from the cluster's association and wckey records."""
+    """Convert slurmdbd's user records to stored users, with uids from `uids` by name.
+
+    Their defaults come from the cluster's association records (`assocs`) and wckey records (`keys`).
+    """
     accounts = {record.user: {cluster: record.acct} for record in assocs if record.is_def == 1}
     wckeys = {record.user: {cluster: record.name} for record in keys if record.is_def == 1}
     for record in users:
@@ -103,7 +107,7 @@ def _user_rows(
 
 
 def _association_row(record: Any, cluster: str) -> Association:
-    """Convert an association record without inherited limits to a row."""
+    """Convert slurmdbd's association record, fetched without inherited limits, to the stored form."""
     key = cluster, record.acct, record.user or "", record.partition or ""
     parent = "" if record.user else record.parent_acct or ""
     qos = tuple(sorted(filter(None, record.qos_list or ())))
@@ -129,7 +133,7 @@ def _federation_member_row(record: wire.DbCluster, federation: str, cached: Regi
 
 
 def diff_rows(cached: Registry, rows: list[Row]) -> list[Row]:
-    """Return the updates and deletions that make `cached` contain exactly `rows`."""
+    """Return the updated and deleted accounting entities that make `cached` contain exactly `rows`."""
     new = Registry().with_rows(rows)
     deleted = [row.with_(deleted=True) for row in cached.rows_since(new) if not (row.deleted or new.has(row))]
     return [*deleted, *new.rows_since(cached)]

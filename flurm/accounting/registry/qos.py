@@ -23,6 +23,7 @@ _MAX_JOBS_LISTED = 20
 
 
 def _find_matching(cond: wire.DbQosCond, txn: RegistryTransaction) -> list[Qos]:
+    """Return the QOS that match a filter's names, ids, descriptions and preempt mode, ordered by id."""
     rows = list_rows(txn.registry.qos, cond.with_deleted or cond.flags & QosCondFlag.WITH_DELETED)
     return [
         row
@@ -40,7 +41,10 @@ def get(cond: wire.DbQosCond, txn: RegistryTransaction) -> wire.DbdQosList:
 
 
 def apply_flag_changes(flags: int, requested: int) -> int:
-    """Return `flags` with the requested bits added, removed or substituted, as the request's high bits specify."""
+    """Return QOS, federation or resource `flags` after sacctmgr's `Flags=`, `Flags+=` or `Flags-=`.
+
+    The high bits of `requested` specify whether its other bits are substituted, added or removed.
+    """
     bits = requested & (QosFlag.NOTSET - 1)
     if requested & QosFlag.REMOVE or requested == INFINITE:
         return flags & ~bits

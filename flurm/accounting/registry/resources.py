@@ -30,7 +30,7 @@ def _matches_name_and_server(row: SharedResource, cond: wire.DbResCond) -> bool:
 
 
 def _find_matching(cond: wire.DbResCond, txn: RegistryTransaction) -> list[tuple[SharedResource, list[str]]]:
-    """Return each matching resource with its matching clusters."""
+    """Return each `sacctmgr` resource (shared license) that matches, with its matching clusters."""
     matches = [
         (
             row,

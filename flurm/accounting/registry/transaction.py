@@ -28,10 +28,10 @@ MAX_NAME_LENGTH = 128
 
 @dataclass
 class RegistryTransaction:
-    """A client's working copy of the registry, with the client's identity and the events to commit.
+    """An accounting client's uncommitted copy of the accounts, users, associations and QOS.
 
-    `private_data` holds the PrivateData values. `jobs_of` finds pending and running jobs by association, and `jobs_in`
-    by QOS id.
+    It also has the client's identity and the events to commit. `private_data` holds the PrivateData values. `jobs_of`
+    finds pending and running jobs by association, and `jobs_in` by QOS id.
     """
 
     registry: Registry
@@ -48,7 +48,7 @@ class RegistryTransaction:
 
     @property
     def user(self) -> User | None:
-        """The client's user row, or None if the client is not in the registry."""
+        """The client's accounting user, or None if no user has the client's uid."""
         return self.registry.user_by_uid(self.uid)
 
     @property
@@ -83,7 +83,7 @@ class RegistryTransaction:
         return [cluster for cluster in self.registry.sites if self.registry.association(cluster, account)]
 
     def put(self, *rows: Row) -> None:
-        """Insert or replace rows without logging a transaction record."""
+        """Insert or replace accounting entities without a record in `sacctmgr list transactions`."""
         self.registry = self.registry.with_rows(rows)
 
     def allocate_id(self, cluster: str) -> int:
@@ -93,14 +93,21 @@ class RegistryTransaction:
         return row.last_id + 1
 
     def log_action(self, action: int, where: str, info: object = "", **subjects: Any) -> None:
-        """Add a record for `sacctmgr list transactions`."""
+        """Add a record for `sacctmgr list transactions`.
+
+        `action` is the DBD message type, `where` names the changed entity, and `info` describes the change. `subjects`
+        sets further fields such as `accts`, `users` and `clusters`.
+        """
         fields: Any = {"actor_name": self.name, "timestamp": self.now_s, "id": self.registry.version + 1} | subjects
         self.events.append(
             (FlurmEventType.TRANSACTION, DbTxn(action=action, where_query=where, set_info=str(info), **fields))
         )
 
     def update_row(self, action: int, row: Row, **values: Any) -> None:
-        """Store a row with the given values and log the changed ones as a transaction record."""
+        """Store an accounting entity with the given field values, and log the ones that changed.
+
+        `sacctmgr list transactions` shows them under `action`, the request's DBD message type.
+        """
         new = {name: value for name, value in values.items() if getattr(row, name) != value}
         self.put(row.with_(**new))
         key_by_kind = {str(row.__struct_config__.tag).lower(): row.key}
@@ -115,7 +122,10 @@ class RegistryTransaction:
 
 
 def validate_name(name: str | None) -> str:
-    """Return the name for a new row in lower case. Raises `PersistentRpcError` if it is invalid."""
+    """Return the name of a new account, user or other accounting entity in lower case.
+
+    Raises `PersistentRpcError` if it is empty, too long or not printable.
+    """
     if not name or len(name) > MAX_NAME_LENGTH or not name.isprintable():
         raise PersistentRpcError(Errno.ESLURM_BAD_NAME, f"A name must have 1 to {MAX_NAME_LENGTH} printable characters")
     return ascii_lower(name)
@@ -137,7 +147,10 @@ def no_change_error(text: str = "Request didn't affect anything") -> PersistentR
 
 
 def _flatten_changes(row: Row, new: dict[str, Any]) -> dict[str, Any]:
-    """Return the new values with each changed limit as its own entry. A removed limit is None."""
+    """Return an accounting entity's `new` field values with each changed limit as its own entry.
+
+    A removed limit is None.
+    """
     before = getattr(row, "limits", {})
     after = new.get("limits", before)
     limits = {name: after.get(name) for name in sorted({*before, *after}) if before.get(name) != after.get(name)}

@@ -35,6 +35,10 @@ def _find_matching(cond: wire.DbUserCond, txn: RegistryTransaction, clusters: Na
     """Return the users that match a filter, comparing defaults on `clusters` or on all clusters."""
 
     def has_matching_default(defaults: dict[str, str], allowed: NameList) -> bool:
+        """Return whether a user's default account or wckey on any selected cluster is in `allowed`.
+
+        `defaults` is keyed by cluster. An empty filter matches every user.
+        """
         return not allowed or any(
             matches_filter(default, allowed)
             for cluster, default in defaults.items()
@@ -183,10 +187,12 @@ def _format_additions(
 
 
 def _can_modify_user(name: str, txn: RegistryTransaction) -> bool:
+    """Return whether the client is an operator or is the named user."""
     return txn.admin_level >= AdminLevel.OPERATOR or txn.is_caller(name)
 
 
 def _invalid_default_error() -> PersistentRpcError:
+    """Return the error for a default account or wckey that the user does not have."""
     return PersistentRpcError(
         Errno.ESLURM_INVALID_ACCOUNT, "The default account or wckey must be one that the user already has"
     )

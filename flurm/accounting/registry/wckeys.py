@@ -29,7 +29,10 @@ def resolve_job_wckey(registry: Registry, cluster: str, user: str, name: str) ->
 
 
 def find_wckeys(cond: wire.DbWckeyCond, txn: RegistryTransaction, others: Iterable[WcKey] = ()) -> list[WcKey]:
-    """Return the matching wckeys from the registry and `others`. With PrivateData=users, only the client's own."""
+    """Return the matching wckeys among those defined with sacctmgr and `others`.
+
+    With PrivateData=users, only the client's own are returned.
+    """
     users = txn.registry.users
     rows = list_rows({wckey.key: wckey for wckey in others} | dict(txn.registry.wckeys), cond.with_deleted)
     return [

@@ -59,7 +59,10 @@ def resolve_relative(request: _R, limits: Limits, version: int) -> _R:
 
 
 def apply_record(limits: Limits, record: DbAssocMembers | DbQos) -> Limits:
-    """Return `limits` with the record's changes applied."""
+    """Return an association's or QOS's limits after the changes in a request record.
+
+    NO_VAL leaves a limit unchanged and INFINITE removes it. TRES limits are merged per TRES.
+    """
     after: dict[str, Any] = dict(limits)
     for name, unset in _UNSET[type(record)].items():
         requested = getattr(record, name)
@@ -87,14 +90,17 @@ def with_inherited(lineage: Iterable[Limits]) -> Limits:
 
 
 def to_wire_fields(limits: Limits, record_type: type) -> dict[str, Any]:
-    """Return all limit fields for a wire record, with placeholder values for unset limits."""
+    """Return all limit fields of an association or QOS record, with Slurm's values for unset limits."""
     return _UNSET[record_type] | {
         name: tres.format_amounts(value) if isinstance(value, dict) else value for name, value in limits.items()
     }
 
 
 def exceeds_ancestors(limits: Limits, ancestors: Iterable[Limits]) -> bool:
-    """Return whether any limit grants more than that of the nearest ancestor that sets it; the parent comes first."""
+    """Return whether an association's limit grants more than the nearest ancestor that sets it.
+
+    `ancestors` starts with the parent.
+    """
     bounds = ChainMap(*map(_grants, ancestors))
     return any(value > bounds.get(key, math.inf) for key, value in _grants(limits).items())
 

@@ -15,7 +15,7 @@ NameList = Sequence[str | None] | None
 
 
 def lowercase_names(names: NameList) -> list[str]:
-    """Return the names in lower case, as the registry stores them. None becomes an empty list or string."""
+    """Return the names in lower case, as accounting stores them. None becomes an empty list or string."""
     return [ascii_lower(name or "") for name in names or ()]
 
 
@@ -25,6 +25,6 @@ def matches_filter(value: object, allowed: NameList) -> bool:
 
 
 def list_rows(table: Mapping[str, R], with_deleted: object = False, names: NameList = None) -> list[R]:
-    """Return a table's rows sorted by key, restricted to `names` if any are given."""
+    """Return an accounting table's rows sorted by key, restricted to `names` if any are given."""
     keys = [name for name in set(lowercase_names(names)) if name in table] if names else table
     return [row for row in map(table.__getitem__, sorted(keys)) if with_deleted or not row.deleted]

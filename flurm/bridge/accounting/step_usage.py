@@ -19,7 +19,7 @@ _STANDARD_TRES_IDS = range(1, len(STANDARD_TRES) + 1)
 
 
 def from_wire(jobacct: JobAccounting) -> StepUsage:
-    """Convert a jobacct record to core usage, keeping the standard TRES that were measured."""
+    """Convert a jobacct record to a step's usage, keeping the standard TRES that were measured."""
     gauges = {
         (tres, direction): TresUsage(tres, direction, total, (maximum, *rest[:2]), tuple(rest[2:]))
         for direction, names in _FIELDS.items()
@@ -55,7 +55,7 @@ def to_step_stats(jobacct: JobAccounting, tasks: int) -> DbStepStats:
 
 
 def to_wire(used: StepUsage) -> JobAccounting:
-    """Convert core usage to a jobacct record, which is empty if nothing was measured."""
+    """Convert a step's usage to a jobacct record, which is empty if nothing was measured."""
     if used == NO_USAGE:
         return JobAccounting()
     jobacct = JobAccounting(

@@ -32,9 +32,13 @@ _BOUNDS_CACHE = StateCache[None, dict[str, list[int]]]("associations")
 
 
 class RegistryView:
-    """A converter of one registry's rows to wire records for a protocol version, with cached tree data."""
+    """A converter of stored associations, users, QOS and clusters to slurmdbd protocol records.
+
+    It serves one protocol version and caches data about the association tree.
+    """
 
     def __init__(self, registry: Registry, version: int = OLDEST) -> None:
+        """Prepare to convert the accounting entities in `registry` for Slurm protocol `version`."""
         self._registry, self._version = registry, version
 
     def lineage_path(self, row: Association) -> str:
@@ -90,7 +94,10 @@ class RegistryView:
                 yield from level
 
     def association(self, row: Association, *, inherits: bool = True, raw_qos: bool = False) -> wire.DbAssocMembers:
-        """Return an association's wire record, with inherited limits and QOS unless `inherits` is false."""
+        """Return an association's slurmdbd record, with inherited limits and QOS if `inherits` is set.
+
+        With `raw_qos`, the QOS list is the association's own, as stored, even if limits are inherited.
+        """
         lineage, user = list(self._registry.lineage(row)), self._registry.users.get(row.user, User(""))
         effective = limits.with_inherited(item.limits for item in lineage) if inherits else row.limits
         qos = row.qos if raw_qos or not inherits else map(str, sorted(self._registry.allowed_qos_ids(row)))
@@ -184,7 +191,7 @@ def tres_record(row: Tres, count: int = 0, seconds: int = 0) -> wire.DbTresNoall
 
 
 def resource_record(row: SharedResource, clusters: list[str] | None) -> wire.DbRes:
-    """Return a shared resource's wire record with the shares of the given clusters."""
+    """Return the `sacctmgr show resource` record of a license, with the given clusters' shares."""
     name, _, server = row.name.partition("@")
     shares = [
         wire.DbClusRes(cluster, min(row.allowed[cluster], 100), row.allowed[cluster]) for cluster in clusters or ()
@@ -207,4 +214,5 @@ def resource_record(row: SharedResource, clusters: list[str] | None) -> wire.DbR
 
 
 def _uid(user: User) -> int:
+    """Return an accounting user's uid, or NO_VAL if it is unknown."""
     return NO_VAL if user.uid is None else user.uid

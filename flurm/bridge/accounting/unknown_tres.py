@@ -24,7 +24,7 @@ def reject(request: DbAssocMembers | DbQos, registry: Registry) -> None:
 
 
 def omit(stored: Limits, registry: Registry) -> Limits:
-    """Return the limits without the amounts of unknown TRES."""
+    """Return association or QOS limits without the amounts of TRES that accounting does not know."""
     filtered = dict(stored)
     for name, value in stored.items():
         if isinstance(value, dict):
@@ -33,4 +33,5 @@ def omit(stored: Limits, registry: Registry) -> Limits:
 
 
 def _known_ids(registry: Registry) -> set[int]:
+    """Return the IDs of all TRES that accounting knows."""
     return {row.id for row in registry.tres.values()}

@@ -58,7 +58,10 @@ def parse_buffer_request(record: JobDescription, uid: int, cluster: Cluster) -> 
 
 
 def _iter_directives(script: str, keyword: str) -> Iterator[str]:
-    """Yield the directives in a script's leading comments, joining lines that end in a backslash."""
+    """Yield the `#<keyword>` burst buffer directives in a job script's leading comments.
+
+    Lines that end in a backslash are joined.
+    """
     head, prefix, current = _LEADING_COMMENTS.match(script), f"#{keyword}", ""
     for line in filter(None, head[0].split("\n") if head else ()):
         if line.startswith(prefix):
@@ -75,7 +78,7 @@ def _iter_directives(script: str, keyword: str) -> Iterator[str]:
 
 
 def _parse_pool_and_size(lines: list[str], pools: BufferPools) -> tuple[str | None, int]:
-    """Return the (pool name, total bytes) that directives request. Raises ValueError."""
+    """Return the (pool name, total bytes) that burst buffer directives request. Raises ValueError."""
     name, total = None, 0
     for line in lines:
         if (capacity := _CAPACITY.search(line)) is None:
@@ -115,7 +118,10 @@ def _check_user_allowed(settings: BurstBufferSettings, uid: int) -> Rejected | N
 
 
 def expand_directives(job: Job) -> str:
-    """Return a script of the job's directives with patterns such as %j expanded, up to a double backslash."""
+    """Return a script of the job's burst buffer directives with patterns such as %j expanded.
+
+    Expansion stops at a double backslash.
+    """
     task = NO_VAL if job.array is None or job.array.task_id is None else job.array.task_id
     values = {
         "%": "%", "A": job.array.job_id if job.array else 0, "a": task, "b": task % 10, "d": job.script.work_dir or "",

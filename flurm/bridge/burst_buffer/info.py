@@ -57,6 +57,7 @@ def burst_buffer_info(request: object, context: Context) -> RpcResponse:
 
 
 def _buffer_to_wire(job: Job) -> wire.BurstBufferInfoResponseBuffers:
+    """Build the `scontrol show burst` record of a job's burst buffer."""
     buffer, spec, array = buffer_of(job), job.spec, job.array
     return wire.BurstBufferInfoResponseBuffers(
         account=spec.account,

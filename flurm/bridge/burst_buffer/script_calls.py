@@ -80,7 +80,10 @@ class _ReportedPools(msgspec.Struct):
 def build_job_call(
     function: BufferFunction, job: Job, cluster: Cluster, read_blob: Callable[[str], bytes]
 ) -> ScriptCall:
-    """Build the call of a script function for a job. Errors of `read_blob` propagate."""
+    """Build the call of a burst_buffer.lua function for a job.
+
+    `read_blob` loads the job script by its digest; its errors propagate.
+    """
     spec, buffer = job.spec, job.buffer
     values: dict[str, object] = {
         "job_id": str(job.id), "uid": str(spec.user_id), "gid": str(spec.group_id), "script": ["script"],
@@ -98,7 +101,10 @@ def build_job_call(
 
 
 def _job_info_table(job: Job, cluster: Cluster) -> dict[str, Any]:
-    """Return a job's info fields by their Slurm names, with all its nodes even while it is completing."""
+    """Return the `job_info` table that burst_buffer.lua receives, keyed by Slurm's field names.
+
+    It lists all of the job's nodes even while the job is completing.
+    """
     info = job_info(cluster, job.with_(completing=0), Version.V24_11, ShowFlag.DETAIL, lambda uid: job.spec.user_name)
     restore_record(info)
     fields = msgspec.structs.asdict(info) | {
@@ -110,7 +116,10 @@ def _job_info_table(job: Job, cluster: Cluster) -> dict[str, Any]:
 
 
 def result_to_command(function: BufferFunction, run: int, result: ScriptResult, now_s: int) -> BufferCallDone:
-    """Convert the result of a script function to the command that records it."""
+    """Convert the result of a burst_buffer.lua function to the command that records it.
+
+    `run` identifies the call that produced the result.
+    """
     done, text = BufferCallDone(run, now_s=now_s), result.text or ""
     if result.has_failed:
         return done.with_(failure=text[:MAX_ERROR_LENGTH])
@@ -132,7 +141,7 @@ def result_to_command(function: BufferFunction, run: int, result: ScriptResult, 
 
 
 def _convert_pool(reported: _ReportedPool) -> BufferPool:
-    """Convert a reported pool from units of its granularity to bytes."""
+    """Convert a burst buffer pool reported by slurm_bb_pools from units of its granularity to bytes."""
     unit = min(reported.granularity or 1, MAX_BUFFER_BYTES)
     unfree = None if reported.free is None else min(max(0, reported.quantity - reported.free) * unit, MAX_BUFFER_BYTES)
     return BufferPool(reported.id, min(reported.quantity * unit, MAX_BUFFER_BYTES), unit, unfree)

@@ -36,7 +36,10 @@ def parse_remote_dependencies(text: str | None) -> tuple[Dependency, ...]:
 
 
 def dependencies_to_wire(evaluated: tuple[Dependency, ...], cluster_id: int) -> wire.DependencyList:
-    """Convert the dependencies that this cluster has evaluated to a wire list."""
+    """Convert job dependencies evaluated here to the list that is sent to a federation sibling.
+
+    `cluster_id` is this cluster's ID in the federation.
+    """
     records = [
         wire.Dependency(
             array_task_id=task,
@@ -65,7 +68,7 @@ def _wire_task_ids(dependency: Dependency) -> tuple[int, ...]:
 
 
 def dependencies_from_wire(received: wire.DependencyList) -> tuple[Dependency, ...]:
-    """Convert the entries of a wire dependency list that the sender evaluated itself."""
+    """Convert the job dependencies in a federation sibling's list that it evaluated itself."""
     return tuple(
         Dependency(
             kind=_KIND_OF[dep.depend_type],

@@ -24,9 +24,9 @@ _GRES = re.compile(r"\bgres[:/]")
 
 
 def build_job_description(job: Job, read_blob: Callable[[str], bytes], origin: str, version: int) -> JobDescription:
-    """Rebuild the user's request for a job, without the values that the origin cluster filled in.
+    """Rebuild the user's request for a federated job, without the values that its origin filled in.
 
-    Errors of `read_blob` propagate.
+    `origin` is the origin cluster's name. `read_blob` loads the script and environment by digest; its errors propagate.
     """
     assert job.federation is not None
     spec, script = job.spec, job.script
@@ -104,4 +104,5 @@ def _convert_gres_syntax(version: int, record: JobDescription) -> JobDescription
 
 
 def _decode(data: bytes) -> str:
+    """Decode UTF-8, keeping invalid bytes as surrogate escapes."""
     return data.decode("utf-8", "surrogateescape")

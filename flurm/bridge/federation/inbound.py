@@ -42,7 +42,10 @@ _PLUGIN_REJECTION = Rejected(Refusal.ACCESS_DENIED)
 def parse_sibling_item(
     item: SiblingBatchItem, context: Context, plugins: SubmitPluginRunner
 ) -> tuple[int, c.InboundMessage] | None:
-    """Return a received item's (sequence number, core message), or None if it is not a sibling message."""
+    """Convert one RPC from a federation sibling to (sequence number, state machine message).
+
+    Returns None if it is not a sibling message or needs no action.
+    """
     body = item.body
     message: c.InboundMessage | None = None
     if isinstance(body, wire.DependencyMessage):
@@ -158,6 +161,7 @@ def _build_sibling_update(
 def _is_rejected_by_plugins(
     msg_type: int, record: wire.JobDescription, context: Context, plugins: SubmitPluginRunner
 ) -> bool:
+    """Run the job submit plugins on a sibling's submission or update; return whether they reject it."""
     return any(plugins(desc, job, context).code for desc, job in plugin_targets(msg_type, record, context))
 
 
@@ -176,6 +180,7 @@ def _parse_sync_entry(job: wire.JobInfo, own_id: int) -> messages.SiblingJobView
 
 
 def _base_job_state(number: int) -> JobState:
+    """Convert a Slurm job state to a `JobState` without flags, clamping unknown values to the last."""
     return JobState(min(number & JOB_STATE_BASE, max(JobState)))
 
 

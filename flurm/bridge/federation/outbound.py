@@ -37,9 +37,9 @@ UNBATCHED_TYPES = (MessageType.REQUEST_SIB_JOB_LOCK, MessageType.REQUEST_SIB_JOB
 
 
 def build_sibling_item(queued: OutboxEntry, sibling: int, context: Context) -> SiblingBatchItem | None:
-    """Convert a queued message to a wire item, or return None if it has become obsolete.
+    """Convert a message queued for a federation sibling to its RPC, or return None if it is obsolete.
 
-    Errors of `context.read_blob` propagate.
+    `sibling` is the recipient's cluster ID. Errors of `context.read_blob`, which loads job scripts, propagate.
     """
     payload, own_id = queued.message, federation_of(context.cluster).own
     message = wire.SiblingMessage(job_id=payload.job_id, step_id=_whole_job_step_id(payload.job_id), cluster_id=own_id)
@@ -145,7 +145,7 @@ def _fill_update(message: wire.SiblingMessage, job: Job, payload: messages.Updat
 
 
 def _fill_signal(message: wire.SiblingMessage, payload: messages.SiblingSignal, context: Context) -> None:
-    """Fill in `message` as a request to signal or cancel a job."""
+    """Fill in `message` as a request that a federation sibling signal or cancel a job."""
     flags = (
         KillFlag.JOB_BATCH * payload.batch_only
         | KillFlag.FULL_JOB * payload.whole_job
@@ -160,6 +160,7 @@ def _fill_signal(message: wire.SiblingMessage, payload: messages.SiblingSignal, 
 
 
 def _build_dependency_request(payload: messages.RemoteDependencies) -> wire.DependencyMessage:
+    """Build the REQUEST_SEND_DEP that asks a federation sibling to evaluate a job's dependencies."""
     return wire.DependencyMessage(
         array_task_id=NO_VAL,
         dependency=format_dependencies(payload.dependencies) or "",
@@ -179,4 +180,5 @@ def _embed_request(
 
 
 def _whole_job_step_id(job_id: int) -> wire.StepId:
+    """Build a `StepId` that selects a job as a whole, with step and component set to NO_VAL."""
     return wire.StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL)

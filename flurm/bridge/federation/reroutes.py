@@ -51,7 +51,10 @@ def reroute_request(msg_type: int, record: Record | None, context: Context) -> R
 
 
 def _cluster_for_update(job_id: int, context: Context) -> int:
-    """Return the ID of the job's origin cluster, or 0 for a local job from before the current federation."""
+    """Return the ID of the federation cluster that must update a job, which is the job's origin.
+
+    Returns 0 for a local job from before the current federation.
+    """
     job = context.cluster.jobs.get(job_id)
     return origin_of(job_id) if job is None or job.federation is not None else 0
 
@@ -75,6 +78,7 @@ def _cluster_running_job(job_id: int, context: Context) -> int:
 
 
 def _is_pending_sibling_job(job: Job) -> bool:
+    """Return whether a federated job is on offer to the siblings and none has claimed it yet."""
     return job.federation is not None and job.federation.phase is FederationPhase.OFFERED
 
 

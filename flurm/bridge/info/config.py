@@ -42,7 +42,10 @@ _PROGRAMS = (
 
 
 def _wire_value(value: Any) -> Any:
-    """Convert key-value lists and plugin parameters to their wire records. Other values are unchanged."""
+    """Convert a `scontrol show config` value to its form in RESPONSE_BUILD_INFO.
+
+    Key-value lists and plugin parameters become records. Other values are unchanged.
+    """
     if not isinstance(value, Mapping):
         return value
     if "params" in value:
@@ -52,4 +55,5 @@ def _wire_value(value: Any) -> Any:
 
 
 def _key_pairs(pairs: Any) -> list[ConfigKeyPair] | None:
+    """Convert (key, value) tuples to `scontrol show config` records. None stays None."""
     return None if pairs is None else [ConfigKeyPair(key, text) for key, text in pairs]

@@ -59,4 +59,5 @@ def iter_job_nodes(resources: JobResources) -> Iterator[JobNodeResources]:
 
 
 def _get_or_zero(values: list[int], index: int) -> int:
+    """Return `values[index]`, or 0 if the list is too short."""
     return values[index] if index < len(values) else 0

@@ -61,23 +61,24 @@ def format_job_gres_total(node: Node, grants: Grants) -> str:
 
 
 def _shows_indices(device: Device, devices: Sequence[Device]) -> bool:
-    """Return whether Slurm lists which devices of this kind are in use.
+    """Return whether Slurm's GresUsed lists the indices in use for this kind of GRES device.
 
-    It does for devices with a type or core affinity, and for shared GRES and their GPUs.
+    It does for devices with a type or core affinity, and for shared GRES and their GPUs. `devices` are all of the
+    node's devices.
     """
     is_shared = device.name in (GPU, *SHARED_GRES) and any(item.name in SHARED_GRES for item in devices)
     return device.index != NO_INDEX and bool(device.type or device.cores or is_shared)
 
 
 def _group_job_gres(node: Node, grants: Grants) -> dict[str, list[Grant]]:
-    """Group a job's GRES by label in the node's device order. Shared GRES lose their type."""
+    """Group a job's GRES by `name:type` in the node's device order. Shared GRES lose their type."""
     positions = {item.name: index for index, item in enumerate(node.devices)}
     ordered = sorted(grants, key=lambda item: positions.get(item.name, len(node.devices)))
     return _group_by_label(item.with_(type="") if item.name in SHARED_GRES else item for item in ordered)
 
 
 def _group_by_label(items: Iterable[_T]) -> dict[str, list[_T]]:
-    """Group devices or allocations by `name:type`."""
+    """Group GRES devices or allocations by `name:type`, or by `name` if they have no type."""
     groups: dict[str, list[_T]] = {}
     for item in items:
         groups.setdefault(f"{item.name}:{item.type}".rstrip(":"), []).append(item)

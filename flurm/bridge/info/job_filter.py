@@ -16,9 +16,10 @@ __all__ = ["in_listing_order", "is_hidden", "is_revoked", "without_hidden_jobs"]
 
 
 def is_hidden(cluster: Cluster, job: Job, show_flags: int, denied: frozenset[str] = frozenset()) -> bool:
-    """Return whether a listing omits a job.
+    """Return whether a job info response (`squeue`) omits a job.
 
-    Without SHOW_ALL, it omits revoked federated jobs and jobs whose partitions are all hidden or `denied`.
+    Without SHOW_ALL, it omits revoked federated jobs and jobs whose partitions are all hidden or `denied` to the
+    caller.
     """
     if show_flags & ShowFlag.ALL:
         return False
@@ -37,7 +38,11 @@ def is_revoked(job: Job) -> bool:
 def without_hidden_jobs(
     cluster: Cluster, jobs: Iterable[Job], show_flags: int, denied: frozenset[str] = frozenset()
 ) -> Iterable[Job]:
-    """Return the jobs for which `is_hidden` is false."""
+    """Return the jobs that a job info response (`squeue`) includes.
+
+    Without SHOW_ALL, it omits revoked federated jobs and jobs whose partitions are all hidden or `denied` to the
+    caller.
+    """
     if cluster.federation is not None and not show_flags & ShowFlag.ALL:
         jobs = filterfalse(is_revoked, jobs)
     if show_flags & ShowFlag.ALL or not (denied or any(part.hidden for part in cluster.partitions.values())):
@@ -45,6 +50,7 @@ def without_hidden_jobs(
     is_hidden_by_key: dict[tuple[str, tuple[str, ...], bool], bool] = {}
 
     def is_visible(job: Job) -> bool:
+        """Return whether the job's partitions let it be listed, caching the answer per set of partitions."""
         key = job.partition, job.spec.partitions, job.allocation is None
         if key not in is_hidden_by_key:
             is_hidden_by_key[key] = is_hidden(cluster, job, show_flags, denied)

@@ -63,11 +63,19 @@ _Prepared = tuple[Script | None, object, EncodedChunks, PartialEncoding]
 
 
 class _JobTemplate:
-    """The encoded fields that similar jobs share, constants for their numeric fields, and the last use."""
+    """A pre-encoded `JobInfo` record that similar jobs share, with gaps for the fields that differ.
+
+    It also holds the constants for computing a job's priority and time fields, and the strings that were last filled
+    in.
+    """
 
     __slots__ = ("exempt_s", "expected_s", "is_blocked", "last", "segments", "shows_priority")
 
     def __init__(self, job: Job, info: JobInfo, segments: EncodedChunks) -> None:
+        """Build a `JobInfo` template from the first of several similar jobs.
+
+        `info` is that job's record, and `segments` are its encoded shared fields.
+        """
         self.segments = segments
         self.shows_priority, self.is_blocked = not job.suspension.is_manual, info_jobs.has_unknown_eligible_time(job)
         self.expected_s = info_jobs.expected_duration_s(info.time_limit) if job.state is JobState.PENDING else None
@@ -76,12 +84,14 @@ class _JobTemplate:
 
 
 class JobEncoder:
-    """A template-based job encoder for one protocol version and set of show flags.
+    """An encoder of `JobInfo` records for one protocol version and set of show flags.
 
-    It is valid for as long as a `SpecInfoCache` is. Threads share it without a lock.
+    Similar jobs share a pre-encoded template. The encoder is valid while partitions, settings and nodes are unchanged.
+    Threads share it without a lock.
     """
 
     def __init__(self, version: int, show_flags: int) -> None:
+        """Set up empty caches for encoding `JobInfo` records in Slurm protocol `version`."""
         self._version, self._show_flags = version, show_flags
         self._has_details = bool(show_flags & ShowFlag.DETAIL)
         self._layout = _record_layout(version)
@@ -113,7 +123,10 @@ class JobEncoder:
             return pack(info, self._version)
 
     def _encode_from_templates(self, cluster: Cluster, jobs: list[Job], user_name: UserNameLookup) -> list[bytes]:
-        """Encode jobs from templates. This is one loop because each call would add a tenth to a job's cost."""
+        """Encode each job's `JobInfo` by filling in a pre-encoded template that similar jobs share.
+
+        This is one loop because each call would add a tenth to a job's cost.
+        """
         encoded: list[bytes] = []
         fill, get_template = self._layout.fill, self._templates.get
         for job in jobs:
@@ -148,15 +161,20 @@ class JobEncoder:
         return encoded
 
     def _job_info(self, cluster: Cluster, job: Job, user_name: UserNameLookup) -> JobInfo:
+        """Build a job's unencoded record for this encoder's protocol version and show flags."""
         return info_jobs.job_info(cluster, job, self._version, self._show_flags, user_name, self._spec_cache)
 
     def _add_template(self, cluster: Cluster, job: Job, key: object, user_name: UserNameLookup) -> _JobTemplate:
+        """Encode the `JobInfo` fields that `job` shares with similar jobs, and cache them under `key`."""
         info = self._job_info(cluster, job, user_name)
         layout = _record_layout(self._version, is_federated=True) if info.has_fed_origin_str else self._layout
         return _cache_put(self._templates, key, _JobTemplate(job, info, layout.encode_fixed(info)))
 
     def _prepare_template(self, cluster: Cluster, job: Job, template: _JobTemplate) -> PartialEncoding:
-        """Fill in a job's script, placement and dependency, leaving only the numeric fields open."""
+        """Fill a job's name, paths, nodes and dependency into a pre-encoded `JobInfo` template.
+
+        Only the numeric fields stay open. The template remembers the result for the next job.
+        """
         script, _, texts, _ = template.last
         if script != job.script:
             texts = self._layout.encode_set(
@@ -170,7 +188,7 @@ class JobEncoder:
         return prepared
 
     def _placement_key(self, job: Job) -> object:
-        """Return the cache key for an allocated job's placement fields, or None if they cannot be cached."""
+        """Return the cache key for an allocated job's encoded node fields, or None if not cacheable."""
         if job.allocation is None or info_jobs.remaining_nodes(job):
             return None
         shares = job.allocation.shares
@@ -181,6 +199,7 @@ class JobEncoder:
         return job.node_names, *map(_NODE, shares)
 
     def _encode_placement(self, cluster: Cluster, job: Job, placement_key: object) -> EncodedChunks:
+        """Encode the `JobInfo` fields about a job's nodes, caching them unless `placement_key` is None."""
         encoded = self._layout.encode_set(
             "placement", info_jobs.placement_values(cluster, job, self._version, self._show_flags)
         )
@@ -189,14 +208,20 @@ class JobEncoder:
 
 @cache
 def _record_layout(version: int, *, is_federated: bool = False) -> RecordTemplate:
-    """Return the template layout of `JobInfo`. Both variants have the same gaps and are interchangeable."""
+    """Return the layout of a pre-encoded `JobInfo` record, with gaps for the per-job fields.
+
+    The federated and unfederated layouts have the same gaps and are interchangeable.
+    """
     return RecordTemplate(
         JobInfo, version, _FIELD_GROUPS, _NUMBERS, {"has_accrue_time": True, "has_fed_origin_str": is_federated}
     )
 
 
 def _restore_all(texts: tuple[str | None, ...]) -> tuple[str | None, ...]:
-    """Restore the strings' original bytes, because clients compare names and open paths byte for byte."""
+    """Restore the non-UTF-8 bytes that were escaped when a job's strings were stored.
+
+    Clients compare names and open paths byte for byte.
+    """
     return texts if "".join(filter(None, texts)).isascii() else tuple(map(restore_text, texts))
 
 

@@ -83,6 +83,7 @@ class SpecInfoCache:
     __slots__ = ("records", "sizes")
 
     def __init__(self) -> None:
+        """Start with no cached `JobInfo` records or node sizes."""
         self.records: dict[tuple[int, str], tuple[JobSpec, JobInfo]] = {}
         self.sizes: NodeSizesCache = {}
 
@@ -128,7 +129,10 @@ _GET_SCRIPT_VALUES = attrgetter(*SCRIPT_INFO_FIELDS)
 
 
 def script_values(cluster: Cluster, job: Job, version: int) -> tuple[str | None, ...]:
-    """Return a job's values for the `JobInfo` fields in `SCRIPT_FIELDS`."""
+    """Return the `JobInfo` strings that describe a job's script, in `SCRIPT_FIELDS` order.
+
+    They include the job's name, its standard I/O paths and its command.
+    """
     script = job.script
     default = default_output(version, is_array_task=job.array is not None) if _is_batch(cluster, job) else None
     return (
@@ -141,6 +145,7 @@ def script_values(cluster: Cluster, job: Job, version: int) -> tuple[str | None,
 
 
 def _is_batch(cluster: Cluster, job: Job) -> bool:
+    """Return whether a job, or the leader of its heterogeneous job, has a batch script."""
     return (cluster.components_of(job)[0] if job.het_components else job).script.digest is not None
 
 
@@ -148,7 +153,10 @@ PLACEMENT_FIELDS = ("batch_host", "sched_nodes", "nodes", "node_inx", "job_resrc
 
 
 def placement_values(cluster: Cluster, job: Job, version: int, show_flags: int) -> tuple[object, ...]:
-    """Return the values for `PLACEMENT_FIELDS`, which describe a job's allocated or planned nodes."""
+    """Return the `JobInfo` values about a job's allocated or planned nodes.
+
+    They are in the order of `PLACEMENT_FIELDS`.
+    """
     allocation = job.allocation
     if allocation is None:
         return job.batch_host, node_list(cluster, job.planned_nodes), None, None, JobResources(), None, []
@@ -188,7 +196,10 @@ _MAX_CACHED_SPECS = 1024
 def _base_record(
     cluster: Cluster, job: Job, partition: Partition | None, version: int, show_flags: int, cache: SpecInfoCache
 ) -> JobInfo:
-    """Return a copy of the cached record with the fields that depend only on the spec and partition."""
+    """Return a new `JobInfo` with the fields that depend only on the job's request and partition.
+
+    It is copied from a record in `cache`.
+    """
     key, spec = (id(job.spec), job.partition), job.spec
     cached = cache.records.get(key)
     if cached is None or cached[0] is not spec:
@@ -250,6 +261,7 @@ def wire_job_state(job: Job) -> int:
 
 
 def _fill_state(info: JobInfo, job: Job, version: int) -> None:
+    """Set the state, reason, exit code, dependency and burst buffer fields of a job's info record."""
     info.job_state = wire_job_state(job)
     info.state_reason = reason_code(job, version)
     info.state_desc = (
@@ -271,6 +283,7 @@ def _fill_state(info: JobInfo, job: Job, version: int) -> None:
 
 
 def _fill_burst_buffer(info: JobInfo, job: Job) -> None:
+    """Set a job record's burst buffer state, and list burst buffer failures in its SystemComment."""
     info.burst_buffer_state = str(job.buffer_stage)
     if job.flags & StateFlag.STAGE_OUT and job.reason is not Reason.BURST_BUFFER_OPERATION:
         info.state_desc = f"{PLUGIN}: Stage-out in progress"
@@ -283,6 +296,7 @@ _FAILURE_REASONS = (Reason.NON_ZERO_EXIT_CODE, Reason.RAISED_SIGNAL)
 
 
 def _fill_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
+    """Set a job record's time limit and timestamps, estimating the end time of a pending job."""
     limit = time_limit_min(job, partition)
     eligible_s = 0 if has_unknown_eligible_time(job) else job.startable_s
     end_s = job.end_s
@@ -317,6 +331,7 @@ def wire_array_throttle(array: ArrayTask) -> int:
 
 
 def _fill_array_or_het(info: JobInfo, job: Job) -> None:
+    """Set the job array or heterogeneous job fields of a job's info record."""
     array = job.array
     if array is None:
         info.array_task_id = NO_VAL
@@ -337,6 +352,7 @@ def _fill_array_or_het(info: JobInfo, job: Job) -> None:
 
 
 def _fill_federation(info: JobInfo, federation: Membership, fed: JobFederationState, origin: int) -> None:
+    """Set a job record's origin cluster and active and viable siblings. `origin` is a cluster ID."""
     info.has_fed_origin_str, info.fed_origin_str = True, federation.names_in(cluster_bit(origin))
     info.fed_siblings_active, info.fed_siblings_active_str = fed.active, federation.names_in(fed.active)
     info.fed_siblings_viable, info.fed_siblings_viable_str = fed.viable, federation.names_in(fed.viable)
@@ -358,6 +374,11 @@ def _reported_max_nodes(job: Job, expected_nodes: int, version: int) -> int:
 
 
 def _fill_allocation(info: JobInfo, cluster: Cluster, job: Job) -> None:
+    """Set a job record's partition and billing, and the fields that an allocation determines.
+
+    Allocated CPUs, nodes, tasks and licenses replace the requested ones, and the suspension and preemption times are
+    added.
+    """
     info.billable_tres = float(requested_cpus(job) if job.restarts else NO_VAL)
     if job.allocation is None:
         requested = job.spec.partitions if job.state is JobState.PENDING else ()

@@ -22,31 +22,38 @@ TrackedTables = tuple[int, tuple[object, ...]]
 
 
 def job_tables(cluster: Cluster) -> TrackedTables:
-    """Return the change time and the source tables of job and step listings."""
+    """Return when jobs last changed, and the state tables that job and step info is built from."""
     return cluster.jobs_changed_s, (cluster.jobs, cluster.steps, cluster.partitions)
 
 
 def node_tables(cluster: Cluster) -> TrackedTables:
-    """Return the change time and the source tables of node listings."""
+    """Return when nodes last changed, and the state tables that node info is built from."""
     return cluster.nodes_changed_s, (cluster.nodes,)
 
 
 def partition_tables(cluster: Cluster) -> TrackedTables:
-    """Return the change time and the source tables of partition listings."""
+    """Return when partitions last changed, and the state tables that partition info is built from."""
     return cluster.partitions_changed_s, (cluster.partitions,)
 
 
 class ChangeTracker:
-    """A thread-safe tracker of when a kind of listing became stale. It holds only weak references."""
+    """A tracker of when job, node or partition info last changed, to check a client's `last_update`.
+
+    It is thread-safe and holds only weak references to the cluster state.
+    """
 
     def __init__(self, get_tables: Callable[[Cluster], TrackedTables]) -> None:
+        """Track the cluster state tables that `get_tables` returns along with their last change time."""
         self._get_tables = get_tables
         self._lock = threading.Lock()
         self._tables: list[Callable[[], object]] = []
         self._last_query_s = self._outdated_s = 0
 
     def changed_s(self, cluster: Cluster, now_s: int) -> int:
-        """Return the time up to which listings may be stale. Call this before serving a listing at `now_s`."""
+        """Return the time up to which job, node or partition info served earlier may be stale.
+
+        Call this before serving such info at `now_s`.
+        """
         changed_s, tables = self._get_tables(cluster)
         with self._lock:
             if not self._tables or any(ref() is not new for ref, new in zip(self._tables, tables, strict=True)):

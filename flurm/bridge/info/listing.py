@@ -23,7 +23,7 @@ _BATCH_SIZE = 256
 
 
 class JobListing(NamedTuple):
-    """An encoded job list with its jobs, their encoded lengths and the timestamps in its header."""
+    """An encoded RESPONSE_JOB_INFO body with its jobs, their encoded lengths and its header times."""
 
     jobs: list[Job]
     lengths: array[int]
@@ -32,7 +32,7 @@ class JobListing(NamedTuple):
     body: bytes
 
     def with_times(self, now_s: int, backfill_s: int) -> JobListing:
-        """Return a copy of the listing with new header timestamps."""
+        """Return a copy of the encoded job list with new update and last-backfill times in its header."""
         records = memoryview(self.body)[_COUNT_AND_TIMES.size :]
         body = _COUNT_AND_TIMES.pack(len(self.jobs), now_s, backfill_s) + records
         return JobListing(self.jobs, self.lengths, now_s, backfill_s, body)
@@ -45,7 +45,11 @@ def build_listing(
     pack: Callable[[list[Job]], list[bytes]],
     previous: JobListing | None = None,
 ) -> JobListing:
-    """Encode a listing of the jobs in order, reusing the bytes of jobs that are unchanged in `previous`."""
+    """Encode a RESPONSE_JOB_INFO body, reusing the bytes of jobs that are unchanged in `previous`.
+
+    The jobs keep their order, and `pack` encodes the new or changed ones. `backfill_s` is the time of the last backfill
+    cycle.
+    """
     previous = previous or JobListing([], array("I"), 0, 0, b"")
     starts, old = array("Q", accumulate(previous.lengths, initial=_COUNT_AND_TIMES.size)), memoryview(previous.body)
     body, lengths = BytesIO(), array("I")

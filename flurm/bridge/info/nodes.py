@@ -106,6 +106,7 @@ def _with_planned_flags(cluster: Cluster, infos: list[NodeInfo | None], version:
 
 
 def _planned_node_mask(cluster: Cluster) -> int:
+    """Return the bitmask of the nodes on which backfill plans to start pending jobs."""
     return reduce(or_, (cluster.jobs[job_id].planned_nodes for job_id in cluster.planned), 0)
 
 
@@ -128,6 +129,7 @@ def _reserved_node_flags(cluster: Cluster) -> dict[str, int]:
 
 
 def _reservation_flags(reservation: Reservation) -> int:
+    """Return the node state flags that a reservation adds: RESERVED, and MAINT for maintenance."""
     return int(NodeStateFlag.RES | (NodeStateFlag.MAINT if reservation.has_flag("MAINT") else 0))
 
 

@@ -102,10 +102,12 @@ def partition_info(cluster: Cluster, partition: Partition, version: int = Versio
 
 
 def _wire_memory(per_cpu_mib: int | None, per_node_mib: int | None) -> int:
+    """Encode a memory limit as MiB per CPU with MEM_PER_CPU set, else MiB per node, or 0 if unset."""
     return MEM_PER_CPU | per_cpu_mib if per_cpu_mib else per_node_mib or 0
 
 
 def _flags(partition: Partition) -> int:
+    """Encode a partition's boolean settings as Slurm's PART_FLAG_* mask."""
     flags = 0
     for flag, is_set in (
         (PartitionFlag.DEFAULT, partition.is_default),
@@ -140,6 +142,7 @@ def _over_time_limit(minutes: int | None) -> int:
 
 
 def _preempt_mode(text: str | None) -> int:
+    """Encode a comma-separated PreemptMode as a mask, or as NO_VAL16 if it is not set."""
     if not text:
         return NO_VAL16
     mode = 0

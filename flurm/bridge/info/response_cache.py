@@ -47,7 +47,7 @@ _RELEVANT_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL)
 
 
 class ListingFilter(NamedTuple):
-    """The selection of jobs in a listing."""
+    """The criteria that select the jobs of a cached RESPONSE_JOB_INFO."""
 
     user_id: int | None = None
     """The user whose jobs are listed, or None for all users."""
@@ -74,11 +74,15 @@ class _EncodingInputs:
     __slots__ = ("_inputs", "_sizes")
 
     def __init__(self, cluster: Cluster) -> None:
+        """Remember the partitions, settings, accounting data and node sizes used to encode job records."""
         self._inputs = self._inputs_of(cluster)
         self._sizes = self._node_sizes(cluster)
 
     def matches(self, cluster: Cluster) -> bool:
-        """Return whether the inputs are the same in `cluster`, comparing by identity before equality."""
+        """Return whether `cluster` still has the non-job state that job records were encoded with.
+
+        Values are compared by identity before equality.
+        """
         inputs = self._inputs_of(cluster)
         if all(old is new for old, new in zip(self._inputs[:-1], inputs[:-1], strict=True)):
             if self._inputs[-1] == inputs[-1]:
@@ -92,11 +96,13 @@ class _EncodingInputs:
 
     @staticmethod
     def _inputs_of(cluster: Cluster) -> tuple[object, ...]:
+        """Return the non-job state that encoded job records depend on, with `shape_version` last."""
         policies = cluster.settings, cluster.scheduling, cluster.registry
         return cluster.partitions, *policies, cluster.node_order, cluster.shape_version
 
     @staticmethod
     def _node_sizes(cluster: Cluster) -> list[tuple[int, ...]]:
+        """Return each node's (CPUs, sockets, cores per socket, threads per core, MiB) in index order."""
         nodes = map(cluster.nodes.__getitem__, cluster.node_order)
         return [(n.cpus, n.sockets, n.cores_per_socket, n.threads_per_core, n.real_memory_mib) for n in nodes]
 
@@ -112,7 +118,10 @@ class _Variant:
 
 @dataclass(slots=True)
 class _CachedListing:
-    """A listing, a weak reference to its job table, and the number of sweeps since its last use."""
+    """A cached RESPONSE_JOB_INFO body and a weak reference to the job table it was built from.
+
+    `idle_sweeps` counts the periodic cache cleanups since its last use.
+    """
 
     listing: JobListing
     table: Callable[[], object]
@@ -126,6 +135,7 @@ class ResponseCache:
     """
 
     def __init__(self) -> None:
+        """Start with no cached job info responses and new change trackers for jobs, nodes and partitions."""
         self._variants: dict[tuple[int, int], _Variant] = {}
         self._listings: dict[tuple[_Variant, ListingFilter], _CachedListing] = {}
         self._locks: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
@@ -170,7 +180,7 @@ class ResponseCache:
         return build_listing(jobs, now_s, backfill_s, pack).body
 
     def sweep(self, cluster: Cluster) -> None:
-        """Evict listings that are idle or consist mostly of purged jobs, and drop cached user names."""
+        """Evict job info responses that are idle or mostly list purged jobs, and drop cached user names."""
         for key, entry in self._listings.copy().items():
             entry.idle_sweeps += 1
             if entry.idle_sweeps > MAX_IDLE_SWEEPS or len(entry.listing.jobs) > 2 * len(cluster.jobs):
@@ -186,7 +196,10 @@ class ResponseCache:
 
     @contextmanager
     def _locked(self, key: object) -> Iterator[None]:
-        """Serialize requests for the same listing, whose first build may take seconds and should happen once."""
+        """Hold the lock that serializes requests for the job info response identified by `key`.
+
+        Its first build may take seconds and should happen once.
+        """
         lock = self._locks.setdefault(key, threading.Lock())
         if not lock.acquire(blocking=False):
             with blocking_section():
@@ -197,6 +210,10 @@ class ResponseCache:
             lock.release()
 
     def _evict(self, cluster: Cluster) -> None:
+        """Evict the least recently used job info responses until the cache is within its limits.
+
+        Responses whose encoder is no longer cached are evicted too.
+        """
         budget = MAX_RECORDS_PER_JOB * len(cluster.jobs)
         for rank, (key, entry) in enumerate(reversed(self._listings.copy().items())):
             budget -= len(entry.listing.jobs)
@@ -204,6 +221,10 @@ class ResponseCache:
                 self._listings.pop(key, None)
 
     def _get_variant(self, cluster: Cluster, version: int, show_flags: int) -> _Variant:
+        """Return the cached job encoder entry for a protocol version and show flags.
+
+        A missing or outdated one is created, evicting the oldest if there are too many.
+        """
         key = (version, show_flags if version < Version.V24_11 else show_flags & _RELEVANT_FLAGS)
         variant = self._variants.get(key)
         if variant is None or not variant.inputs.matches(cluster):

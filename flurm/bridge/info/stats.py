@@ -83,7 +83,10 @@ class BackfillStats(msgspec.Struct):
     """Exit counts: end of queue, max job start, max job test, system state change, node space size, time."""
 
     def add(self, duration_us: int, depth: int, tried: int, queue_length: int, table_size: int, now_s: int) -> None:
-        """Record a completed backfill cycle."""
+        """Record a completed backfill cycle for sdiag.
+
+        The cycle examined `depth` of `queue_length` jobs and tried to schedule `tried` of them.
+        """
         duration_us = min(duration_us, _MAX_UINT32)
         sums = self.count, self.total_depth, self.total_depth_tried, self.total_queue_length, self.total_table_size
         if max(sums) + max(1, depth, tried, queue_length, table_size) > _MAX_UINT32:

@@ -101,6 +101,7 @@ def steps_response(
 
 
 def _iter_step_infos(cluster: Cluster, job: Job, version: int, now_s: int) -> Iterator[StepInfo]:
+    """Yield the info records of a job's batch step, if any, then its running and pending steps."""
     steps = cluster.steps.get(job.id, NO_STEPS)
     if job.is_batch:
         yield _batch_step(cluster, job, version, now_s)
@@ -115,6 +116,7 @@ def _iter_step_infos(cluster: Cluster, job: Job, version: int, now_s: int) -> It
 
 
 def _holds_nodes(job: Job) -> bool:
+    """Return whether a job is running or suspended and has an allocation."""
     return job.state in (JobState.RUNNING, JobState.SUSPENDED) and job.allocation is not None
 
 
@@ -140,6 +142,7 @@ def _ran_until_s(job: Job, now_s: int) -> int:
 
 
 def _batch_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepInfo:
+    """Build the info record of a job's batch step, which runs on its first node."""
     assert job.allocation is not None
     info = _base_step_info(cluster, job, BATCH_STEP)
     info.num_tasks = 1
@@ -156,6 +159,7 @@ def _batch_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepInf
 
 
 def _extern_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepInfo:
+    """Build the info record of a job's extern step, which spans all of its nodes."""
     assert job.allocation is not None
     info = _batch_step(cluster, job, version, now_s)
     info.step_id = StepId(job_id=job.id, step_id=EXTERN_STEP, step_het_comp=NO_VAL)
@@ -167,6 +171,7 @@ def _extern_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepIn
 
 
 def _running_step(cluster: Cluster, job: Job, step: Step, version: int, now_s: int) -> StepInfo:
+    """Build the info record (`scontrol show step`) of a running step that srun created."""
     spec, names = step.spec, [share.node for share in step.shares]
     total = sum((share.held for share in step.shares), NO_RESOURCES)
     info = _base_step_info(cluster, job, step.id)
@@ -248,7 +253,10 @@ def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepL
 
 
 def _append_layout(layout: StepLayout, other: StepLayout) -> StepLayout:
-    """Append the layout of another heterogeneous component, whose task IDs restart at 0."""
+    """Extend a step's task layout, in place, with another heterogeneous component's, and return it.
+
+    The appended component's task IDs restart at 0.
+    """
     layout.node_list = fold([*expand(layout.node_list or ""), *expand(other.node_list or "")])
     layout.node_cnt += other.node_cnt
     layout.task_cnt += other.task_cnt

@@ -27,6 +27,6 @@ def is_sampling_too_rare(spec: JobSpec, context: Context) -> bool:
 
 
 def _task_interval_s(text: str) -> int | None:
-    """Return the task sampling interval in `30` or `energy=5,task=30`, or None if there is none."""
+    """Return the task interval in an --acctg-freq value such as `30` or `energy=5,task=30`, or None."""
     match = re.search(r"(?:^|task=)([0-9]{1,18})", text, re.IGNORECASE)
     return int(match[1]) if match else None

@@ -64,6 +64,7 @@ def allocate_het_job(record: wire.JobDescriptionList, context: Context) -> Actio
 
 
 def _build_allocation_command(record: wire.JobDescription, context: Context) -> SubmitJob | Rejected:
+    """Validate a salloc or srun request and build its submission, with reply address and X11 data."""
     command = build_scriptless_submit(record, context)
     if isinstance(command, Rejected):
         return command
@@ -124,6 +125,7 @@ def build_allocation_response(
 
 
 def _pending_error(job: Job) -> Errno | None:
+    """Return the error code that tells salloc or srun why its job is pending, or None if it has none."""
     return Errno.ESLURM_NODE_NOT_AVAIL if job.reason_text == NODES_UNAVAILABLE else _PENDING_ERRORS.get(job.reason)
 
 

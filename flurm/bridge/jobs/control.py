@@ -92,7 +92,10 @@ def update(record: wire.JobDescription, context: Context) -> Action:
 
 
 def _check_budget(cluster: Cluster, command: UpdateJob) -> Rejected | None:
-    """Reject an update that exceeds the scheduling budget. A job that is over budget may still be made cheaper."""
+    """Reject an update that would make pending jobs too expensive for the scheduler to evaluate.
+
+    A job that is already over the limit may still be made cheaper.
+    """
     budget = RequestBudget(cluster)
     for old_spec, spec in _old_and_new_specs(cluster, command) if command.spec_changes else ():
         is_evaluated = old_spec.partitions != spec.partitions  # `_check_move` tries to place such a job.
@@ -122,7 +125,10 @@ def _check_gres(cluster: Cluster, command: UpdateJob) -> Rejected | None:
 
 
 def _check_group_label(cluster: Cluster, command: UpdateJob) -> Rejected | None:
-    """Check a new label against the groups of the job's user. A running job may be pending when the update applies."""
+    """Under mcs/group, reject an update whose new MCS label is not an allowed group of the job's user.
+
+    Running jobs are checked too, since they may be pending when the update applies.
+    """
     if not (label := command.spec_changes.get("mcs_label")):
         return None
     specs = {
@@ -142,7 +148,10 @@ def _old_and_new_specs(cluster: Cluster, command: UpdateJob) -> Iterator[tuple[J
 
 
 def _update_target(record: wire.JobDescription, context: Context) -> Target | None:
-    """Return the target of an update, or None if invalid. From 25.11 on, the job ID is in `step_id`."""
+    """Return the job or array tasks that an update selects, or None if its job ID is invalid.
+
+    From Slurm 25.11 on, the job ID is in `step_id`.
+    """
     return _exact_target(record.job_id_str, record.step_id.job_id or record.job_id, context)
 
 
@@ -210,7 +219,7 @@ _OPERATORS_ONLY = frozenset({"admin_comment", "contiguous", "core_spec", "deadli
 
 
 def _needs_operator(changes: dict[str, object], jobs: list[Job]) -> bool:
-    """Return whether the changes include an operator-only field. Users may turn Contiguous off."""
+    """Return whether a job update changes an operator-only field. Users may turn Contiguous off."""
     is_cleared = not changes.get("contiguous") and any(job.spec.contiguous for job in jobs)
     return any(name in _OPERATORS_ONLY and not (name == "contiguous" and is_cleared) for name in changes)
 
@@ -282,6 +291,10 @@ def cancel_step(record: wire.KillStep, context: Context) -> Action:
 
 
 def _build_kill(target: Target | None, record: wire.KillStep, context: Context, *, batch_only: bool = False) -> Action:
+    """Build the command that cancels or signals `target`, with the request's signal and flags.
+
+    `batch_only` signals only the batch script. A `target` of None is rejected as an invalid job ID.
+    """
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     if record.sibling == "" or (record.sibling and context.cluster.federation is None):
@@ -359,6 +372,10 @@ class _KillFilter:
     """The job filter of `scancel --ctld`. An empty string, as from an unset variable, also filters."""
 
     def __init__(self, record: wire.KillJobs) -> None:
+        """Extract the job filter of a `scancel --ctld` request, resolving its user name and node list.
+
+        Raises HostlistError if the node list is invalid.
+        """
         self._spec = {
             name: value
             for name, value in (
@@ -377,12 +394,12 @@ class _KillFilter:
 
     @property
     def has_criteria(self) -> bool:
-        """Whether the filter has any criterion other than the job state."""
+        """Whether the `scancel --ctld` filter has any criterion other than the job state."""
         others = self._name, self._partition, self._nodes, self.user_id
         return bool(self._spec) or any(value is not None for value in others)
 
     def matches(self, job: Job) -> bool:
-        """Return whether the job meets all criteria."""
+        """Return whether the job meets all criteria of the `scancel --ctld` request."""
         if any(getattr(job.spec, name) != value for name, value in self._spec.items()):
             return False
         if self._name is not None and job.script.name != self._name:
@@ -397,7 +414,7 @@ class _KillFilter:
 
 
 def _find_matching(job_filter: _KillFilter, context: Context) -> Iterator[Target]:
-    """Yield a target for each matching pending or active job that the caller may change."""
+    """Yield a selector for each unfinished job that matches scancel's filter and the caller may change."""
     cluster = context.cluster
     for job in map(cluster.jobs.__getitem__, sorted({*cluster.pending, *cluster.active})):
         if can_modify_job(cluster, job, context.uid) and job_filter.matches(job):
@@ -405,7 +422,7 @@ def _find_matching(job_filter: _KillFilter, context: Context) -> Iterator[Target
 
 
 def _filter_targets(targets: list[Target], job_filter: _KillFilter, cluster: Cluster) -> Iterator[Target]:
-    """Yield the targets that match the filter, testing each record of an array separately."""
+    """Yield the job selectors that match scancel's filter, testing each record of an array separately."""
     for target in targets:
         jobs = resolve_target(cluster, target)
         if jobs and jobs[0].array is not None:
@@ -415,13 +432,16 @@ def _filter_targets(targets: list[Target], job_filter: _KillFilter, cluster: Clu
 
 
 def _unfinished_array_targets(target: Target, cluster: Cluster) -> list[Target]:
-    """Split a whole-array target into one target per unfinished record. Other targets give an empty list."""
+    """Split a whole job array's selector into one per unfinished job record.
+
+    Any other selector gives an empty list.
+    """
     jobs = resolve_target(cluster, target) if target.tasks is None else []
     return [Target(job.array.job_id, array_task_mask(job)) for job in jobs if job.array and not job.state.is_finished]
 
 
 def _record_target(job: Job, tasks: int | None = None) -> Target:
-    """Return a target for only this job record, or for some of its tasks.
+    """Return a selector for only this job record, or for its array tasks in the bitmask `tasks`.
 
     The bare ID of an array would also select the array's other records.
     """
@@ -513,7 +533,10 @@ def notify(record: wire.JobNotify, context: Context) -> Action:
 
 
 def _request_target(text: str | None, job_id: int, context: Context) -> Target | None:
-    """Return the target given by `text`, or by `job_id` if there is no text. None means invalid."""
+    """Parse a request's job ID `text`, such as `17_[3-5]`, or use `job_id` if there is no text.
+
+    Returns None if the ID is invalid.
+    """
     if text:
         base = parse_target(text.partition("_")[0]) if len(text) <= MAX_LINE_LEN else None
         return parse_target(text, task_id_limit(context.cluster, base.job_id)) if base else None
@@ -521,16 +544,20 @@ def _request_target(text: str | None, job_id: int, context: Context) -> Target |
 
 
 def _exact_target(text: str | None, job_id: int, context: Context) -> Target | None:
-    """Return a request's target, treating a numeric ID as one job record instead of a whole array.
+    """Parse a request's job ID `text`, or else select the one job record with the ID `job_id`.
 
-    srun and node daemons use IDs this way. An array's last task has the same ID as the array.
+    srun and node daemons use numeric IDs this way, not for a whole array, although an array's last task has the same ID
+    as the array. Returns None if the ID is invalid.
     """
     target = _request_target(text, job_id, context)
     return target if text else _narrow_to_record(target, context)
 
 
 def _narrow_to_record(target: Target | None, context: Context) -> Target | None:
-    """Narrow a bare job ID to the one record with that ID. Other targets are unchanged."""
+    """Narrow a bare job ID to the one job record with that ID, excluding the rest of its array.
+
+    Other selectors are unchanged.
+    """
     job = context.cluster.jobs.get(target.job_id) if target else None
     return _record_target(job) if job and target == Target(job.id) else target
 

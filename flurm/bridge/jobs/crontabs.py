@@ -87,7 +87,10 @@ def parse_cron_entry(entry: wire.CronEntry) -> CronSchedule:
 def _build_cron_job(
     record: wire.JobDescription, schedule: CronSchedule, context: Context, budget: RequestBudget
 ) -> SubmitJob | Rejected:
-    """Build the submission of an entry's first run, or return a rejection."""
+    """Build the submission of a scrontab entry's first run, or return a rejection.
+
+    The job is charged to `budget`, which limits the scheduling work that the whole crontab may cause.
+    """
     if record.array_inx or record.deadline:
         return Rejected(Refusal.NOT_SUPPORTED, "a scrontab job cannot be a job array or have a deadline")
     record.begin_time = next_cron_time_s(schedule, context.now_s)

@@ -39,7 +39,7 @@ _MULTI_CORE = "boards_per_node"
 
 
 class JobField(NamedTuple):
-    """The mapping of one `JobSpec` or `Script` field to the wire records."""
+    """The mapping of one stored job field to Slurm's `JobDescription` and `JobInfo` records."""
 
     name: str
     desc_name: str = ""
@@ -55,13 +55,19 @@ class JobField(NamedTuple):
 
 
 def _text(name: str, desc_name: str | None = None, info_name: str | None = None) -> JobField:
-    """Declare a string field. Its wire names default to `name`."""
+    """Declare a job's string field and its names in Slurm's `JobDescription` and `JobInfo` records.
+
+    `desc_name` defaults to `name`, and `info_name` to `desc_name`.
+    """
     desc_name = name if desc_name is None else desc_name
     return JobField(name, desc_name, desc_name if info_name is None else info_name)
 
 
 def _multi_core(name: str, unset: int, desc_name: str | None = None) -> JobField:
-    """Declare a numeric field that is reported in MultiCoreData."""
+    """Declare a job's numeric field that is reported in `JobInfo`'s MultiCoreData.
+
+    `unset` is reported if the field is None or 0. `desc_name` is its name in `JobDescription`, by default `name`.
+    """
     return JobField(name, name if desc_name is None else desc_name, f"{_MULTI_CORE}.{name}", unset, zero_is_unset=True)
 
 
@@ -221,7 +227,7 @@ def split_fields(fields: Changes) -> tuple[Changes, Changes]:
 
 
 def fields_from_desc(record: JobDescription) -> Changes:
-    """Return the fields that a job description sets, with the core's names and values."""
+    """Return the values that a job description sets, keyed by `JobSpec` or `Script` field name."""
     result: Changes = {}
     values = _DESC_VALUES(record)
     for (name, offset, kind), value in compress(zip(_DESC_FIELDS, values, strict=True), map(ne, values, _UNSET)):
@@ -250,6 +256,7 @@ def fields_from_desc(record: JobDescription) -> Changes:
 
 
 def _parse_memory(value: int) -> Changes:
+    """Convert `pn_min_memory` to a job's per-CPU and per-node memory fields, one of which is None."""
     if value & MEM_PER_CPU:
         return {"memory_per_cpu_mib": value & ~MEM_PER_CPU, "memory_per_node_mib": None}
     return {"memory_per_node_mib": value, "memory_per_cpu_mib": None}
@@ -266,12 +273,14 @@ def spec_to_info(spec: JobSpec) -> JobInfo:
 
 @cache
 def _default_info() -> JobInfo:
+    """Return the cached `JobInfo` of a default `JobSpec`. Callers must copy it before changing it."""
     info = JobInfo(boards_per_node=MultiCoreData(flag=0xFF))
     _copy_to_info(info, JobSpec(), _INFO_FIELDS)
     return info
 
 
 def _copy_to_info(info: JobInfo, spec: JobSpec, fields: Iterable[JobField]) -> None:
+    """Copy the given fields of a job's spec into `info`, with Slurm's values for unset fields."""
     for field in fields:
         value = getattr(spec, field.name)
         if value is None or (field.zero_is_unset and not value):
@@ -285,7 +294,7 @@ def _copy_to_info(info: JobInfo, spec: JobSpec, fields: Iterable[JobField]) -> N
 
 
 def fields_from_info(info: JobInfo) -> Changes:
-    """Return the fields that are set in a `JobInfo` from slurmctld, with the core's names and values."""
+    """Return the values set in a `JobInfo` from slurmctld, keyed by `JobSpec` or `Script` field name."""
     result: Changes = {}
     for field in FIELDS:
         outer, _, inner = field.info_name.partition(".")

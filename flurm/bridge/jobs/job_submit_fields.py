@@ -76,6 +76,10 @@ class Refused(Exception):
     """Raised by a Python job submit plugin to reject a request with an error code and a user message."""
 
     def __init__(self, code: int | str = ERROR, message: str = "") -> None:
+        """Store the Slurm error code and the user's message with which a job submit plugin rejects a job.
+
+        If `code` is a string, it is the message, and the code is the generic ERROR.
+        """
         text = code if isinstance(code, str) else message
         super().__init__(text)
         self.code, self.message = ERROR if isinstance(code, str) else int(code), text
@@ -102,16 +106,20 @@ _READ_ONLY = frozenset({"user_id", "user_name", "group_id", "alloc_sid", *_COUNT
 
 
 class JobView:
-    """A job description with Slurm's field names.
+    """A job description as job submit plugins read and write it, with Slurm's field names.
 
     Reading an unknown field returns None. Writing one raises KeyError.
     """
 
     def __init__(self, record: JobDescription, context: Context, part: int | None = None) -> None:
+        """Wrap a job description for a job submit plugin, whose writes change `record` in place.
+
+        `part` is the component's offset in a heterogeneous job, or None for an ordinary job.
+        """
         self._record, self._context, self._het_offset = record, context, part
 
     def get(self, name: str) -> Any:
-        """Return a field's value. An unset field is None or one of the NO_VAL constants."""
+        """Return a job description field by its job_submit name. If unset, it is None or a NO_VAL value."""
         record = self._record
         match name:
             case "user_id":
@@ -159,7 +167,7 @@ class JobView:
         return fields
 
     def set(self, name: str, value: Any) -> None:
-        """Set a field.
+        """Set a job description field by its job_submit name.
 
         Raises KeyError for an unknown or read-only field, and ValueError or TypeError for a value that has the wrong
         type or is out of range.
@@ -192,11 +200,13 @@ class JobView:
         ))  # fmt: skip
 
     def __getattr__(self, name: str) -> Any:
+        """Read a job description field as an attribute. An unknown public name gives None."""
         if name.startswith("_"):
             raise AttributeError(name)
         return self.get(name)
 
     def __setattr__(self, name: str, value: Any) -> None:
+        """Write a job description field as an attribute. Names starting with `_` are ordinary attributes."""
         if name.startswith("_"):
             object.__setattr__(self, name, value)
         else:
@@ -204,7 +214,7 @@ class JobView:
 
 
 def partitions_for(context: Context, user_id: int) -> dict[str, dict[str, Any]]:
-    """Return the fields of each partition that a user may use, by partition name."""
+    """Return, for job submit plugins, the fields of each partition that a user may use, by name."""
     partitions, denied = {}, partitions_denied_to_user(context.cluster, user_id)
     for partition in context.cluster.partitions.values():
         is_denied = partition.disable_root_jobs if user_id == 0 else partition.root_only and context.uid != 0
@@ -216,7 +226,7 @@ def partitions_for(context: Context, user_id: int) -> dict[str, dict[str, Any]]:
 
 
 def job_fields(context: Context, job: Job) -> dict[str, Any]:
-    """Return the fields of an existing job under their Slurm names."""
+    """Return an existing job's fields under their Slurm names, for job submit plugins."""
     return _scalar_fields(job_info(context.cluster, job, context.version, 0, name_service.user_name))
 
 
@@ -227,10 +237,10 @@ def memory_fields(prefix: str, value: int) -> dict[str, int | None]:
 
 
 def _coerce_integer(field: str, value: Any) -> int:
-    """Convert a value to an integer that fits the wire field. Raises ValueError or TypeError.
+    """Convert a job submit plugin's value to an integer that fits the job description's `field`.
 
-    A job with an out-of-range value could not be sent to any client. -1 means INFINITE, as in C. The NO_VAL and
-    INFINITE of a wider type map to the field's own.
+    Raises ValueError or TypeError, because a job with an out-of-range value could not be sent to any client. None
+    unsets the field, and -1 means INFINITE, as in C. The NO_VAL and INFINITE of a wider type map to the field's own.
     """
     if value is None:
         return int(getattr(_DEFAULTS, field))
@@ -263,7 +273,7 @@ _FIELD_BITS = dict(sorted(_iter_field_bits(JobDescription.WIRE), key=itemgetter(
 
 
 def _add_gres_prefix(text: str) -> str:
-    """Convert entries such as `gpu:2`, as scripts write them, to `gres/gpu:2`."""
+    """Convert GRES entries such as `gpu:2`, as job submit scripts write them, to `gres/gpu:2`."""
     return ",".join(item if _TRES_PREFIX.match(item) else f"gres/{item}" for item in text.split(",") if item)
 
 

@@ -21,7 +21,7 @@ def is_het_request(record: object) -> bool:
 
 
 def join_plugin_messages(record: object, messages: list[str | None]) -> str:
-    """Join the user messages from all plugin calls for one request.
+    """Join the user messages from all job submit plugin calls for one request.
 
     For a heterogeneous job, each line is prefixed with its component's index. Otherwise duplicates are dropped.
     """

@@ -35,7 +35,7 @@ _PARTITION_ALIASES = {"max_nodes_orig": "max_nodes", "min_nodes_orig": "min_node
 
 
 def job_rec(context: Context, job: Job) -> Fields:
-    """Return the fields of Lua's `job_rec` for an existing job, except its script."""
+    """Return the fields of job_submit.lua's `job_rec` for an existing job, except its script."""
     info, is_allocated = job_fields(context, job), job.allocation is not None
     pending_tasks = job.array.waiting.bit_count() if job.array is not None and job.array.task_id is None else None
     lua_fields = {
@@ -85,7 +85,7 @@ def read_job_script(context: Context, job: Job) -> bytes | None:
 
 
 def part_list(context: Context, user_id: int) -> dict[str, Fields]:
-    """Return Lua's `part_list`: the fields of each partition that the user may use."""
+    """Return job_submit.lua's `part_list`: the fields of each partition that the user may use."""
     return {
         name: info
         | {alias: info[source] for alias, source in _PARTITION_ALIASES.items()}
@@ -96,11 +96,12 @@ def part_list(context: Context, user_id: int) -> dict[str, Fields]:
 
 
 def reservations(context: Context) -> dict[str, Fields]:
-    """Return the Lua fields of all reservations, by name."""
+    """Return the fields of all reservations as job_submit.lua sees them, by reservation name."""
     return {name: _reservation_fields(resv.as_of(context.now_s)) for name, resv in context.cluster.reservations.items()}
 
 
 def _reservation_fields(resv: Reservation) -> Fields:
+    """Return a reservation's fields with the names and units that job_submit.lua expects."""
     return {name: ",".join(getattr(resv, name)) or None for name in ("accounts", "groups", "users")} | {
         "comment": resv.comment,
         "duration": (resv.end_s - resv.start_s) // 60,

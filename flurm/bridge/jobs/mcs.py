@@ -22,7 +22,7 @@ def with_group_label(mcs: Mcs | None, spec: JobSpec) -> JobSpec | Rejected:
 
 
 def has_label(cluster: Cluster, uid: int, label: str) -> bool:
-    """Return whether a label is one of a user's own."""
+    """Return whether an MCS label is one of a user's own under the configured MCSPlugin."""
     if (mcs := cluster.settings.mcs) is None:
         return False
     match mcs.plugin:

@@ -65,7 +65,10 @@ def authorize_owner(record: JobDescription, context: Context) -> Owner | Rejecte
 
 
 def check_job_group(spec: JobSpec, cluster: Cluster) -> str | None:
-    """Return why a job may not run with its group, or None if it may."""
+    """Return why a job may not run with its gid, or None if it may.
+
+    Unless the gid was already verified or the user is root or SlurmUser, this host must list the user in that group.
+    """
     if spec.group_proven or is_super_user(cluster, spec.user_id):
         return None
     if name_service.has_group(spec.user_id, spec.group_id):
@@ -75,7 +78,7 @@ def check_job_group(spec: JobSpec, cluster: Cluster) -> str | None:
 
 
 def with_unverified_group(spec: JobSpec) -> JobSpec:
-    """Return the spec marked as needing an operator's approval of its group."""
+    """Return a job's spec marked so that an operator's release approves the gid that it runs with."""
     return spec.with_(group_proven=False)
 
 
@@ -95,7 +98,10 @@ def hold_for_unknown_user(job: Job, reason: str, now_s: int) -> tuple[LaunchDone
 
 
 def _requeue_held(job: Job, reason: str, advice: str, now_s: int, **changes: object) -> tuple[LaunchDone, UpdateJob]:
-    """Return the commands that fail a job's launch, hold it and explain why in its AdminComment."""
+    """Return the commands that fail a job's launch, hold it and explain why in its AdminComment.
+
+    `advice` says what `scontrol release` will do. `changes` are further `JobSpec` fields to set.
+    """
     text = f"{reason}: `scontrol release {format_job_id(job)}` {advice}"
     comment = job.spec.admin_comment or ""
     if text not in comment:

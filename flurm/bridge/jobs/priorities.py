@@ -40,6 +40,7 @@ def priority_factors(request: wire.PriorityFactorsRequest, context: Context) -> 
 
 
 def _build_factors_record(cluster: Cluster, job: Job, partition: Partition) -> PriorityFactorsObject:
+    """Build sprio's record of a job in one partition: its priority factors, or its direct priority."""
     spec, weights = job.spec, cluster.scheduling.priorities.weights
     direct, factors = job.priority, PriorityFactors(priority_site=NICE_OFFSET, nice=NICE_OFFSET)
     if weights is not None and not job.has_fixed_priority:

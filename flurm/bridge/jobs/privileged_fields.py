@@ -18,7 +18,10 @@ __all__ = ["check_before_plugins", "check_submission", "check_update", "grants_p
 
 
 def check_before_plugins(record: JobDescription, context: Context, *, is_update: bool) -> Rejected | None:
-    """Return a rejection if the caller sets a privileged field. Clear a new job's unauthorized priority."""
+    """Reject operator-only job fields from an ordinary user before the job submit plugins run.
+
+    A new job's unauthorized priority is cleared in `record` instead.
+    """
     if is_update:
         return _check_update_fields(record, context)
     if record.priority not in (0, NO_VAL) and not is_operator(context.cluster, context.uid):
@@ -27,17 +30,26 @@ def check_before_plugins(record: JobDescription, context: Context, *, is_update:
 
 
 def check_submission(record: JobDescription, context: Context) -> Rejected | None:
-    """Reject privileged fields in a submission, unless they were already checked before the plugins."""
+    """Reject --reboot, AdminComment or a negative --nice in a non-operator's submission.
+
+    With job submit plugins this does nothing, because the check has already run before them.
+    """
     return None if context.config.job_submit_plugins else _check_submission_fields(record, context)
 
 
 def check_update(record: JobDescription, context: Context) -> Rejected | None:
-    """Reject privileged fields in an update, unless they were already checked before the plugins."""
+    """Reject a job update in which a non-operator sets SiteFactor.
+
+    With job submit plugins this does nothing, because the check has already run before them.
+    """
     return None if context.config.job_submit_plugins else _check_update_fields(record, context)
 
 
 def grants_priority(record: JobDescription, context: Context) -> bool:
-    """Return whether a new job's explicit priority has passed the plugins and so applies for any owner."""
+    """Return whether a new job's explicit priority has passed the job submit plugins.
+
+    Such a priority applies even if the owner is not an operator.
+    """
     has_priority = record.priority not in (0, NO_VAL)
     return (
         has_priority
@@ -47,6 +59,7 @@ def grants_priority(record: JobDescription, context: Context) -> bool:
 
 
 def _check_submission_fields(record: JobDescription, context: Context) -> Rejected | None:
+    """Reject a submission with --reboot, AdminComment or a negative --nice from a non-operator."""
     if record.reboot == 1:
         refusal = Rejected(Refusal.ACCESS_DENIED, "rebooting of nodes is only allowed for admins")
     elif record.admin_comment:
@@ -59,5 +72,6 @@ def _check_submission_fields(record: JobDescription, context: Context) -> Reject
 
 
 def _check_update_fields(record: JobDescription, context: Context) -> Rejected | None:
+    """Reject a job update in which a non-operator sets SiteFactor."""
     is_denied = record.site_factor != NO_VAL and not is_operator(context.cluster, context.uid)
     return Rejected(Refusal.ACCESS_DENIED) if is_denied else None

@@ -82,6 +82,7 @@ def _sees_other_users_jobs(context: Context) -> bool:
 
 
 def _are_jobs_unchanged(context: Context, last_update_s: int) -> bool:
+    """Return whether the job and step info that a client fetched at `last_update_s` is still current."""
     return is_unchanged(
         last_update_s, context.response_cache.job_changes.changed_s(context.cluster, context.now_s), context.now_s
     )
@@ -109,6 +110,7 @@ def job_user_info(request: wire.UserJobsRequest, context: Context) -> RpcRespons
 
 
 def _jobs_response(context: Context, jobs: list[Job], show_flags: int) -> RpcResponse:
+    """Build the RESPONSE_JOB_INFO for exactly these jobs, in order."""
     backfill_s = context.counters.backfill.last_s
     body = context.response_cache.encode_jobs(
         context.cluster, jobs, context.version, show_flags, context.now_s, backfill_s, context.names.user
@@ -164,6 +166,7 @@ def _visible_records(context: Context, job_id: int) -> list[Job]:
 
 
 def _visible_job(context: Context, job_id: int) -> Job | None:
+    """Return the job with this ID, or None if it is unknown or PrivateData hides it from the caller."""
     job = context.cluster.jobs.get(job_id)
     return job if job is not None and authorization.may_see_job(context, job) else None
 
@@ -225,6 +228,7 @@ def _resolve_srun_job_id(request: wire.AllocationInfoRequest, cluster: Cluster) 
 
 
 def _allocation_record(job: Job, request: wire.AllocationInfoRequest, context: Context) -> wire.Allocation:
+    """Build a job's allocation record, with controller and node addresses for a remote cluster."""
     cluster = context.cluster
     record = show_steps.build_allocation_record(cluster, job, context.names, context.version)
     return (

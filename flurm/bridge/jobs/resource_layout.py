@@ -45,6 +45,7 @@ def get_resource_layout(request: wire.JobIdRequest, context: Context) -> RpcResp
 
 
 def _gres_layout(node: Node, grants: Grants) -> list[wire.NodeGresLayout]:
+    """List a job's GRES on one node, with the count and device indices for each name and type."""
     layouts = []
     for (name, kind), run in groupby(sorted(grants, key=lambda e: (e.name, e.type)), lambda e: (e.name, e.type)):
         group = list(run)

@@ -67,7 +67,7 @@ def _find_job(record: wire.SelectedStep, cluster: Cluster) -> Job | None:
 
 
 def _target_nodes(record: wire.SelectedStep, job: Job, cluster: Cluster) -> list[str]:
-    """Return the nodes of the selected job or step.
+    """Return the nodes to which sbcast may write for the selected job or step.
 
     The leader of a heterogeneous job selects all components, unless it is given as `12+0`.
     """

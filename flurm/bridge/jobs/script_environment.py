@@ -33,7 +33,11 @@ _FALLBACK_MAIL_PROGRAM = "/usr/bin/mail"
 
 
 def build_script_request(run: ProgramRun, index: int, cluster: Cluster, config: Config) -> dict[str, Any]:
-    """Build the request to the script runner (`flurm.controller.scripts.scriptd`) for one program of a run."""
+    """Build the request to execute a controller-side program such as PrologSlurmctld or MailProg.
+
+    It gives the script runner (`flurm.controller.scripts.scriptd`) the arguments, environment, user and time limit for
+    `run.programs[index]`.
+    """
     environment, names = _job_variables(run.job, cluster) if run.job is not None else ({}, {})
     environment |= dict(run.variables)
     if run.kind in (TRIGGER, RESERVATION, *POWER) and config.slurm_conf:
@@ -62,6 +66,10 @@ def _to_c_string(text: str) -> str:
 
 
 def _program_argv(run: ProgramRun, index: int) -> list[str]:
+    """Return the command of the controller-side program `run.programs[index]`, without `run.arguments`.
+
+    A trigger's program is split into words. The default MailProg falls back to /usr/bin/mail if it does not exist.
+    """
     text = run.programs[index]
     if run.kind == TRIGGER:
         try:
@@ -74,7 +82,11 @@ def _program_argv(run: ProgramRun, index: int) -> list[str]:
 
 
 def _job_variables(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple[str, int]]]:
-    """Return (the job's variables, the variables whose user or group name is still to be looked up)."""
+    """Return a job's environment for PrologSlurmctld, EpilogSlurmctld and MailProg, in two parts.
+
+    The first has the finished variables. The second maps each variable whose user or group name is still to be looked
+    up to ("user" or "group", ID).
+    """
     spec, script = job.spec, job.script
     variables: dict[str, object] = {
         **sanitize_control_env(spec.spank_environment),
@@ -115,6 +127,7 @@ def _job_variables(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str
 
 
 def _exclusive_mode_name(job: Job, cluster: Cluster) -> str:
+    """Return a job's value of SLURM_JOB_EXCLUSIVE, which is `NO` if it is not exclusive."""
     exclusive, _ = SPLIT_SHARING_MODES.get(job_sharing_mode(job, cluster), (0, 0))
     return JobExclusive(exclusive).name if exclusive else "NO"
 
@@ -130,6 +143,7 @@ def _ordered_node_names(job: Job, cluster: Cluster) -> list[str]:
 
 
 def _allocation_variables(job: Job) -> dict[str, object]:
+    """Return SLURM_JOB_CPUS_PER_NODE and SLURM_JOB_NUM_NODES, or nothing for an unallocated job."""
     if job.allocation is None or not job.node_names:
         return {}
     groups, repetitions = cpu_groups(job)
@@ -148,6 +162,7 @@ def _het_job_variables(job: Job, cluster: Cluster) -> dict[str, object]:
 
 
 def _array_variables(job: Job) -> dict[str, object]:
+    """Return the SLURM_ARRAY_* variables of an array task, unless it is still waiting for nodes."""
     array = job.array
     if array is None or array.task_id is None or (job.state is JobState.PENDING and not job.node_names):
         return {}
@@ -162,6 +177,7 @@ def _array_variables(job: Job) -> dict[str, object]:
 
 
 def _resolve_in_work_dir(job: Job, path: str | None) -> str | None:
+    """Prefix a relative path with the job's working directory. An empty path gives None."""
     if not path or path.startswith("/"):
         return path or None
     return f"{job.script.work_dir or ''}/{path}"

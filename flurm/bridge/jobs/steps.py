@@ -81,7 +81,7 @@ def create(record: wire.StepCreateRequest, context: Context) -> Action:
 
 
 def _exceeds_budget(record: wire.StepCreateRequest) -> bool:
-    """Return whether a step's constraint or node lists are too expensive to evaluate in `apply`."""
+    """Return whether a step's constraint or node lists cost the state machine too much to evaluate."""
     lists = record.node_list, record.exc_nodes
     if len(record.features or "") > MAX_PATH_LEN or any(len(text or "") > _MAX_NODE_LIST_LEN for text in lists):
         return True
@@ -200,6 +200,7 @@ def _check_step_supported(record: wire.StepCreateRequest, job: Job, context: Con
 
 
 def _unsupported_option(record: wire.StepCreateRequest, job: Job) -> str | None:
+    """Return a description of an unsupported srun option in a step request, or None if it has none."""
     if step_ids.het_component_of(record.step_id) is not None:
         if record.flags & (StepFlag.ASYNC | StepFlag.INTERACTIVE):
             return "`srun a : b` with --async or --interactive"
@@ -240,6 +241,7 @@ def _task_cpu_count(record: wire.StepCreateRequest, version: int) -> int:
 
 
 def _build_step_spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
+    """Convert srun's step creation request to the stored step specification, filling in defaults."""
     external = bool(record.flags & StepFlag.EXT_LAUNCHER)
     flags, memory = record.flags, record.pn_min_memory if record.pn_min_memory != NO_VAL64 else 0
     amount = memory & ~MEM_PER_CPU
@@ -279,6 +281,7 @@ def _build_step_spec(record: wire.StepCreateRequest, context: Context) -> StepSp
 
 
 def _time_limit_or_none(minutes: int) -> int | None:
+    """Return a step's time limit, or None if it is 0, NO_VAL or unlimited."""
     return None if minutes in (0, NO_VAL, UNLIMITED) else minutes
 
 
@@ -288,6 +291,7 @@ def _value_or(value: int, default: int) -> int:
 
 
 def _truncate(text: str | None) -> str | None:
+    """Cut a string from a step request to the maximum length stored for display. None stays None."""
     return text if text is None else text[:_MAX_DISPLAY_LEN]
 
 

@@ -286,4 +286,5 @@ def _derive_num_tasks(fields: dict[str, object]) -> dict[str, object]:
 
 
 def _encode(text: str) -> bytes:
+    """Encode a job script or environment entry as UTF-8, restoring surrogate-escaped bytes."""
     return text.encode("utf-8", "surrogateescape")

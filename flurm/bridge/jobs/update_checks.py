@@ -26,7 +26,10 @@ _MAX_THROTTLE = 0x7FFFFFFF
 
 
 def check_values(record: JobDescription, target: Target, jobs: list[Job], context: Context) -> Rejected | None:
-    """Return a rejection if the update's values are invalid for these jobs, otherwise None."""
+    """Return a rejection if a job update's values are invalid for the selected jobs, otherwise None.
+
+    This checks EndTime, TimeLimit, NumNodes, CPUsPerTask, Partition and ArrayTaskThrottle.
+    """
     # Reveal nothing to an unauthorized caller, whose request is rejected later.
     if not can_modify_job(context.cluster, jobs[0], context.uid):
         return None
@@ -69,6 +72,7 @@ def parse_array_throttle(record: JobDescription) -> int | None:
 
 
 def _fits_node_count(gres: GresRequest, spec: JobSpec) -> bool:
+    """Return whether a job's total and per-node GRES counts are consistent with its node count."""
     if not gres.per_job or not gres.per_node:
         return not 0 < gres.per_job < spec.min_nodes
     return (
@@ -77,6 +81,7 @@ def _fits_node_count(gres: GresRequest, spec: JobSpec) -> bool:
 
 
 def _is_being_preempted(job: Job) -> bool:
+    """Return whether a job has been preempted but is still running in its grace time."""
     return job.state is JobState.RUNNING and bool(job.preempted_s)
 
 

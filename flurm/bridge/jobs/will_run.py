@@ -65,6 +65,10 @@ def explain_for_caller(job: Job, context: Context) -> str:
 
 
 def _forecast_existing_job(job_id: int, context: Context) -> wire.WillRunResponse | Rejected:
+    """Build the will-run response for an existing job: its planned start and nodes, and why it waits.
+
+    Returns a rejection if the job is unknown or the caller may not see and modify it.
+    """
     cluster, job = context.cluster, context.cluster.jobs.get(job_id)
     if job is None or not authorization.may_see_job(context, job):
         return Rejected(Refusal.INVALID_JOB_ID)
@@ -82,6 +86,7 @@ def _forecast_existing_job(job_id: int, context: Context) -> wire.WillRunRespons
 
 
 def _forecast_new_job(record: wire.JobDescription, context: Context) -> wire.WillRunResponse | Rejected:
+    """Predict when and where a job would start (`--test-only`), or return why it would be rejected."""
     cluster = context.cluster
     command, array = build_scriptless_submit(record, context), parse_array_request(record, context)
     if isinstance(command, Rejected):

@@ -93,7 +93,10 @@ def build_step_timeout(job: Job, step_id: int, node: Node, *, now_s: int, plugin
 
 
 def build_subtree_complete(job: Job, effect: ForwardStepCompletion, *, version: int) -> wire.StepComplete:
-    """Build the REQUEST_STEP_COMPLETE that a slurmd expects from a child node, with no usage or failure."""
+    """Build the REQUEST_STEP_COMPLETE that a slurmd expects from its child in a step's reverse tree.
+
+    It covers the node ranks `effect.first` to `effect.last` and reports no usage or failure.
+    """
     step_id = step_ids.to_wire(job.id, effect.step_id, sluid_of(job, version))
     return wire.StepComplete(step_id=step_id, range_first=effect.first, range_last=effect.last)
 

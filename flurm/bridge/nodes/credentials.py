@@ -84,6 +84,10 @@ def _node_cores(job: Job, cluster: Cluster, step: Step | None = None) -> list[No
 def _build_body(
     job: Job, cluster: Cluster, now_s: int, cores: list[NodeCores], *, version: int, step_id: int, step_nodes: str
 ) -> wire.CredentialBody:
+    """Build the unsigned launch credential fields that job and step credentials share.
+
+    `cores` has one entry per node of the job, and `step_nodes` is the step's hostlist.
+    """
     spec, script = job.spec, job.script
     body = make_credential_body(
         step_id=step_ids.to_wire(job.id, step_id, sluid_of(job, version)),

@@ -71,6 +71,7 @@ def prolog_gres(job: Job, cluster: Cluster) -> list[wire.GresAllocation] | None:
 
 
 def _gres_by_node(job: Job, cluster: Cluster) -> list[tuple[Node, Grants]]:
+    """Return (node, allocated GRES) for each of a job's nodes, or an empty list if it has no GRES."""
     shares = job.allocation.shares if job.allocation and job.allocation.gres else ()
     return [(cluster.node_at(share.node), share.gres) for share in shares]
 

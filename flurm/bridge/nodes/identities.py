@@ -73,6 +73,9 @@ def identity_for_nodes(identity: wire.UserIdentity, config: Config) -> wire.User
 
 
 def with_launch_identity(body: wire.CredentialBody, config: Config) -> wire.CredentialBody:
-    """Return a launch credential whose identity is adjusted by `identity_for_nodes`."""
+    """Return a launch credential with its user's groups adjusted for LaunchParameters.
+
+    enable_nss_slurm adds the group names, and disable_send_gids drops the groups.
+    """
     identity = identity_for_nodes(body.id, config)
     return body if identity is body.id else replace(body, id=identity, gids=identity.gids, gr_names=identity.gr_names)

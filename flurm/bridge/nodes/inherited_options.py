@@ -26,7 +26,10 @@ def option_variables(spec: JobSpec) -> dict[str, str]:
 
 
 def _format_cpu_freq(spec: JobSpec) -> str:
+    """Format a job's --cpu-freq as `min-max:governor`, omitting the parts that are not set."""
+
     def join_names(*numbers: int | None) -> str:
+        """Join the nonzero CPU frequencies or governors with `-`, using names such as `Low` if known."""
         return "-".join(_FREQUENCIES.get(value, str(value)) for value in numbers if value)
 
     if spec.cpu_freq_max and not spec.cpu_freq_min:  # A governor is valid only with a range. sbatch added this one.
@@ -37,5 +40,6 @@ def _format_cpu_freq(spec: JobSpec) -> str:
 
 
 def _format_profile(bits: int) -> str:
+    """Format a --profile mask as comma-separated names, such as `Energy,Task`, or as `None`."""
     names = (str(flag.name).capitalize() for flag in ProfileFlag if bits & flag & ~ProfileFlag.NONE)
     return ",".join(sorted(names)) or "None"

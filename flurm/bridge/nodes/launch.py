@@ -51,7 +51,7 @@ class BlobReader(Protocol):
     """Read access to stored job scripts and environments."""
 
     def get(self, digest: str) -> bytes:
-        """Return the contents of a blob."""
+        """Return the stored job script or environment that has this content digest."""
 
 
 def batch_launch(
@@ -124,9 +124,9 @@ def batch_launch(
 
 
 def allow_fast_completion(record: wire.BatchLaunch, job: Job, cluster: Cluster, config: Config) -> None:
-    """Let flurmd report the job's cleanup together with the end of its script.
+    """Mark a batch launch so that flurmd reports the job's cleanup together with its script's end.
 
-    This applies only to a job that has nothing else running on any node.
+    The mark is a special value of `record.profile`. It applies only to a job that has nothing else running on any node.
     """
     if supports_fast_completion(cluster, job.batch_host or ""):
         is_self_contained = len(job.node_names) == 1 and not job.het_components and not launches_prologs(config)
@@ -217,9 +217,9 @@ def _set_variable(items: list[str], name: str, value: str | None) -> list[str]:
 
 
 def _refresh_size_variable(item: str, job: Job) -> str:
-    """Update a task or CPU count variable to the job's current value, because srun relies on it.
+    """Return an environment entry such as `SLURM_NTASKS=4` with the job's current task or CPU count.
 
-    The submitted value reflects the original request, or the job in which sbatch ran.
+    srun relies on it, and the submitted value reflects the original request, or the job in which sbatch ran.
     """
     name, _, value = item.partition("=")
     cpus = job.spec.cpus_per_task or 1
@@ -249,6 +249,7 @@ def _het_job_variables(job: Job, cluster: Cluster) -> Iterator[str]:
 
 
 def _value_or(value: int | None, default: int) -> int:
+    """Return `value`, or `default` if it is None."""
     return default if value is None else value
 
 
@@ -264,4 +265,5 @@ def _expand_sluid(pattern: str | None, job: Job) -> str | None:
 
 
 def _decode(data: bytes) -> str:
+    """Decode UTF-8, keeping invalid bytes as surrogate escapes."""
     return data.decode("utf-8", "surrogateescape")

@@ -52,6 +52,7 @@ def _with_commas(text: str | None) -> str:
 
 
 def _split_node_list(text: str | None) -> list[str]:
+    """Split a node list into its unexpanded host ranges. A malformed list gives an empty result."""
     try:
         return split(_with_commas(text))
     except NodeListError:

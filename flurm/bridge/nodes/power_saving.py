@@ -50,6 +50,10 @@ def exclude_states(record: SuspendExcUpdate, context: Context) -> Action:
 
 
 def _update_exclusions(field: str, current: tuple[str, ...], record: SuspendExcUpdate, context: Context) -> Action:
+    """Return the action that adds to, removes from or replaces a SuspendExc* list.
+
+    `field` is "nodes", "partitions" or "states", and `current` holds that list's entries.
+    """
     requested = strings(record.update_str or "")
     match record.mode:
         case UpdateMode.ADD:
@@ -101,6 +105,7 @@ def oversubscribe_name(job: Job, cluster: Cluster) -> str:
 
 
 def _resume_file_entry(job: Job, cluster: Cluster, resumed: set[str]) -> dict[str, object]:
+    """Build one job's JSON object for SLURM_RESUME_FILE. `resumed` names the nodes being powered up."""
     nodes = fold([name for name in job.node_names if name in resumed])
     return {
         "extra": job.script.extra,

@@ -36,7 +36,7 @@ class HealthCheckSchedule(NamedTuple):
 
     @property
     def tick_s(self) -> float:
-        """The time between two batches of checks."""
+        """The time between two batches of health checks: 1 s with CYCLE, else HealthCheckInterval."""
         return 1.0 if self.cycles and self.interval_s else float(self.interval_s)
 
     def due_nodes(self, cluster: Cluster, after: str) -> list[str]:
@@ -53,7 +53,10 @@ class HealthCheckSchedule(NamedTuple):
         return [name for name in batch if self._should_check(cluster.nodes[name])]
 
     def last_in_batch(self, cluster: Cluster, after: str) -> str:
-        """Return the last node of the batch that follows `after`, whether or not that node is checked."""
+        """Return the last node of the CYCLE health check batch that starts after the node `after`.
+
+        It is returned whether or not it is actually checked.
+        """
         names = list(cluster.node_order)
         if not names:
             return ""
@@ -62,6 +65,10 @@ class HealthCheckSchedule(NamedTuple):
         return names[(first + count - 1) % len(names)]
 
     def _should_check(self, node: Node) -> bool:
+        """Return whether a node is registered, responsive, powered on and in a HealthCheckNodeState.
+
+        FUTURE nodes are never checked.
+        """
         if (
             node.facts is None
             or node.flags & NodeFlag.NO_RESPOND

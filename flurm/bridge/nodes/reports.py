@@ -182,7 +182,7 @@ def _has_valid_hardware(record: wire.NodeRegistration) -> bool:
 
 
 def _proves_job_present(step: wire.StepId, node: str, context: Context) -> bool:
-    """Return whether a listed step shows that the node still has its job.
+    """Return whether a step listed in a node's registration shows that the node still has its job.
 
     On the batch host, the extern step alone does not show that the script is still there.
     """
@@ -295,6 +295,10 @@ def _apply_config_overrides(facts: NodeFacts, node: Node | None, context: Contex
 
 
 def _parse_registration(name: str, record: wire.NodeRegistration, context: Context) -> NodeFacts:
+    """Extract the hardware, versions and start times that node `name` reports in its registration.
+
+    The stored boot time is kept if the reported one differs by only a few seconds.
+    """
     boot_s = context.now_s - record.up_time
     existing = context.cluster.nodes.get(name)
     if existing is not None and existing.facts is not None and abs(existing.facts.boot_s - boot_s) <= _BOOT_JITTER_S:

@@ -57,11 +57,13 @@ def is_already_complete(msg_type: int, body: Record | None) -> bool:
 
 
 def _return_code(msg_type: int, body: Record | None) -> int | None:
+    """Return the code in a node daemon's response, or None if it is not a return code message."""
     if isinstance(body, wire.ReturnCode | wire.ReturnCodeText):
         return body.return_code
     return None
 
 
 def _format_error(code: int) -> str:
+    """Format a Slurm error code as `text (code)`, or as `error code` if it is unknown."""
     text = next((errno.text for errno in Errno if errno == code), "")
     return f"{text} ({code})" if text else f"error {code}"

@@ -22,7 +22,7 @@ _MIN_CACHED_NODES = 16
 
 
 class SharedJobData(NamedTuple):
-    """A job's node list, its GRES on each node, and its credential."""
+    """The node list, GRES and credential that all of a job's prolog or termination requests share."""
 
     nodes: str
     gres: list[wire.GresAllocation] | None
@@ -33,7 +33,11 @@ _WIDE_JOB_CACHE = StateCache[tuple[int, int, int], tuple[Job, SharedJobData]]("n
 
 
 def get_shared_job_data(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) -> SharedJobData:
-    """Return the shared data of an allocated job. `step_id` is the credential's step, or NO_VAL."""
+    """Return the node list, GRES and credential for a job's prolog or termination requests.
+
+    They are the same for all of the job's nodes, and are cached for wide jobs. `step_id` is the credential's step, or
+    NO_VAL.
+    """
     if len(job.node_names) < _MIN_CACHED_NODES:
         return _compute_shared_data(job, cluster, now_s, version, step_id)
     cache, key = _WIDE_JOB_CACHE.for_state(cluster), (job.id, version, step_id)
@@ -47,6 +51,7 @@ def get_shared_job_data(job: Job, cluster: Cluster, now_s: int, version: int, st
 
 
 def _compute_shared_data(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) -> SharedJobData:
+    """Build the node list, GRES and credential for a job's prolog or termination, without the cache."""
     nodes = fold(cluster.names_by_share(job))
     step_nodes = "" if step_id == NO_VAL else nodes
     body = job_credential(job, cluster, now_s, version=version, step_id=step_id, step_nodes=step_nodes)

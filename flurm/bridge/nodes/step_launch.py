@@ -47,7 +47,7 @@ def supports_async_steps(node: Node) -> bool:
 
 
 def encode_launch_blobs(record: wire.StepCreateRequest) -> list[bytes]:
-    """Encode an asynchronous step as two blobs: its launch parameters and its environment."""
+    """Encode an `srun --async` step for storage, as [launch parameters, environment]."""
     params = record.launch_params
     rest = wire.StepCreateRequest(
         flags=record.flags, tres_bind=record.tres_bind, tres_freq=record.tres_freq,

@@ -89,13 +89,17 @@ def _all_options(entry: CommandInfo) -> tuple[OptionInfo, ...]:
 
 
 def _find_option(entry: CommandInfo, name: str) -> OptionInfo | None:
+    """Look up an option, named with its dashes, in a command or the Slurm command that it wraps."""
     return next((option for option in _all_options(entry) if name in option.names), None)
 
 
 def _complete_argument(
     entry: CommandInfo, operands: list[str], pending_option: OptionInfo | None, last: str
 ) -> Completions:
-    """Return the candidates for the argument after `operands`, or for the value of `pending_option`."""
+    """Return the shell completions for `last`, the word being typed.
+
+    It is the value of `pending_option` if that is set, and otherwise the argument after `operands`.
+    """
     name, equals, value = last.partition("=")
     if pending_option is not None:
         return _complete_option_value(entry, pending_option, "", last)
@@ -120,6 +124,10 @@ def _complete_argument(
 
 
 def _complete_option_value(entry: CommandInfo, option: OptionInfo, prefix: str, typed: str) -> Completions:
+    """Return shell completions for an option's value: its choices, or jobs, nodes or partitions.
+
+    `typed` is the value so far. Each completion starts with `prefix`, such as "--partition=".
+    """
     if option.choices:
         return {prefix + choice: "" for choice in option.choices}
     if _slurm_command(entry) not in COMMAND_INFO:
@@ -130,7 +138,10 @@ def _complete_option_value(entry: CommandInfo, option: OptionInfo, prefix: str, 
 
 
 def _complete_list_item(kind: str | None, prefix: str, typed: str) -> Completions:
-    """Return the job, node or partition names for the next item of a comma-separated list."""
+    """Return shell completions for the last item of the comma-separated list `typed`.
+
+    `kind` is "jobs", "nodes", "partitions", or None for no completions. Each one starts with `prefix`.
+    """
     head, comma, _ = typed.rpartition(",")
     return (
         {prefix + head + comma + word: description for word, description in fetch_names(kind).items()} if kind else {}
@@ -138,6 +149,7 @@ def _complete_list_item(kind: str | None, prefix: str, typed: str) -> Completion
 
 
 def _complete_scontrol(operands: list[str], last: str) -> Completions:
+    """Return shell completions for `last`, the scontrol argument being typed after `operands`."""
     from flurm.client.abbreviations import lookup_keyword
     from flurm.client.scontrol.command import KEYWORDS
     from flurm.client.scontrol.jobs import JOB_COMMANDS

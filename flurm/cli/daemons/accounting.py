@@ -57,7 +57,7 @@ def run(options: SlurmdbdOptions) -> int:
 
 
 def _run_daemon(options: SlurmdbdOptions, dbd_config: DbdConfig) -> int:
-    """Set up the log, process and pid file, serve until stopped, and return the exit status."""
+    """Set up flurmdbd's log, process and pid file, serve until stopped, and return the exit status."""
     config, user = dbd_config.config, DaemonUser(dbd_config.config.slurm_user, "SlurmUser")
     if not includes_this_host(dbd_config.hosts):
         raise DaemonError(f"this host ({config.controller_name}) is neither DbdHost nor DbdBackupHost")
@@ -114,7 +114,7 @@ def _set_up_logging(options: SlurmdbdOptions, dbd_config: DbdConfig, user: Daemo
 def _serve(
     dbd_config: DbdConfig, user: DaemonUser, log_file: logs.LogFile | None, notify_ready: Callable[[], None]
 ) -> int:
-    """Bind the port, switch to `user`, serve until stopped, and return the exit status."""
+    """Bind flurmdbd's port, switch to `user`, serve until stopped, and return the exit status."""
     config = dbd_config.config
     authority = _load_authority(config, user)
     # With a backup host, clients should try that one until this one is serving.
@@ -129,6 +129,7 @@ def _serve(
     user.become()
 
     def reload_config() -> Config:
+        """Reload the authentication keys and slurmdbd.conf, and return the new configuration."""
         reload_keys(authority)
         return load_slurmdbd_conf(config.slurm_conf).config
 
@@ -170,7 +171,7 @@ def _drain_clients(listener: Listener, service: DbdBackend) -> None:
 def _require_imported_database(is_import_pending: Callable[[], bool]) -> None:
     """Raise DaemonError if slurmdbd's data has not been imported yet.
 
-    With an empty registry, the controllers would reject all their users.
+    Without its accounts and associations, the controllers would reject all their users.
     """
     with contextlib.suppress(AccountingUnavailableError):  # The accounting writer logs this and retries.
         if is_import_pending():
@@ -181,6 +182,7 @@ def _handle_signals(service: DbdBackend, log_file: logs.LogFile | None) -> None:
     """Install the handlers for shutdown, reconfiguration (SIGHUP) and log reopening (SIGUSR2)."""
 
     def reconfigure() -> None:
+        """Reopen flurmdbd's log file and reload its configuration, on SIGHUP."""
         logs.reopen(log_file)
         with contextlib.suppress(PersistentRpcError):  # Already logged.
             service.reconfigure()

@@ -59,10 +59,11 @@ def run(options: SlurmctldOptions) -> int:
 
 
 def _run_daemon(options: SlurmctldOptions, slurm_conf: Path) -> int:
-    """Load the configuration, set up the daemon, serve until stopped, and return the exit status."""
+    """Set up the controller as slurmctld, serve until it is stopped, and return the exit status."""
     wait_for_file(SLURMCTLD, slurm_conf)
 
     def read_config() -> Config:
+        """Load the controller's configuration from slurm.conf, applying -v and -q to the log level."""
         return load_drop_in(slurm_conf, "SlurmctldDebug", verbosity=options.verbosity)
 
     config = read_config()

@@ -59,6 +59,11 @@ class DaemonUser:
     """
 
     def __init__(self, name: str, key: str) -> None:
+        """Look up the user by name or numeric UID, without switching to it.
+
+        `key` is the setting that names the user, such as "SlurmUser", for error messages. Raises DaemonError if the
+        user does not exist.
+        """
         self.name, self.key = name, key
         try:
             entry = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
@@ -86,6 +91,7 @@ class DaemonUser:
         self.run_in_child(lambda: self._check_readable(code_paths))
 
     def _check_readable(self, code_paths: tuple[Path, ...]) -> None:
+        """Raise DaemonError unless the current process can read all of `code_paths`."""
         if not all(os.access(path, os.R_OK) for path in code_paths):
             directories = " and ".join(str(path.parent) for path in code_paths)
             raise DaemonError(
@@ -137,6 +143,7 @@ class DaemonUser:
             os.close(directory)
 
     def _chown_directory(self, directory: int) -> None:
+        """Make this user the owner of an open directory descriptor, if the process is root."""
         if self.needs_switch and os.geteuid() == 0:
             chown(directory, self.uid, self.gid)
 
@@ -174,6 +181,7 @@ class PidFile:
     """
 
     def __init__(self, path: Path) -> None:
+        """Record the pid file's path, without opening or locking the file."""
         self.path = path
         self._fd = -1
 
@@ -301,6 +309,7 @@ def make_systemd_notifier() -> Callable[[], None]:
         raise DaemonError("--systemd: NOTIFY_SOCKET is not set; set Type=notify in the systemd unit")
 
     def notify_ready() -> None:
+        """Send READY=1 to systemd's notification socket, ignoring errors."""
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
             systemd.sendto(b"READY=1", "\0" + address[1:] if address.startswith("@") else address)
 
@@ -324,7 +333,10 @@ def _detach_streams() -> TextIO:
 
 
 def _release_parent(caller_stderr: TextIO, writer: int, status: int) -> None:
-    """Close the caller's stderr and send the waiting original process its exit status."""
+    """Let the process that started a detached daemon exit with `status`.
+
+    Close the daemon's copy of that process's stderr, then send the status through the pipe `writer`.
+    """
     sys.stderr = sys.__stderr__
     with contextlib.suppress(OSError):
         caller_stderr.close()
@@ -367,6 +379,7 @@ def install_signal_handlers(actions: dict[signal.Signals, Callable[[], Any]]) ->
     """
 
     def handle_in_thread(number: int, frame: object) -> None:
+        """Start a background thread that runs the action for the signal `number`."""
         background_thread(f"handles the signal {signal.Signals(number).name}", actions[signal.Signals(number)]).start()
 
     # Use an empty handler instead of SIG_IGN, which jobs and other child programs would inherit.

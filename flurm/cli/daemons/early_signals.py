@@ -18,13 +18,16 @@ _pending: set[int] = set()
 
 
 def defer_signals() -> None:
-    """Record SIGHUP, SIGUSR2 and the no-op signals instead of letting them kill the process."""
+    """Record reload signals that arrive during daemon startup, so that they cannot kill it.
+
+    This covers SIGHUP and SIGUSR2, and also SIGUSR1, SIGALRM and SIGXCPU, which slurmctld discards.
+    """
     for signum in (signal.SIGHUP, signal.SIGUSR2, *NOOP_SIGNALS):
         signal.signal(signum, lambda number, _: _pending.add(number))
 
 
 def take_pending_signal(number: int) -> bool:
-    """Return whether the signal was received while deferred, and clear that record."""
+    """Return whether a signal arrived before the daemon installed its handler, and forget it."""
     if number not in _pending:
         return False
     _pending.remove(number)

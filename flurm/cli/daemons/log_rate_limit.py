@@ -24,6 +24,7 @@ class LogRateLimiter:
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+        """Start with no log events counted. `now_s` is the clock that times the rate limit's window."""
         self._now_s = now_s
         self._window_end_s = 0.0
         self._counts: Counter[str] = Counter()

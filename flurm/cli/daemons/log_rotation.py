@@ -31,6 +31,7 @@ def rotate(path: Path, expected_stat: os.stat_result, max_files: int) -> None:
 
 
 def _exists(name: str, directory: int) -> bool:
+    """Return whether the open directory descriptor has an entry `name`, not following symlinks."""
     with contextlib.suppress(FileNotFoundError):
         return bool(os.stat(name, dir_fd=directory, follow_symlinks=False))
     return False

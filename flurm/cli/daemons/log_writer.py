@@ -29,6 +29,7 @@ class BackgroundLogWriter:
     """A bounded queue of log lines that a background thread passes to `write` in order."""
 
     def __init__(self, write: Callable[[str], object]) -> None:
+        """Create an empty queue of lines for `write`. The writer thread starts with the first line."""
         self._write = write
         self._changed = threading.Condition()
         self._lines: deque[str] = deque()
@@ -68,6 +69,7 @@ class BackgroundLogWriter:
         self._drain(0)
 
     def _has_writer(self) -> bool:
+        """Return whether the thread that writes the queued log lines is running."""
         return self._writer is not None and self._writer.is_alive()
 
     def _drain(self, idle_timeout_s: float) -> None:

@@ -41,6 +41,7 @@ class LogFile:
     """
 
     def __init__(self, path: Path) -> None:
+        """Open `path` for appending, creating it and its directory if needed. Raises OSError."""
         self.path = path
         self.fd = _open_log_file(path)
 
@@ -61,6 +62,7 @@ class LogFile:
         os.close(new_fd)
 
     def _redirect_to(self, new_fd: int) -> None:
+        """Make the log's existing descriptor refer to the file that `new_fd` has open."""
         os.dup2(new_fd, self.fd, inheritable=False)
 
 
@@ -72,6 +74,10 @@ class StdioLogFile(LogFile):
     """
 
     def __init__(self, path: Path, config: Config) -> None:
+        """Treat stderr as the log file at `path`, with the rotation limits in `config`.
+
+        Nothing is opened or redirected until `reopen`.
+        """
         self.path, self.fd = path, 2
         self._max_bytes, self._max_files = config.log_max_bytes, config.log_max_files
 
@@ -103,11 +109,13 @@ class StdioLogFile(LogFile):
             os.fchown(self.fd, info.st_uid, info.st_gid)
 
     def _redirect_to(self, new_fd: int) -> None:
+        """Redirect this process's stdout and stderr to the file that `new_fd` has open."""
         for stream in (1, 2):
             os.dup2(new_fd, stream)
 
 
 def _open_log_file(path: Path) -> int:
+    """Open a log for appending, creating its directory if needed, and return the descriptor."""
     os.close(trusted_paths.make_directory(path.parent))
     return trusted_paths.open_log(path)
 
@@ -116,6 +124,7 @@ class Syslog:
     """A log sink that writes to syslog, for daemons without a configured log file."""
 
     def __init__(self, name: str) -> None:
+        """Open syslog's daemon facility, tagging messages with `name` and the PID."""
         syslog.openlog(name, syslog.LOG_PID, syslog.LOG_DAEMON)
 
     def write(self, text: str, /) -> None:
@@ -150,11 +159,12 @@ class FanOutSink:
     """
 
     def __init__(self, *sinks: LogSink) -> None:
+        """Give each log sink its own background writer, which ignores I/O errors."""
         self._writers = [BackgroundLogWriter(BestEffortSink(sink).write) for sink in sinks]
         self._line = ""
 
     def write(self, text: str, /) -> None:
-        """Append text to the current line."""
+        """Append text to the current log line, which `flush` sends to all sinks."""
         self._line += text
 
     def flush(self) -> None:
@@ -173,6 +183,7 @@ class BestEffortSink:
     """A sink wrapper that ignores I/O errors, so that a full disk loses lines but does not stop the daemon."""
 
     def __init__(self, stream: LogSink) -> None:
+        """Wrap the log sink `stream` so that its I/O errors are ignored."""
         self._stream = stream
 
     def write(self, text: str) -> None:
@@ -190,9 +201,11 @@ class _LoggerFactory:
     """A structlog factory for loggers that share one stream and carry their module's name."""
 
     def __init__(self, stream: BestEffortSink) -> None:
+        """Keep the sink to which all loggers of this structlog factory write."""
         self._stream = stream
 
     def __call__(self, *names: Any) -> NamedLogger:
+        """Create a logger named after the first argument of `structlog.get_logger`, if any."""
         return NamedLogger(self._stream, names[0] if names else "")
 
 

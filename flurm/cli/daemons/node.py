@@ -78,7 +78,7 @@ def resolve_node_name(config: Config, hostname: str, requested: str | None, *, i
 
 
 def _run_daemon(options: SlurmdOptions) -> int:
-    """Load the configuration, set up the daemon, serve until stopped, and return the exit status."""
+    """Set up the node daemon as slurmd, serve until it is stopped, and return the exit status."""
     if os.geteuid() != 0:
         print(f"{SLURMD}: not running as root: jobs of other users cannot be started", file=sys.stderr)
     config_cache = ConfiglessCache(options.conf_server, CONFIGLESS_DIR) if options.conf_server is not None else None
@@ -123,6 +123,10 @@ def _make_config_loader(options: SlurmdOptions, config_cache: ConfiglessCache | 
     """
 
     def read_config() -> Config:
+        """Load slurm.conf, from a controller in configless mode, and determine this node's name.
+
+        Raises ConfigError, DaemonError or OSError.
+        """
         if config_cache is not None:
             slurm_conf = config_cache.refresh()
         else:
@@ -165,6 +169,7 @@ def _set_up_logging(options: SlurmdOptions, config: Config) -> logs.LogFile | No
 
 
 def _ensure_directory(directory: Path) -> Path:
+    """Create `directory` and its missing parents, and return it."""
     os.close(trusted_paths.make_directory(directory))
     return directory
 

@@ -128,7 +128,10 @@ def report_fatal_error(name: str, error: Exception) -> int:
 
 
 def wait_for_file(name: str, path: Path) -> None:
-    """Wait for a configuration file to appear. Raises FileNotFoundError on timeout."""
+    """Wait for a configuration file to appear, printing a notice under the daemon's `name`.
+
+    Raises FileNotFoundError on timeout.
+    """
     if path.exists():
         return
     print(

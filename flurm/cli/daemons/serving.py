@@ -36,6 +36,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
     started = threading.Event()
 
     def reconfigure() -> None:
+        """Reopen the log on SIGHUP, and reload the node daemon's configuration once it has started."""
         logs.reopen(log_file)
         started.wait()
         daemon.reconfigure()
@@ -74,16 +75,19 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
     started = threading.Event()
 
     def reconfigure() -> None:
+        """Reopen the log on SIGHUP, and reconfigure the controller after startup unless it is stopping."""
         logs.reopen(log_file)
         started.wait()
         if not application.is_stopping:
             application.reconfigure()
 
     def reopen_logs() -> None:
+        """Reopen the log files of the controller and its local node daemon, on SIGUSR2."""
         logs.reopen(log_file)
         application.reopen_node_log()
 
     def enable_graceful_shutdown() -> None:
+        """Make SIGTERM and SIGINT request an orderly stop of the controller."""
         install_signal_handlers(
             {signum: partial(application.request_stop, signum.name) for signum in (signal.SIGTERM, signal.SIGINT)}
         )

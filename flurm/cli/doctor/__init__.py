@@ -80,7 +80,10 @@ def command(config_path: Path | None, as_json: bool) -> int:
 
 
 def _run_checks(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
-    """Yield (area, finding) for all the checks that apply to this host."""
+    """Run all `flurm doctor` checks that apply to this host, and yield (area, finding).
+
+    An area is a group of checks, such as "config" or "ports".
+    """
     try:
         context = DoctorContext(config_path)
     except ConfigError as error:
@@ -120,7 +123,10 @@ def _is_controller_or_node(context: DoctorContext) -> bool:
 
 
 def _check_areas(context: DoctorContext, areas: Iterable[str]) -> Iterator[tuple[str, Finding]]:
-    """Yield (area, finding) for the given areas, reporting an OSError as a warning."""
+    """Run the named groups of `flurm doctor` checks, such as "ports", and yield (group, finding).
+
+    An OSError is reported as a warning.
+    """
     for area in areas:
         try:
             yield from ((area, finding) for finding in AREAS[area](context))
@@ -163,6 +169,7 @@ def _check_programs(context: DoctorContext) -> Iterator[Finding]:
 
 
 def _print_finding(area: str, finding: Finding) -> None:
+    """Print a `flurm doctor` result with its severity, group of checks (`area`) and advice."""
     width = max(shutil.get_terminal_size((200, 24)).columns - len(_MARGIN), 40)
     paragraphs = [finding.text, *([f"-> {finding.advice}"] if finding.advice else [])]
     lines = (

@@ -30,9 +30,10 @@ def find_local_slurmdbd_conf(*, is_node_only: bool) -> Path | None:
 
 
 def check(path: Path) -> Iterator[tuple[str, Finding]]:
-    """Yield (area, finding) for the accounting daemon that the file at `path` configures.
+    """Run the `flurm doctor` checks of the accounting daemon whose slurmdbd.conf is at `path`.
 
-    While Slurm's slurmdbd is running, failures become notes, because the site may keep it.
+    Yield (group of checks, finding). While Slurm's slurmdbd is running, failures become notes, because the site may
+    keep it.
     """
     is_slurm_running = _is_slurm_dbd_running()
     for area, finding in _run_checks(path):
@@ -55,6 +56,10 @@ def _is_slurm_dbd_running() -> bool:
 
 
 def _run_checks(path: Path) -> Iterator[tuple[str, Finding]]:
+    """Check the slurmdbd.conf at `path` and its user, port, keys and database.
+
+    Yield (group of checks, finding) for `flurm doctor`.
+    """
     try:
         config = load_slurmdbd_conf(str(path)).config
     except ConfigError as error:
@@ -82,6 +87,7 @@ def _check_database(config: Config, user: DaemonUser) -> Finding:
     from flurm.accounting.importing.source import NOT_IMPORTED, url_needs_import
 
     def require_imported() -> None:
+        """Raise DaemonError if the database holds slurmdbd data that has not been imported yet."""
         if url_needs_import(config.accounting_url or ""):
             raise DaemonError(NOT_IMPORTED)
 

@@ -42,6 +42,7 @@ class DoctorContext:
     """
 
     def __init__(self, config_path: Path | None) -> None:
+        """Load the configurations of this host's daemons and client commands. Raises ConfigError."""
         self.config: Config = load_host_config(config_path)
         self.client_config: Config = (
             with_system_defaults(self.config) if identifies_cluster(self.config) else discover_config()

@@ -10,7 +10,7 @@ _MAX_NAMES = 5
 
 
 class Level(StrEnum):
-    """The severity of a finding."""
+    """The severity of a `flurm doctor` result."""
 
     OK = "ok"
     NOTE = "note"
@@ -19,7 +19,7 @@ class Level(StrEnum):
 
 
 class Finding(NamedTuple):
-    """The result of one check, with advice if action is possible."""
+    """The result of one `flurm doctor` check, with advice if action is possible."""
 
     level: Level
     text: str

@@ -80,6 +80,7 @@ def _resolve_all(hosts: Sequence[str]) -> dict[str, list[str]]:
     pending = list(reversed(hosts))
 
     def resolve_pending() -> None:
+        """Resolve hosts from the shared work list until it is empty, recording [] for a failure."""
         with contextlib.suppress(IndexError):
             while True:
                 host = pending.pop()

@@ -69,6 +69,7 @@ def _check_auth_key(config: Config, *, needs_existing_key: bool) -> Finding:
 
 
 def _check_jwt_keys(config: Config) -> Iterator[Finding]:
+    """Yield `flurm doctor` results for the JWT signing key and the JWKS file, if configured."""
     if config.jwt_key:
         yield _check_key_file(config, "jwt_key", config.jwt_key, min_bytes=1, forbidden=DENY_NONE)
     yield from _check_jwks(config)
@@ -77,7 +78,11 @@ def _check_jwt_keys(config: Config) -> Iterator[Finding]:
 def _check_key_file(
     config: Config, name: str, path: str, needs_existing_key: bool = False, **requirements: int
 ) -> Finding:
-    """Check the key file of the setting `name`. `requirements` are passed to `read_key`."""
+    """Check that the key file of the setting `name` is usable or will be generated at startup.
+
+    `needs_existing_key` means that the daemon cannot generate its own key. `requirements` are the minimum size and
+    forbidden permission bits, passed to `read_key`.
+    """
     if getattr(config, name) is None and path.startswith(config.state_dir) and not os.access(path, os.F_OK):
         if needs_existing_key or len(config.controllers) > 1:
             advice = (
@@ -100,6 +105,7 @@ def _check_key_file(
 
 
 def _check_jwks(config: Config) -> Iterator[Finding]:
+    """Yield whether the identity provider's public keys (JWKS) can be loaded, if configured."""
     try:
         if load_provider_keys(config) is not None:
             yield ok(f"jwks {config.jwks}")
@@ -109,6 +115,10 @@ def _check_jwks(config: Config) -> Iterator[Finding]:
 
 
 def _check_certificates(config: Config) -> Iterator[Finding]:
+    """Yield `flurm doctor` results on the Raft TLS certificates' validity and the key's permissions.
+
+    Yield nothing if this host neither needs nor has a certificate.
+    """
     try:
         if tls_files(config) is None and not os.access(config.raft_certificate, os.F_OK):
             return

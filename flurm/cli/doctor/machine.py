@@ -78,6 +78,7 @@ def check_install_permissions(*files: Path) -> Iterator[Finding]:
 
 
 def _check_spool_executable(config: Config) -> Iterator[Finding]:
+    """Yield a failure if batch scripts cannot run because the spool directory is mounted noexec."""
     try:
         check_spool_allows_exec(config, Path(config.slurmd.spool_dir))
     except ConfigError:
@@ -134,6 +135,7 @@ def _check_directory(key: str, path: Path) -> Finding:
 
 
 def _file_system_type(path: Path) -> str:
+    """Return the type of the file system that holds `path`, such as "tmpfs", or "" if unknown."""
     real = path.resolve()
     mounts = [mount for mount in psutil.disk_partitions(all=True) if real.is_relative_to(mount.mountpoint)]
     return max(reversed(mounts), key=lambda mount: len(mount.mountpoint)).fstype if mounts else ""

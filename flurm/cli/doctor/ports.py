@@ -40,7 +40,7 @@ def check(context: DoctorContext) -> Iterator[Finding]:
 
 
 def check_accounting_port(config: Config) -> Finding:
-    """Return the finding for the accounting daemon's port."""
+    """Check that DbdPort is free or held by slurmdbd, for `flurm doctor`."""
     port = config.slurmctld_port
     return _check_port(config, _DBD_PORT, config.slurmctld_host, port) or ok(
         f"the required port is available: {port} ({_DBD_PORT})"
@@ -96,6 +96,7 @@ def _check_port(config: Config, key: str, host: str, port: int) -> Finding | Non
 
 
 def _web_ui_warning(text: str, advice: str) -> Finding:
+    """Return a warning that the problem `text` makes the web UI and metrics unavailable."""
     return warning(f"{text}; the web UI and metrics are unavailable", advice)
 
 

@@ -46,6 +46,7 @@ class AccountingClient:
     """An open connection to the accounting server, with cached TRES and QOS names."""
 
     def __init__(self, connection: PersistentConnection, cluster: str) -> None:
+        """Wrap an open connection to the accounting server. `cluster` is the local cluster's name."""
         self._connection, self.call, self.cluster = connection, connection.ask, cluster
 
     @property

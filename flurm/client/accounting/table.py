@@ -96,7 +96,10 @@ def select_columns(
 
 
 def print_table(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, str | None]) -> None:
-    """Print the rows in the layout that the `LAYOUT_OPTIONS` select."""
+    """Print a table in fixed-width or delimited columns, as Slurm's accounting commands do.
+
+    The options `noheader`, `parsable`, `parsable2` and `delimiter` select the layout.
+    """
     delimiter, is_parsable = (
         options.get("delimiter", "|") or "",
         not options.keys().isdisjoint(("parsable", "parsable2")),
@@ -104,6 +107,7 @@ def print_table(columns: Sequence[Column], rows: Iterable[Any], options: Mapping
     escape: Callable[[str], str] = sanitize_text if sys.stdout.isatty() else str
 
     def print_row(cells: Iterable[object], overflow_mark: str = "") -> None:
+        """Print one table line. A cell that is cut to its column's width ends in `overflow_mark`."""
         texts = [item if isinstance(item, _FloatText) else "" if item is None else escape(str(item)) for item in cells]
         if is_parsable:
             print(delimiter.join(texts) + delimiter * ("parsable2" not in options))

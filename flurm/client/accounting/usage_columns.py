@@ -23,7 +23,7 @@ _SIZE_TRES = (MEMORY, VIRTUAL_MEMORY, PAGES, DISK)
 
 
 class UsageRow(Protocol):
-    """An output row from which the usage columns read."""
+    """An output row of sacct or sstat, as needed by usage columns such as MaxRSS."""
 
     @property
     def step(self) -> DbStep | None:
@@ -51,9 +51,13 @@ def _node_or_task(row: UsageRow, field: str, index: int) -> object:
 
 
 def _single_tres_column(title: str, width: int, field: str, tres_id: int, formatter: Formatter) -> Column:
-    """Return a column for one usage statistic of one TRES."""
+    """Return a sacct or sstat column for the `tres_usage_<field>` statistic of one TRES.
+
+    Without a `formatter`, the value is shown as a size.
+    """
 
     def format_cell(row: UsageRow) -> object:
+        """Return the row's usage value, node or task for this TRES, or None if it was not measured."""
         if (usage := _usage_by_tres(row, field).get(tres_id)) is None:
             return None
         if field.endswith("id"):
@@ -81,6 +85,7 @@ def _all_tres_column(direction: str, statistic: str, width: int) -> Column:
     field = f"{direction}_{statistic}".lower().replace("node", "_nodeid").replace("task", "_taskid")
 
     def format_usage(row: UsageRow, tres_id: int, usage: int) -> object:
+        """Format one TRES's statistic as a node, task ID, CPU time, size or plain number."""
         if field.endswith("id"):
             return _node_or_task(row, field, usage)
         return (
@@ -92,6 +97,7 @@ def _all_tres_column(direction: str, statistic: str, width: int) -> Column:
         )
 
     def format_cell(row: UsageRow) -> str:
+        """Return the row's statistic for every measured TRES as sorted `name=value` pairs."""
         usage = _usage_by_tres(row, field).items()
         return ",".join(
             sorted(f"{row.tres_names.get(tres_id, tres_id)}={format_usage(row, tres_id, n)}" for tres_id, n in usage)
@@ -101,11 +107,15 @@ def _all_tres_column(direction: str, statistic: str, width: int) -> Column:
 
 
 def _format_cpu_time(milliseconds: int) -> str:
+    """Format CPU time as `[days-]HH:MM:SS`, dropping fractions of a second."""
     return format_full_duration(milliseconds // 1000)
 
 
 def _cpu_freq_column(title: str, width: int, suffix: str) -> Column:
+    """Return a column for a step's requested CPU frequency. `suffix` is "min", "max" or "gov"."""
+
     def format_cell(row: UsageRow) -> str:
+        """Return the step's requested CPU frequency or governor, or `Unknown` if there is none."""
         frequency = getattr(row.step, f"req_cpufreq_{suffix}", NO_VAL)
         return "Unknown" if frequency == NO_VAL else format_cpu_freq(frequency)
 

@@ -14,7 +14,10 @@ __all__ = ["allocation_detail_lines"]
 
 
 def allocation_detail_lines(job: JobInfo, view: FormatContext) -> list[str]:
-    """Return the per-node allocation lines if details are requested, merging identical adjacent nodes."""
+    """Return the per-node CPU, memory and GRES lines of `scontrol -d show job`, or [] without -d.
+
+    Identical adjacent nodes share a line.
+    """
     resources = job.job_resrcs
     if not view.details or resources.nhosts in (0, NO_VAL):
         return []
@@ -33,4 +36,5 @@ def allocation_detail_lines(job: JobInfo, view: FormatContext) -> list[str]:
 
 
 def _format_ranges(numbers: list[int]) -> str:
+    """Format numbers as comma-separated ranges, such as `0-3,8`."""
     return re.sub(r"[x\[\]]", "", fold(f"x{number}" for number in numbers))

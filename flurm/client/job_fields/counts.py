@@ -130,6 +130,10 @@ def _node_count_bounds(options: Options) -> tuple[int | None, int | None]:
 
 
 def _parse_node_range(text: str) -> tuple[int, int | None]:
+    """Parse `--nodes=MIN[-MAX]`, with optional k or m suffixes, into (minimum, maximum).
+
+    A single count is both bounds, except that 0 has no maximum. Raises CommandError.
+    """
     match = re.fullmatch(r"\+?(\d+)([kKmM]?)(?:(-)(?:(\d+)([kKmM]?))?)?", text)
     if not match or int(match[1]) > 0x7FFFFFFF:
         raise CommandError(f'sbatch: error: "{text}" is not a valid node count', 255)

@@ -37,12 +37,14 @@ _OPEN_MODES = {"a": OpenMode.APPEND, "t": OpenMode.TRUNCATE}
 
 
 def _parse_open_mode(value: str, now_s: float) -> int:
+    """Parse `--open-mode` (append or truncate) by its first letter. Raises ValueError."""
     if (letter := value[0].lower()) not in _OPEN_MODES:
         raise ValueError(value)
     return int(_OPEN_MODES[letter])
 
 
 def _apply_work_dir(job: JobDescription, options: Options) -> None:
+    """Set the job's working directory to `--chdir`, made absolute, or to the current directory."""
     value = options.get("chdir")
     try:
         cwd = str(Path.cwd())
@@ -59,6 +61,7 @@ def _apply_streams(job: JobDescription, options: Options) -> None:
 
 
 def _resolve_stream_path(value: str | None, work_dir: str | None) -> str | None:
+    """Return a stdin, stdout or stderr path made absolute under `work_dir`. `none` is /dev/null."""
     if value is not None and value.lower() == "none":
         return "/dev/null"
     return value if value is None or value.startswith("/") else f"{work_dir}/{value}"
@@ -74,10 +77,12 @@ def _apply_switches(job: JobDescription, options: Options) -> None:
 
 
 def _update_switches(change: UpdateRequest, value: str) -> None:
+    """Apply `Switches=COUNT[@TIME]` to a `scontrol update job` request."""
     _apply_switches(change.record, {"switches": value})  # type: ignore[arg-type]
 
 
 def _parse_kill_on_invalid_dep(value: str, now_s: float) -> JobFlag:
+    """Return the job flag for `--kill-on-invalid-dep=yes|no`. An empty value means yes."""
     return {"yes": JobFlag.KILL_INV_DEP, "no": JobFlag.NO_KILL_INV_DEP}[value.lower() or "yes"]
 
 
@@ -95,6 +100,7 @@ def _parse_no_kill(value: str, now_s: float) -> int | None:
 
 
 def _format_stdout(job: JobInfo, view: FormatContext) -> str:
+    """Return a job's stdout pattern. Only a non-array job's default has the job ID filled in."""
     is_default = not (job.std_out or job.array_job_id)
     return f"{job.work_dir}/slurm-{job.job_id}.out" if is_default else _output_pattern(job)
 
@@ -112,6 +118,7 @@ def _expand_pattern(path: str, job: JobInfo) -> str:
 
 
 def _output_pattern(job: JobInfo) -> str:
+    """Return the job's unexpanded stdout pattern, or Slurm's default in its working directory."""
     return job.std_out or f"{job.work_dir}/slurm-{'%A_%a' if job.array_job_id else '%j'}.out"
 
 
@@ -121,14 +128,17 @@ def _stream_line(title: str, path: Callable[[JobInfo], str]) -> ShowItem:
 
 
 def _comment_line(title: str) -> ShowItem:
+    """Define the `scontrol show job` line for a comment field, which is omitted if it is empty."""
     return new_line(title, lambda comment: f"{comment} " if comment else None)
 
 
 def _format_switches(job: JobInfo, view: FormatContext) -> str | None:
+    """Format the job's `--switches` request as `COUNT@WAIT_TIME`, or return None if it has none."""
     return f"{job.req_switch}@{format_full_duration(job.wait4switch)}" if job.req_switch else None
 
 
 def _format_kill_on_invalid_dep(flags: int) -> str | None:
+    """Return `Yes` or `No` for `--kill-on-invalid-dep` from a job's flags, or None if it is unset."""
     if not flags & (JobFlag.KILL_INV_DEP | JobFlag.NO_KILL_INV_DEP):
         return None
     return "Yes" if flags & JobFlag.KILL_INV_DEP else "No"

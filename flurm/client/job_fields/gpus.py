@@ -108,6 +108,7 @@ def _check_gpu_counts(job: JobDescription, options: Options, *, wants_gpus: bool
 
 
 def _invalid_gres_error(text: str = "") -> CommandError:
+    """Build sbatch's invalid GRES specification error, preceded by a line with `text` if given."""
     detail = f"sbatch: error: {text}\n" if text else ""
     return CommandError(f"{detail}sbatch: error: Invalid generic resource (gres) specification")
 

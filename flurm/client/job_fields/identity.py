@@ -22,6 +22,7 @@ _MAX_NICE = NICE_OFFSET - 3
 
 
 def _array_or_job_id(job: JobInfo, view: FormatContext) -> int:
+    """Return the ID of the job's array, or the job's own ID if it is not in an array."""
     return job.array_job_id or job.job_id
 
 
@@ -33,12 +34,14 @@ def _job_id_sort_key(job: JobInfo, view: FormatContext) -> tuple[int, int]:
 
 
 def _format_task_id(job: JobInfo, view: FormatContext) -> str:
+    """Format the job's array task ID or its pending task ranges, or `N/A` outside an array."""
     if job.array_task_str:
         return jobs.format_array_tasks(job)
     return "N/A" if job.array_task_id == NO_VAL else str(job.array_task_id)
 
 
 def _format_array_ids(job: JobInfo, view: FormatContext) -> str | None:
+    """Format ArrayJobId, ArrayTaskId and any throttle for scontrol, or return None outside an array."""
     if not job.array_job_id:
         return None
     task = jobs.format_array_tasks(job) if job.array_task_str else str(job.array_task_id)
@@ -47,12 +50,14 @@ def _format_array_ids(job: JobInfo, view: FormatContext) -> str | None:
 
 
 def _format_hetjob_ids(job: JobInfo, view: FormatContext) -> str | None:
+    """Format HetJobId and HetJobOffset for scontrol, or return None if the job is not a hetjob."""
     if job.array_job_id or not job.het_job_id:
         return None
     return f"HetJobId={job.het_job_id} HetJobOffset={job.het_job_offset}"
 
 
 def _parse_priority(value: str, now_s: float) -> int:
+    """Parse `--priority`: a number, or `TOP` for the highest priority. Raises ValueError."""
     if value.upper() == "TOP":
         return NO_VAL - 1
     if not value.isdecimal() or int(value) >= NO_VAL:
@@ -61,6 +66,7 @@ def _parse_priority(value: str, now_s: float) -> int:
 
 
 def _parse_nice(value: str, now_s: float) -> int:
+    """Parse a nice adjustment, 100 if empty, into its offset wire encoding. Raises ValueError."""
     nice = parse_int(value, now_s) if value else _DEFAULT_NICE
     if abs(nice) > _MAX_NICE:
         raise ValueError(value)
@@ -68,17 +74,20 @@ def _parse_nice(value: str, now_s: float) -> int:
 
 
 def _format_group(gid: int) -> str:
+    """Format a group as `name(gid)`, with the name `nobody` if it is unknown."""
     name = group_name(gid)
     return f"{'nobody' if name == str(gid) else name}({gid})"
 
 
 def _parse_priority_update(value: str, now_s: float) -> int:
+    """Parse `Priority=` of `scontrol update job`, which must be a number. Raises ValueError."""
     if not value.isdecimal() or int(value) >= NO_VAL:
         raise ValueError(value)
     return int(value)
 
 
 def _parse_nice_update(value: str, now_s: float) -> int:
+    """Parse scontrol's `Nice=` or `SiteFactor=`, 0 if empty, into its offset wire encoding."""
     if value and abs(parse_int(value, now_s)) > _MAX_NICE:
         raise CommandError(f"scontrol: error: Nice value out of range (+/- {_MAX_NICE}). Value ignored")
     return NICE_OFFSET + int(value or 0)
@@ -93,12 +102,14 @@ def _parse_user_id(value: str, now_s: float) -> int:
 
 
 def _parse_nice_option(value: str, now_s: float) -> int:
+    """Parse `--nice` into its offset wire encoding, raising sbatch's error if it is out of range."""
     if value and abs(parse_int(value, now_s)) > _MAX_NICE:
         raise CommandError(f"sbatch: error: Invalid --nice value, out of range (+/- {_MAX_NICE})", 255)
     return _parse_nice(value, now_s)
 
 
 def _format_sibling_ids(siblings: int) -> str:
+    """Format a bitmask of federation siblings as comma-separated cluster IDs, or `NA` if empty."""
     return ",".join(str(bit + 1) for bit in range(siblings.bit_length()) if siblings >> bit & 1) or "NA"
 
 

@@ -27,6 +27,7 @@ _MAIL_ALL = ("BEGIN", "END", "FAIL", "REQUEUE", "STAGE_OUT", "INVALID_DEPEND")
 
 
 def _parse_mail_type(value: str, now_s: float) -> int:
+    """Parse a `--mail-type` list such as `BEGIN,END` into flag bits. Raises ValueError."""
     flags = MailFlag(0)
     for word in value.upper().split(","):
         if word == "NONE":
@@ -39,6 +40,7 @@ def _parse_mail_type(value: str, now_s: float) -> int:
 
 
 def _parse_mail_type_update(value: str, now_s: float) -> int:
+    """Parse `MailType=` of `scontrol update job` into flag bits. Raises CommandError."""
     try:
         return _parse_mail_type(value, now_s)
     except ValueError:
@@ -46,10 +48,12 @@ def _parse_mail_type_update(value: str, now_s: float) -> int:
 
 
 def _sends_mail(job: JobInfo) -> bool:
+    """Return whether the job has both mail events and a recipient."""
     return bool(job.mail_type and job.mail_user)
 
 
 def _format_mail_type(mail_type: int) -> str:
+    """Format mail flag bits as comma-separated event names, such as `BEGIN,END`."""
     return ",".join(name for name, flag in _MAIL.items() if mail_type & flag)
 
 

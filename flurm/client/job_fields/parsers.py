@@ -36,11 +36,11 @@ ValueParser = Callable[[str, float], Any]
 
 
 class InvalidCountError(ValueError):
-    """The value is not a valid count."""
+    """A job option's value is not a valid count. The message is the value itself."""
 
 
 class InvalidTimeError(ValueError):
-    """The value is not a valid time or duration."""
+    """A job option's value is not a valid time or duration. The message is the value itself."""
 
 
 @contextmanager
@@ -56,12 +56,12 @@ def sbatch_option_errors(option: str) -> Iterator[None]:
 
 
 def verbatim(raw: str, now_s: float) -> str:
-    """Return the text unchanged. An empty string clears the field."""
+    """Return a job option's text unchanged as its wire value. An empty string clears the field."""
     return raw
 
 
 def skip_empty(parser: ValueParser) -> ValueParser:
-    """Wrap a parser so that an empty value leaves the field unchanged."""
+    """Wrap a job option's parser so that empty text gives None, which leaves the field unchanged."""
     return lambda raw, now_s: parser(raw, now_s) if raw else None
 
 

@@ -16,14 +16,17 @@ __all__ = ["FIELDS"]
 
 
 def _normalize_hostlist(value: str, now_s: float) -> str:
+    """Rewrite a node list in compact hostlist form, such as `n1,n2` as `n[1-2]`."""
     return fold(expand(value))
 
 
 def _read_nodefile(path: str, now_s: float) -> str:
+    """Return the nodes in a `--nodefile` file as a compact hostlist. Raises CommandError."""
     return _normalize_hostlist(read_hostfile(path, "sbatch", "--nodefile"), now_s)
 
 
 def _format_siblings(job: JobInfo) -> str | None:
+    """Format a job's federation origin and siblings for scontrol, or return None if it has none."""
     if not job.fed_siblings_viable and not job.fed_siblings_active:
         return None
     viable, active = str_or_null(job.fed_siblings_viable_str), str_or_null(job.fed_siblings_active_str)

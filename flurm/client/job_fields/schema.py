@@ -53,8 +53,10 @@ class FormatContext(NamedTuple):
 class Column(NamedTuple):
     """An squeue column: its header, `-o` letter, space-separated `-O` names and `-S` sort key.
 
-    `names` defaults to the header without underscores. `sort_key=True` sorts by the raw value and False makes the
-    column unsortable. Jobs whose key is None sort last. For `truncation` and `min_version`, see `FormatField`.
+    `fmt` formats the job attribute's value, whereas `text` gets the whole job. `names` defaults to the header without
+    underscores. `sort_key=True` sorts by the unformatted value and False makes the column unsortable. Jobs whose key is
+    None sort last. `truncation` selects what is cut in a right-aligned column. `min_version` is the first protocol
+    version with the field, if 22.05 lacks it.
     """
 
     header: str
@@ -92,12 +94,12 @@ def same_line(
     fmt: Formatter = formatters.str_or_null,
     text: Callable[[JobInfo, FormatContext], str | None] | None = None,
 ) -> ShowItem:
-    """Define an item that continues the previous item's line."""
+    """Define a `Title=text` item of `scontrol show job` that continues the previous item's line."""
     return ShowItem(title, fmt, text, begins_line=False)
 
 
 def line_if_set(title: str) -> ShowItem:
-    """Define a line that is printed only if the job has a value for it."""
+    """Define a `scontrol show job` line that is printed only if the job has a value for it."""
     return ShowItem(title, formatters.or_none)
 
 
@@ -109,6 +111,10 @@ class UpdateRequest:
     """
 
     def __init__(self, record: Record, time_shift: int = 0, *, by_name: bool = False) -> None:
+        """Start a `scontrol update` request whose message body is `record`.
+
+        `time_shift` is a relative time limit change in minutes. `by_name` selects all jobs with the given name.
+        """
         self.record, self.time_shift, self.by_name = record, time_shift, by_name
 
 
@@ -127,7 +133,7 @@ class Update(NamedTuple):
 
 
 class JobField(NamedTuple):
-    """One row of the job field table.
+    """One job attribute and how sbatch, squeue and scontrol set or display it.
 
     `info_field` names the `JobInfo` attribute; if it is empty, formatters receive the whole job. `desc_field` names the
     `JobDescription` attribute if that differs. `default_flag` is set when the option is absent. `apply` is called once

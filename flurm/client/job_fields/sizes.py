@@ -41,9 +41,10 @@ _EXCLUSIVE = {"": JobShared.NONE, "user": JobShared.USER, "mcs": JobShared.MCS, 
 
 
 def _range_updater(min_field: str, max_field: str) -> Callable[[UpdateRequest, str], None]:
-    """Return an update function that stores a value such as `2` or `2-4` in the two fields."""
+    """Return a `scontrol update` handler that stores `2` or `2-4` in the two named job fields."""
 
     def set_range(change: UpdateRequest, value: str) -> None:
+        """Store `MIN[-MAX]` in the update request. Without MAX, the maximum is left unchanged."""
         low, dash, high = value.partition("-")
         setattr(change.record, min_field, parse_nonnegative(low, 0))
         if dash:
@@ -53,24 +54,29 @@ def _range_updater(min_field: str, max_field: str) -> Callable[[UpdateRequest, s
 
 
 def _parse_boot_delay(value: str, now_s: float) -> int:
+    """Parse the duration of `--delay-boot` into seconds, in whole minutes."""
     return parse_duration_min(value, now_s) * 60
 
 
 def _parse_exclusive(value: str, now_s: float) -> int:
+    """Parse `--exclusive[=user|mcs|topo]` into the job's `shared` value. Raises ValueError."""
     if value.lower() not in _EXCLUSIVE:
         raise ValueError(value)
     return int(_EXCLUSIVE[value.lower()])
 
 
 def _format_exclusive(shared: int) -> str:
+    """Format a job's `shared` value as its exclusive mode: NODE, USER, MCS, TOPO or NO."""
     return next((name.upper() or "NODE" for name, mode in _EXCLUSIVE.items() if mode == shared), "NO")
 
 
 def _parse_oversubscribe(value: str, now_s: float) -> int:
+    """Parse an OverSubscribe value: 1 for `ok`, `yes` or `1`, and 0 for `no` or `0`."""
     return 1 if value.lower() == "ok" else parse_yes_no(value, now_s)
 
 
 def _format_num_nodes(job: JobInfo, view: FormatContext) -> str:
+    """Format a job's allocated node count, or its requested `MIN[-MAX]` while it is pending."""
     if not jobs.is_pending(job):
         return str(job.num_nodes)
     min_nodes = jobs.node_count(job)
@@ -83,6 +89,7 @@ def _node_minimum_formatter(name: str, unit: str = "") -> Callable[[JobInfo, For
     """Return a formatter for the named per-node minimum, such as `pn_min_cpus`."""
 
     def format_minimum(job: JobInfo, view: FormatContext) -> str:
+        """Format the job's per-node minimum, scaled to a larger unit unless --noconvert is set."""
         value = getattr(job, name) & ~MEM_PER_CPU
         return f"{value}{unit if value else ''}" if view.keeps_units else format_quantity(value, unit)
 
@@ -90,6 +97,7 @@ def _node_minimum_formatter(name: str, unit: str = "") -> Callable[[JobInfo, For
 
 
 def _join_counts(*counts: int) -> str:
+    """Join 16-bit counts with colons, showing `*` for those that are unset."""
     return ":".join(count_or_star(value) for value in counts)
 
 
@@ -123,16 +131,19 @@ def _format_ntasks_per(job: JobInfo, view: FormatContext) -> str:
 
 
 def _format_core_spec(wire: int) -> str:
+    """Format a `core_spec` wire value as a core count, `N Threads`, or `N/A` if it is unset."""
     if wire == NO_VAL16:
         return "N/A"
     return f"{wire & ~CORE_SPEC_THREAD} Threads" if wire & CORE_SPEC_THREAD else str(wire)
 
 
 def _parse_thread_spec(value: str, now_s: float) -> int:
+    """Parse a count of specialized threads into a `core_spec` value with the thread flag set."""
     return parse_nonnegative(value, now_s) | CORE_SPEC_THREAD
 
 
 def _format_core_spec_item(job: JobInfo, view: FormatContext) -> str:
+    """Format the `CoreSpec=` or `ThreadSpec=` item of `scontrol show job`."""
     if job.core_spec in (NO_VAL16, INFINITE16):
         return "CoreSpec=*"
     if job.core_spec & CORE_SPEC_THREAD:
@@ -141,6 +152,7 @@ def _format_core_spec_item(job: JobInfo, view: FormatContext) -> str:
 
 
 def _format_memory_item(job: JobInfo, view: FormatContext) -> str:
+    """Format the `MinMemoryCPU=` or `MinMemoryNode=` item of `scontrol show job`."""
     return f"MinMemory{'CPU' if job.pn_min_memory & MEM_PER_CPU else 'Node'}={jobs.format_min_memory(job)}"
 
 

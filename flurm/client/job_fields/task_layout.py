@@ -68,6 +68,7 @@ def parse_node_shape(options: Options) -> NodeShape:
 
 
 def _apply_node_shape(job: JobDescription, options: Options) -> None:
+    """Set the job's socket, core and thread counts from -B, and export SLURM_THREADS_PER_CORE."""
     sockets, cores, threads = parse_node_shape(options)
     if sockets:
         job.sockets_per_node = sockets
@@ -88,9 +89,10 @@ _OPTIONS_OVERRIDING_HINT = ("extra_node_info", "ntasks_per_core", "threads_per_c
 
 
 def _apply_hint(job: JobDescription, options: Options) -> None:
-    """Apply the options that `--hint` implies, unless any of them is given explicitly.
+    """Set and export the thread and core counts that `--hint` implies.
 
-    The last hint determines the thread settings.
+    The hint is ignored if -B, --ntasks-per-core, --threads-per-core or --cores-per-socket is given. The last hint
+    determines the thread settings.
     """
     if (hint := options.get("hint")) is None:
         return
@@ -114,6 +116,10 @@ def is_arbitrary(options: Options) -> bool:
 
 
 def _apply_distribution(job: JobDescription, options: Options) -> None:
+    """Set the job's task distribution from `--distribution` and export it to the environment.
+
+    Raises ValueError or CommandError.
+    """
     if not (spec := options.get("distribution")):
         return
     method, *rest = spec.lower().split(",")
@@ -237,6 +243,7 @@ def _apply_cpu_freq(job: JobDescription, options: Options) -> None:
 
 
 def _parse_cpu_freq(word: str) -> int:
+    """Parse one `--cpu-freq` bound, in kHz or a level such as `low`, into its wire value."""
     if word.isdecimal() and 0 < int(word) < 0x80000000:
         return int(word)
     if (match := lookup_keyword(word, _FREQ_BY_KEYWORD)) is None:
@@ -245,6 +252,7 @@ def _parse_cpu_freq(word: str) -> int:
 
 
 def _cpu_freq_error(text: str) -> CommandError:
+    """Build sbatch's invalid `--cpu-freq` error, with `text` as the reason."""
     return CommandError(f"sbatch: error: {text}\nsbatch: error: Invalid --cpu-freq argument", 255)
 
 
@@ -272,6 +280,7 @@ _PROFILES = {"energy": 2, "lustre": 8, "network": 16, "task": 4}
 
 
 def _apply_profile(job: JobDescription, options: Options) -> None:
+    """Set the job's profiling flags from `--profile` and export SLURM_PROFILE."""
     if not (spec := options.get("profile")):
         return
     words = spec.lower().split(",")
@@ -288,6 +297,7 @@ def _apply_profile(job: JobDescription, options: Options) -> None:
 
 
 def _format_profile(wire: int) -> str:
+    """Format `--profile` flag bits as names such as `Energy,Task`, or as `None` or `NotSet`."""
     if wire in (0, ProfileFlag.NONE):
         return "None" if wire else "NotSet"
     return ",".join(word.capitalize() for word, flag in _PROFILES.items() if wire & flag)

@@ -46,6 +46,7 @@ def _apply_signal(job: JobDescription, options: Options) -> None:
 
 
 def _signal_number(name: str) -> int | None:
+    """Return the number of a signal given as `10`, `USR1` or `SIGUSR1`, or None if it is unknown."""
     if name.isdecimal():
         return int(name)
     try:
@@ -64,12 +65,14 @@ def _update_time_limit(change: UpdateRequest, value: str) -> None:
 
 
 def _reset_accrue_time(change: UpdateRequest, value: str) -> None:
+    """Set the ResetAccrueTime flag on a job update. Raises ValueError if a value is given."""
     if value:
         raise ValueError(value)
     change.record.bitflags |= int(JobFlag.RESET_ACCRUE_TIME)  # type: ignore[attr-defined]
 
 
 def _format_exit_code(status: int) -> str:
+    """Format a wait status as Slurm's `exit_code:signal`."""
     status &= 0xFFFF  # slurmctld reports NO_VAL for a relinquished allocation.
     if os.WIFSIGNALED(status):
         return f"0:{os.WTERMSIG(status)}"
@@ -77,35 +80,42 @@ def _format_exit_code(status: int) -> str:
 
 
 def _format_derived_exit_code(job: JobInfo, view: FormatContext) -> str | None:
+    """Format the `DerivedExitCode=` item of `scontrol -d show job`, or return None without -d."""
     return f"DerivedExitCode={_format_exit_code(job.derived_ec)}" if view.details else None
 
 
 def _format_squeue_limit(limit: int) -> str:
+    """Format a time limit in minutes as squeue does: a duration, `UNLIMITED` or `NOT_SET`."""
     if limit in (INFINITE, NO_VAL):
         return "UNLIMITED" if limit == INFINITE else "NOT_SET"
     return format_duration(limit * 60)
 
 
 def _format_scontrol_limit(limit: int) -> str:
+    """Format a time limit in minutes for scontrol: a duration, `UNLIMITED` or `Partition_Limit`."""
     return "Partition_Limit" if limit == NO_VAL else _format_minutes(limit, "00:00:00")
 
 
 def _format_minutes(limit: int, default: str) -> str:
+    """Format minutes as `[days-]HH:MM:SS` or `UNLIMITED`, or return `default` if zero or unset."""
     if limit == INFINITE:
         return "UNLIMITED"
     return default if limit in (NO_VAL, 0) else format_full_duration(limit * 60)
 
 
 def _run_time_s(job: JobInfo, view: FormatContext) -> int:
+    """Return how long the job has run so far, excluding time spent suspended."""
     return jobs.seconds_used(job, view.now_s)
 
 
 def _format_time_left(job: JobInfo, view: FormatContext) -> str:
+    """Format the time until the job's limit, or `UNLIMITED` or `NOT_SET` if it has none."""
     remaining_s = jobs.seconds_left(job, view.now_s)
     return _format_squeue_limit(job.time_limit) if remaining_s is None else format_duration(remaining_s)
 
 
 def _time_left_sort_key(job: JobInfo, view: FormatContext) -> float:
+    """Return the seconds until the job's time limit, or infinity if it has none."""
     remaining_s = jobs.seconds_left(job, view.now_s)
     return float("inf") if remaining_s is None else remaining_s
 
@@ -114,6 +124,7 @@ def _end_time_formatter(unlimited_text: str, default: str) -> Callable[[JobInfo,
     """Return a formatter for the end time that gives `unlimited_text` for a running job with no limit."""
 
     def format_end_time(job: JobInfo, view: FormatContext) -> str:
+        """Format the job's end time, using the placeholder text if it is unlimited or unset."""
         is_unlimited = job.time_limit == INFINITE and job.end_time > view.now_s
         return unlimited_text if is_unlimited else format_time(job.end_time, default)
 
@@ -121,6 +132,7 @@ def _end_time_formatter(unlimited_text: str, default: str) -> Callable[[JobInfo,
 
 
 def _format_preempt_times(job: JobInfo, view: FormatContext) -> str | None:
+    """Format PreemptEligibleTime and PreemptTime for scontrol, or return None if both are unset."""
     if not (job.preempt_time or job.preemptable_time):
         return None
     eligible, preempted = format_time(job.preemptable_time, "None"), format_time(job.preempt_time, "None")

@@ -14,11 +14,16 @@ __all__ = ["FIELDS"]
 
 
 def _add_tres_prefix(value: str, prefix: str) -> str:
+    """Put `prefix:` before each item of a comma-separated list that is not already a `gres:` item.
+
+    `gres/` is first rewritten as `gres:`.
+    """
     items = value.replace("gres/", "gres:").split(",")
     return ",".join(entry if entry.startswith("gres:") else f"{prefix}:{entry}" for entry in items)
 
 
 def _parse_tres_update(value: str, now_s: float) -> str:
+    """Convert a `scontrol update` value such as `gres/gpu=2` to the wire form `gres:gpu:2`."""
     return _add_tres_prefix(value.replace("=", ":"), "gres") if value else ""
 
 
@@ -48,6 +53,7 @@ def _with_gpu_prefix(parser: ValueParser) -> ValueParser:
     """Wrap a GPU option's parser so that it accepts `gpu:VALUE` and `gres/gpu:VALUE`."""
 
     def parse_prefixed(value: str, now_s: float) -> object:
+        """Parse the VALUE of `[gres/]gpu:VALUE`, leaving empty text as it is. Raises ValueError."""
         name, _, spec = value.removeprefix("gres/").partition(":")
         try:
             return value and parser(spec if name == "gpu" else "", now_s)
@@ -59,6 +65,7 @@ def _with_gpu_prefix(parser: ValueParser) -> ValueParser:
 
 @skip_empty
 def _parse_gpus(value: str, now_s: float) -> str:
+    """Convert a GPU request such as `a100:2` to the wire form `gres:gpu:a100:2`."""
     return _add_tres_prefix(value, "gres:gpu")
 
 
@@ -73,11 +80,13 @@ def _apply_gres(job: JobDescription, options: Options) -> None:
 
 
 def _apply_mem_per_gpu(job: JobDescription, options: Options) -> None:
+    """Set the job's `mem_per_tres` from `--mem-per-gpu`, if it is given."""
     if value := options.get("mem_per_gpu"):
         job.mem_per_tres = f"gres:gpu:{parse_size_mib(value, 0)}"
 
 
 def _parse_cpus_per_gpu(value: str, now_s: float) -> str:
+    """Convert the `--cpus-per-gpu` count to the wire form `gres:gpu:COUNT`."""
     return f"gres:gpu:{parse_count(value, now_s)}"
 
 

@@ -187,6 +187,10 @@ def job_sort_key(job: wire.DbJob) -> tuple[int, ...]:
 
 
 def _build_job_filter(options: dict[str, str | None], client: AccountingClient) -> wire.DbJobCond:
+    """Build the accounting query for sacct's filter options. Raises ValueError.
+
+    Without --user, --allusers or --jobs, a user other than root gets only their own jobs.
+    """
     user_names = split_commas(options.get("user"))
     cluster_names = split_commas(options.get("clusters")) or [client.cluster]
     if not (user_names or options.keys() & {"allusers", "jobs"}) and os.getuid():
@@ -247,6 +251,7 @@ def _describe_window(cond: wire.DbJobCond) -> str:
 
 
 def _parse_job_flag(text: str) -> int:
+    """Return the bit for a name in sacct's `--flags`, such as `SchedBackfill`. Raises ValueError."""
     return table.match_keyword(text, {name: bit for bit, name in JOB_FLAG_NAMES.items()}, "job flag")
 
 
@@ -259,6 +264,7 @@ def _parse_range(text: str | None) -> tuple[int, int]:
 
 
 def _parse_optional_minutes(text: str | None) -> int:
+    """Parse a Slurm duration into minutes, or return 0 if there is no text."""
     return parse_minutes(text) if text else 0
 
 

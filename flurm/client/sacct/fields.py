@@ -139,16 +139,19 @@ def parse_job_state(name: str) -> int:
 
 
 def _format_state(row: SacctRow) -> str:
+    """Format the state of a job or step, as `CANCELLED by UID` if the canceller is known."""
     name = state_names.format_job_state(row.record.state)
     return f"{name} by {row.record.requid}" if name == "CANCELLED" and row.record.requid != INFINITE else name
 
 
 def _format_exit_code(status: int) -> str:
+    """Format a wait status as `exit_code:signal`, or `0:0` if it is unset."""
     signal = status & 0x7F
     return "0:0" if status >= NO_VAL else f"0:{signal}" if signal else f"{status >> 8 & 0xFF}:0"
 
 
 def _format_cpu_time(microseconds: int) -> str:
+    """Format CPU time as `MM:SS.mmm`, or as `[days-]HH:MM:SS` for whole seconds or from one hour up."""
     seconds, milliseconds = divmod(microseconds // 1000, 1000)
     return (
         format_full_duration(seconds)
@@ -158,6 +161,7 @@ def _format_cpu_time(microseconds: int) -> str:
 
 
 def _format_time_limit(minutes: int, formatter: Callable[[int], object]) -> object:
+    """Return `UNLIMITED` or `Partition_Limit` for those special limits, or else `formatter(minutes)`."""
     return {INFINITE: "UNLIMITED", NO_VAL: "Partition_Limit", 0: ""}.get(minutes) or formatter(minutes)
 
 
@@ -167,9 +171,13 @@ def _job_column(title: str, width: int, field: str, formatter: Callable[[Any], o
 
 
 def _wait_time_column(title: str, formatter: Callable[[int], object], *, times_cpus: bool = False) -> Column:
-    """Return a column for the time from a job's eligibility to its start, which is 0 until it is eligible."""
+    """Return a sacct column for the time from a job's eligibility to its start.
+
+    The time is 0 until the job is eligible. `times_cpus` multiplies it by the requested CPUs.
+    """
 
     def wait_time(row: SacctRow) -> object:
+        """Format how long the job waited after becoming eligible, or return None on a step's row."""
         job = row.job
         until_s = job.start if 0 < job.start < NO_VAL else job.end or int(time.time())
         seconds = max(0, until_s - job.eligible) if 0 < job.eligible < NO_VAL else 0
@@ -188,10 +196,12 @@ def _format_task_distribution(step: DbStep) -> str:
 
 
 def _consumed_energy(row: SacctRow) -> int:
+    """Return the energy TRES of the job or step in joules, or 0 if it was not measured."""
     return max(0, parse_amounts(row.record.tres_alloc_str).get(ENERGY, 0))
 
 
 def _format_job_flags(flags: int) -> str:
+    """Format sacct's Flags column, which shows how a job was scheduled, such as `SchedBackfill`."""
     return (
         "SchedNotSet"
         if flags & DbJobFlag.NOTSET

@@ -56,7 +56,10 @@ _OTHER_OPTIONS = {
 
 
 def print_completed_jobs(options: Options, config: Config) -> None:
-    """Print the matching jobs, of all users unless some are named. Raises ValueError or OSError."""
+    """Print the matching jobs from the jobcomp/filetxt file, for `sacct --completion`.
+
+    All users' jobs are shown unless some users are named. Raises ValueError or OSError.
+    """
     if unsupported := next(
         (name for name in options if name not in _LIST_FILTERS and name not in _OTHER_OPTIONS), None
     ):

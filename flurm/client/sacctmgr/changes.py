@@ -31,11 +31,11 @@ _PLURALS = {"account": "accounts", "user": "users"}
 
 
 class NothingChangedError(Exception):
-    """The command had nothing to change. The message goes to stdout, but the exit status is 1."""
+    """A sacctmgr command had nothing to change. The message goes to stdout, but the exit status is 1."""
 
 
 def request_change(verb: str, args: list[str], client: AccountingClient) -> str:
-    """Send an add, modify or delete command without committing it, and return the text to print.
+    """Send a sacctmgr add, modify or delete without committing it, and return the text to print.
 
     Raises `NothingChangedError`, ValueError or `PersistentRpcError`.
     """
@@ -56,6 +56,7 @@ def request_change(verb: str, args: list[str], client: AccountingClient) -> str:
 
 
 def _change_resources(verb: str, args: list[str], client: AccountingClient) -> str:
+    """Send `sacctmgr add|modify|delete resource` without committing, and return the text to print."""
     if verb == "add":
         return _require_change(_format_section("Adding Resource(s)", resources.add(args, client)), "new added.")
     if verb == "modify":
@@ -77,7 +78,7 @@ def _selects_users_by_account(command: ParsedCommand, verb: str) -> bool:
 
 
 def _add(command: ParsedCommand) -> str:
-    """Add the entities that the command describes and return the text to print."""
+    """Send the requests of a `sacctmgr add` command and return the text to print."""
     if command.kind == "user" and command.record.default_acct:
         command.filters["accounts"] = list(
             dict.fromkeys([*command.filters.get("accounts", ()), ascii_lower(command.record.default_acct)])
@@ -151,6 +152,7 @@ def _add_by_name(command: ParsedCommand) -> str:
 
 
 def _add_qos(names: list[str], command: ParsedCommand) -> str:
+    """Add a QOS for each name with the sacctmgr command's settings, and return the text to print."""
     records = [replace(command.record, name=name, description=command.record.description or name) for name in names]
     command.client.call(Dbd.DBD_ADD_QOS, wire.DbdQosList(records))
     return _format_section("Adding QOS(s)", names) + _format_section(
@@ -159,6 +161,10 @@ def _add_qos(names: list[str], command: ParsedCommand) -> str:
 
 
 def _add_clusters(names: list[str], command: ParsedCommand) -> str:
+    """Add the named clusters to accounting and return the text to print.
+
+    The command's limits go on each cluster's root association.
+    """
     records = [replace(command.record, name=name, root_assoc=command.limits) for name in names]
     command.client.call(Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters(records))
     return _format_section(
@@ -167,6 +173,7 @@ def _add_clusters(names: list[str], command: ParsedCommand) -> str:
 
 
 def _add_federations(names: list[str], command: ParsedCommand) -> str:
+    """Add the named federations with the command's member clusters, and return the text to print."""
     command.client.call(
         Dbd.DBD_ADD_FEDERATIONS, wire.DbdFederations([replace(command.record, name=name) for name in names])
     )
@@ -175,12 +182,13 @@ def _add_federations(names: list[str], command: ParsedCommand) -> str:
 
 
 def _format_cluster_limits(command: ParsedCommand) -> str:
+    """Format the "Default Limits" that a sacctmgr command sets on a cluster, or "" if it sets none."""
     limits = settings.format_association_limits(command.limits, command.client)
     return _format_section("Setting", ["Default Limits:", *limits]) if limits else ""
 
 
 def _modify(command: ParsedCommand) -> str:
-    """Modify the selected entities and their associations' limits, and return the text to print."""
+    """Send a `sacctmgr modify` of entities and their association limits; return the text to print."""
     output, message_type, send = "", command.message_type("MODIFY"), command.client.call
     sets_fields, sets_limits = command.record != command.entity.make_record(), command.limits != wire.DbAssocMembers()
     if not (sets_fields or sets_limits):
@@ -220,7 +228,7 @@ def _check_defaults(users: list[Any], command: ParsedCommand) -> None:
 
 
 def _delete(command: ParsedCommand) -> str:
-    """Delete the selected entities or associations and return the text to print."""
+    """Send a `sacctmgr delete` of entities or associations and return the text to print."""
     if command.kind == "account" and ROOT in command.filters["accounts"]:
         raise ValueError("the root account can only be deleted by deleting its cluster")
     if command.kind in ("account", "user") and command.filters.keys() - {command.entity.name_filter}:
@@ -280,14 +288,20 @@ def _response_if_changed(send: Callable[[], Any]) -> Any:
 
 
 def _require_change(output: str, participle: str) -> str:
-    """Return `output`, or raise `NothingChangedError` if it is empty."""
+    """Return sacctmgr's report of changes, or raise `NothingChangedError` if `output` is empty.
+
+    `participle` completes the error message, as in "Nothing modified".
+    """
     if not output:
         raise NothingChangedError(f" Nothing {participle}")
     return output
 
 
 def _format_response(title: str, response: object) -> str:
-    """Format the changed items of a response under a title. Raises ValueError if it has an error code."""
+    """Format the items that the accounting server reports as changed, under a title.
+
+    Raises ValueError if the response has an error code.
+    """
     # An older slurmdbd may send no list when there is nothing to change.
     if not isinstance(response, wire.DbdLines):
         return ""

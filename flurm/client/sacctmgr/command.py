@@ -99,7 +99,10 @@ def _check_options(options: dict[str, str | None], verb: str, kind: str) -> None
 
 
 def _parse_verb(arg: str) -> str:
-    """Resolve an abbreviated command. Raises ValueError if it is unknown, or ambiguous and would delete."""
+    """Resolve an abbreviation or synonym of a sacctmgr subcommand, such as `sho` to `list`.
+
+    Raises ValueError if it is unknown, or ambiguous and would delete.
+    """
     verb, candidates = (
         table.match_keyword(arg, _VERBS, "command"),
         [name for name in _VERBS if name.startswith(arg.lower())],
@@ -153,6 +156,7 @@ def _run_list(
 
 
 def _show_statistics(args: list[str], options: Options, client: AccountingClient, controller: ControllerClient) -> int:
+    """Run `sacctmgr show stats`, printing text, JSON or YAML, and return the exit status."""
     stats = client.call(Dbd.DBD_GET_STATS, None)
     if options.keys() & {"json", "yaml"}:
         from flurm.client.structured_output import StructuredPrinter
@@ -163,13 +167,14 @@ def _show_statistics(args: list[str], options: Options, client: AccountingClient
 
 
 def _shut_down(args: list[str], client: AccountingClient) -> None:
+    """Stop the accounting daemon. Raises ValueError unless `args` is just `shutdown`, in full."""
     if [arg.lower() for arg in args] != ["shutdown"]:
         raise ValueError("to stop the accounting daemon, type `shutdown` in full and without arguments")
     client.call(Dbd.DBD_SHUTDOWN, None)
 
 
 def _reset_usage(resets: list[raw_usage.UsageReset], options: Options, controller: ControllerClient) -> int:
-    """List the usage resets and send them to the controllers if confirmed."""
+    """List the planned RawUsage resets and send them to the controllers if the user confirms."""
     if "quiet" not in options:
         print(" Resetting the usage of...", *(name for reset in resets for name in reset.names), sep="\n  ")
     for reset in resets if _confirm_commit(options) else ():
@@ -208,6 +213,7 @@ def _load_archives(args: list[str], options: Options, client: AccountingClient) 
 
 
 def _commit(client: AccountingClient) -> None:
+    """Commit the changes sent so far on this connection to the accounting server."""
     client.call(Dbd.DBD_FINI, wire.DbdFini(commit=1))
 
 

@@ -45,4 +45,5 @@ def show(controller: ControllerClient) -> None:
 
 
 def _format_setting(name: str, value: object) -> str:
+    """Format one aligned `name = value` line of `sacctmgr show config`."""
     return f"{name:22} = {'(null)' if value is None else value}"

@@ -28,9 +28,16 @@ def fetch_associations(cluster: str, client: AccountingClient) -> dict[AssocKey,
 
 
 class CurrentState:
-    """The server's current accounts and users by name, with one cluster's associations, defaults and wckeys."""
+    """The accounting server's current accounts and users by name, for sacctmgr dump and load.
+
+    It also holds one cluster's associations, and the users' defaults and wckeys on that cluster.
+    """
 
     def __init__(self, cluster: str, client: AccountingClient) -> None:
+        """Fetch all accounts and users, and the associations and wckeys of `cluster`, from accounting.
+
+        `self.cluster` is the cluster's record, or None if it does not exist.
+        """
         self.cluster = next(iter(client.fetch_items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(0, [cluster]))), None)
         self.assocs = fetch_associations(cluster, client) if self.cluster else {}
         self.accounts = {

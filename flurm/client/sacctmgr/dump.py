@@ -62,7 +62,10 @@ def dump(args: list[str], client: AccountingClient, slurm_user: str) -> None:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write the dump, keeping the old contents if the disk is full, since a partial dump would look loadable."""
+    """Write a `sacctmgr dump` file, keeping the old contents if the disk is full.
+
+    A partial dump would look loadable.
+    """
     is_new = not os.path.lexists(path)
     handle = os.open(path, os.O_WRONLY | os.O_CREAT, 0o666)
     try:
@@ -76,7 +79,10 @@ def _write(path: Path, data: bytes) -> None:
 
 
 def _dump_lines(cluster: str, current: CurrentState, client: AccountingClient) -> Iterator[str]:
-    """Yield the dump's lines: each account's users and subaccounts by name, then their subtrees."""
+    """Yield `sacctmgr dump` lines: each account's users and subaccounts, then their subtrees.
+
+    Users and subaccounts are each sorted by name.
+    """
     children: dict[str | None, list[wire.DbAssocMembers]] = defaultdict(list)
     for _, assoc in sorted(current.assocs.items(), key=lambda item: (not item[1].user, item[0])):
         children[assoc.acct if assoc.user else assoc.parent_acct].append(assoc)

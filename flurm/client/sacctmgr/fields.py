@@ -54,7 +54,7 @@ _PREEMPT_MODES = {"cluster": 0} | {
 
 
 class FieldType(NamedTuple):
-    """The parser, which may raise ValueError, and the formatter for one type of field value."""
+    """The parser, which may raise ValueError, and the formatter for one type of sacctmgr value."""
 
     parse: Callable[[str, AccountingClient], object]
     format: Callable[[Any, AccountingClient], object]
@@ -91,6 +91,7 @@ def single_tres_type(tres_id: int) -> FieldType:
     """Return the field type of a legacy limit on one TRES, such as GrpCPUs."""
 
     def format_amount(tres_str: str | None, _: object) -> object:
+        """Return this limit's TRES amount from a numeric TRES string, or None if it is unset."""
         amount = parse_amounts(tres_str).get(tres_id, -1)
         return None if amount < 0 else amount
 
@@ -121,6 +122,10 @@ def _format_qos_list(ids: list[str] | None, client: AccountingClient) -> str:
 
 
 def _parse_qos_flags(text: str, client: AccountingClient) -> int:
+    """Parse QOS flag names into bits, with the ADD or REMOVE bit for a leading `+` or `-`.
+
+    `-1` removes all flags.
+    """
     if text == "-1":
         return int(QosFlag.REMOVE) | (QosFlag.NOTSET.value - 1)
     names = _parse_signed_list(text, client)
@@ -129,6 +134,7 @@ def _parse_qos_flags(text: str, client: AccountingClient) -> int:
 
 
 def _format_qos_flags(flags: int, client: AccountingClient) -> str:
+    """Format QOS flag bits as comma-separated names, or return "" if they are flags to remove."""
     return "" if flags & QosFlag.REMOVE else ",".join(name for name, bit in _QOS_FLAGS.items() if flags & bit)
 
 
@@ -141,6 +147,7 @@ def _parse_seconds(text: str, client: AccountingClient) -> int:
 
 
 def _parse_factor(text: str, client: AccountingClient) -> float:
+    """Parse a non-negative float such as UsageFactor. -1 becomes INFINITE, which clears the value."""
     with suppress(ValueError):
         if text == "-1" or 0 <= float(text) < NO_VAL:
             return float(INFINITE if text == "-1" else text)
@@ -148,6 +155,7 @@ def _parse_factor(text: str, client: AccountingClient) -> float:
 
 
 def _parse_preempt_mode(text: str, client: AccountingClient) -> int:
+    """Parse a QOS's comma-separated PreemptMode names into flag bits. Raises ValueError."""
     modes = {match_keyword(item, _PREEMPT_MODES, "preempt mode") for item in split_commas(text)}
     if len(modes - {PreemptMode.GANG, PreemptMode.WITHIN}) > 1:
         raise ValueError(f"'{text}': only gang and within can be combined with another preempt mode")
@@ -155,10 +163,12 @@ def _parse_preempt_mode(text: str, client: AccountingClient) -> int:
 
 
 def _format_duration(seconds: int, client: AccountingClient) -> str | None:
+    """Format seconds as `[days-]HH:MM:SS`, or return None if the value is unset or infinite."""
     return format_full_duration(seconds) if seconds < NO_VAL else None
 
 
 def _format_preempt_list(bits: Any, client: AccountingClient) -> str:
+    """Format the bitmap of QOS ids that a QOS may preempt as sorted, comma-separated names."""
     return ",".join(sorted(name for qos_id, name in client.qos.items() if bits and bits.mask >> qos_id & 1))
 
 

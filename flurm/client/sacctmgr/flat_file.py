@@ -92,7 +92,11 @@ _BARE = re.compile(rf"""(?P<text>(?:\bgres/[^:=,]+:(?=[^:=,]+=)|\\#|[^:#'"])*?){
 
 
 class DumpLine(NamedTuple):
-    """One tokenized line of a dump file. `pairs` holds `(key, sign before the =, value)`."""
+    """One tokenized line of a `sacctmgr dump` file.
+
+    `title` is its first word, such as `Account`, and `parent` the account of the preceding `Parent` line. `pairs` holds
+    `(key, sign before the =, value)`.
+    """
 
     number: int
     title: str
@@ -102,7 +106,7 @@ class DumpLine(NamedTuple):
 
 
 class DumpEntry(NamedTuple):
-    """A dump line with the cluster, account, user or QOS record and the association that it describes."""
+    """A `sacctmgr dump` line with its cluster, account, user or QOS record and its association."""
 
     line: DumpLine
     record: Any
@@ -119,7 +123,7 @@ def errors_at_line(number: int) -> Iterator[None]:
 
 
 def parse_lines(text: str) -> list[DumpLine]:
-    """Parse a dump file, skipping blank lines and comments. Raises ValueError."""
+    """Parse a `sacctmgr dump` file, skipping blank lines and comments. Raises ValueError."""
     lines, parent = [], ""
     for number, raw in enumerate(text.split("\n"), 1):
         if not (stripped := raw.strip()) or stripped.startswith("#"):
@@ -132,6 +136,10 @@ def parse_lines(text: str) -> list[DumpLine]:
 
 
 def _parse_line(number: int, text: str, parent: str) -> DumpLine:
+    """Tokenize line `number` of a `sacctmgr dump` file: `TITLE - NAME:Key=Value:...`.
+
+    `parent` is the account of the preceding `Parent` line. Raises ValueError.
+    """
     titles = {known_title.lower(): known_title for known_title in FIELDS_BY_TITLE}
     if not (head := _TITLE.match(text)) or not (title := titles.get(head[1].lower())):
         raise ValueError(f"expected one of {', '.join(FIELDS_BY_TITLE)}, a dash and a name, found {text[:40]!r}")
@@ -161,7 +169,7 @@ def _scan_value(text: str, offset: int) -> tuple[str, int]:
 
 
 def parse_entry(line: DumpLine, client: AccountingClient) -> DumpEntry:
-    """Convert any line except a `Parent` line to wire records. Raises ValueError."""
+    """Convert any `sacctmgr dump` line except a `Parent` line to wire records. Raises ValueError."""
     record, assoc = _RECORD_TYPES[line.title](name=line.name), wire.DbAssocMembers()
     match line.title:
         case "Cluster":
@@ -186,6 +194,7 @@ def parse_entry(line: DumpLine, client: AccountingClient) -> DumpEntry:
 
 
 def _parse_field(spec: v.FieldSpec, text: str, client: AccountingClient) -> object:
+    """Parse a field's value in a `sacctmgr dump` file, where a numeric PreemptExemptTime is seconds."""
     if spec.field == "preempt_exempt_time" and text.isdecimal():
         return v.COUNT.parse(text, client)  # dumps store it in seconds
     return spec.kind.parse(text, client)
@@ -194,7 +203,7 @@ def _parse_field(spec: v.FieldSpec, text: str, client: AccountingClient) -> obje
 def format_dump_line(
     title: str, name: str, record: Any, assoc: wire.DbAssocMembers | None, client: AccountingClient
 ) -> str:
-    """Format the dump line of an entity and its association, with only the fields that are set."""
+    """Format the `sacctmgr dump` line of an entity and its association, omitting unset fields."""
     fields = [(spec, record) for spec in FIELDS_BY_TITLE[title]]
     if assoc is not None:
         fields = [(_PARTITION, assoc), *fields, *((spec, assoc) for spec in LIMIT_FIELDS)]
@@ -209,7 +218,7 @@ _DUMP_SPELLINGS = {"FairShare": "Fairshare", "MinPrioThreshold": "MinPrioThresh"
 
 
 def _format_field(spec: v.FieldSpec, raw: Any, client: AccountingClient) -> str:
-    """Format a field's value for a dump, or return an empty string if it is unset."""
+    """Format a field's wire value `raw` for a `sacctmgr dump` file, or return "" if it is unset."""
     if spec.kind in (v.COUNT, v.MINUTES, v.SHARES):
         return str(raw) if raw < NO_VAL else ""
     text = (

@@ -23,7 +23,10 @@ _EDITABLE_FIELDS = {
 
 
 def modify(args: list[str], client: AccountingClient) -> wire.DbdLines:
-    """Run a command such as `where jobid=7 set comment=Good` and return the changed jobs. Raises ValueError."""
+    """Run `sacctmgr modify job` with `args` such as `where jobid=7 set comment=Good`.
+
+    Returns the changed jobs. Raises ValueError.
+    """
     filters: dict[str, list[str]] = {"jobs": [], "clusters": []}
     changes, in_set_clause = wire.DbJob(derived_ec=NO_VAL), False
     for arg in args:

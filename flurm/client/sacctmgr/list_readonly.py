@@ -52,7 +52,7 @@ _ACTIONS: dict[int, str] = {
 
 
 class ListSpec(NamedTuple):
-    """The request, filters and columns for listing one kind of entity.
+    """The request, filters and columns of `sacctmgr list` for a read-only entity, such as events.
 
     `default_cond` builds the request before any filter is applied. Arguments without a key go to the first filter.
     """
@@ -75,18 +75,24 @@ def _list_parser(parse: Callable[[str], object]) -> Callable[[str], list[str]]:
 
 
 def _parse_action(text: str) -> int:
+    """Return the DBD message type for a transaction action such as `Add Users`. Raises ValueError."""
     return int(table.match_keyword(text.replace(" ", ""), {label: code for code, label in _ACTIONS.items()}, "action"))
 
 
 def _start_of_yesterday() -> int:
+    """Return the Unix time of the local midnight at which yesterday began."""
     return day_start(int(time.time()), -1)
 
 
 def _event_columns(client: AccountingClient) -> tuple[Column, ...]:
+    """Return the columns available to `sacctmgr list event`."""
+
     def format_user(uid: int) -> str | None:
+        """Format a user as `name(uid)`, or return None if the uid is unset."""
         return f"{formatting.user_name(uid)}({uid})" if uid < NO_VAL else None
 
     def format_node_state(event: wire.DbEvent) -> str | None:
+        """Return the short state name of a node event, or None for a cluster event."""
         return state_names.format_node_state(event.state, compact=True) if event.event_type == EventType.NODE else None
 
     return (
@@ -111,6 +117,7 @@ def _event_columns(client: AccountingClient) -> tuple[Column, ...]:
 
 
 def _reservation_columns(client: AccountingClient) -> tuple[Column, ...]:
+    """Return the columns available to `sacctmgr list reservation`."""
     return (
         field_column("Assocs", 10, "assocs"),
         field_column("Cluster", 10, "cluster"),
@@ -232,7 +239,7 @@ _COLUMN_ALIASES = {"start": "TimeStart", "end": "TimeEnd", "timestamp": "Time", 
 
 
 def parse_list_args(spec: ListSpec, args: list[str], client: AccountingClient) -> tuple[Any, str]:
-    """Parse list arguments into `(request, format)`. Repeating a filter adds to its values."""
+    """Parse `sacctmgr list` arguments into `(request, format)`. A repeated filter adds to its values."""
     cond, formats, values = spec.default_cond(client), [], dict[str, Any]()
     for arg in (item for item in args if item.lower() != "where"):
         is_bare = "=" not in arg and not any(item.matches(arg) for item in _SWITCHES)
@@ -254,12 +261,15 @@ def parse_list_args(spec: ListSpec, args: list[str], client: AccountingClient) -
 
 
 def fetch_records(spec: ListSpec, args: list[str], client: AccountingClient) -> list[Any]:
-    """Return the records that match the arguments after the entity name. Raises ValueError."""
+    """Fetch the records for `sacctmgr list ENTITY`, filtered by the `args` that follow ENTITY.
+
+    Raises ValueError.
+    """
     return client.fetch_items(spec.message_type, parse_list_args(spec, args, client)[0])
 
 
 def show(spec: ListSpec, args: list[str], client: AccountingClient, options: Mapping[str, str | None]) -> None:
-    """Print the matching records as a table. Raises ValueError."""
+    """Print the `sacctmgr list` table for a read-only entity, such as events. Raises ValueError."""
     cond, format_spec = parse_list_args(spec, args, client)
     default_format = (
         _CLUSTER_EVENT_FORMAT if getattr(cond, "event_type", None) == EventType.CLUSTER else spec.default_format

@@ -89,7 +89,7 @@ _WITH_ASSOC_FORMATS = {
 
 
 def show(command: ParsedCommand, options: dict[str, str | None], *, with_wckey: bool = False) -> None:
-    """Print the entities that a list command selects. Raises ValueError.
+    """Print the accounts, users or other entities that `sacctmgr list` selects. Raises ValueError.
 
     `with_wckey` adds users' default wckey, as TrackWCKey requires.
     """
@@ -159,9 +159,10 @@ def _listable_fields(command: ParsedCommand) -> tuple[list[FieldSpec], list[Fiel
 
 
 def _column(spec: FieldSpec, row_index: int, command: ParsedCommand) -> table.Column:
-    """Return a column for a field of the row's entity (`row_index` 0) or association (1)."""
+    """Return a `sacctmgr list` column for a field of the entity (`row_index` 0) or association (1)."""
 
     def format_cell(row: Row) -> object:
+        """Format this column's field of an (entity, association) row, or None if that part is missing."""
         return row[row_index] and spec.kind.format(
             getattr(row[row_index], spec.response_field or spec.field), command.client
         )
@@ -174,6 +175,7 @@ def _nested_set_columns(command: ParsedCommand) -> list[table.Column]:
 
     @cache
     def cluster_bounds(name: str) -> dict[int, tuple[int, int]]:
+        """Fetch the named cluster's associations and return their `(LFT, RGT)` by association id."""
         return nested_set_bounds(command.client.fetch_items(Dbd.DBD_GET_ASSOCS, DbAssocCond(cluster_list=[name])))
 
     def bound(index: int, row: Row) -> int | None:
@@ -191,6 +193,7 @@ def _account_tree_column(associations: list[Any]) -> table.Column:
 
 
 def _default_format(command: ParsedCommand, with_assocs: bool, with_wckey: bool) -> str:
+    """Return the comma-separated columns that `sacctmgr list` shows if no `format=` is given."""
     extra = [_WITH_ASSOC_FORMATS[command.kind]] if with_assocs else []
     if "withcoordinators" in command.switches and command.kind in _WITH_ASSOC_FORMATS:
         extra.insert(0 if command.kind == "user" else 1, "coordinators")
@@ -203,11 +206,12 @@ def _default_format(command: ParsedCommand, with_assocs: bool, with_wckey: bool)
 
 
 def _shows_associations(command: ParsedCommand, options: dict[str, str | None]) -> bool:
+    """Return whether an account or user listing includes associations (`withassoc` or `-s`)."""
     return command.kind in _WITH_ASSOC_FORMATS and ("withassociations" in command.switches or "associations" in options)
 
 
 def fetch_records(command: ParsedCommand, options: dict[str, str | None]) -> list[Any]:
-    """Return the records that a list command selects."""
+    """Fetch the accounting records that a `sacctmgr list` command selects."""
     cond, with_assocs = command.cond(), _shows_associations(command, options)
     if command.kind in ("account", "user"):
         as_document = command.kind == "user" and bool(options.keys() & {"json", "yaml"})

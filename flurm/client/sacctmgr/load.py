@@ -34,7 +34,10 @@ _QOS_FIELDS = tuple(item for item in v.QOS_FIELDS if item.kind is v.TRES or "tre
 
 
 def load(args: list[str], client: AccountingClient) -> str:
-    """Send the file's changes without committing and return a summary, empty if none. Raises ValueError."""
+    """Run `sacctmgr load`: send the changes that a dump file requires, without committing them.
+
+    Returns a summary, which is empty if nothing changed. Raises ValueError.
+    """
     options = _parse_args(args)
     try:
         lines = parse_lines(decode_text_file(Path(options["file"]).read_bytes()))
@@ -48,6 +51,10 @@ def load(args: list[str], client: AccountingClient) -> str:
 
 
 def _parse_args(args: list[str]) -> dict[str, str]:
+    """Parse `sacctmgr load` arguments into the keys `file` and, if given, `cluster` and `clean`.
+
+    Raises ValueError.
+    """
     options: dict[str, str] = {}
     for arg in args:
         key, sign, text = arg.partition("=")
@@ -71,7 +78,10 @@ def _parse_args(args: list[str]) -> dict[str, str]:
 
 
 def _target_cluster(lines: list[DumpLine], options: dict[str, str]) -> str:
-    """Return the cluster to load into, checking that the file begins with its only Cluster line."""
+    """Return the cluster for `sacctmgr load`: `cluster=`, or else the dump file's Cluster line.
+
+    Raises ValueError unless the file, apart from QOS lines, begins with its only Cluster line.
+    """
     tree = [line for line in lines if line.title != "QOS"]
     if not tree or tree[0].title != "Cluster":
         raise ValueError(f"{f'line {tree[0].number}: ' if tree else ''}expected a line \"Cluster - 'NAME'\" first")
@@ -81,16 +91,23 @@ def _target_cluster(lines: list[DumpLine], options: dict[str, str]) -> str:
 
 
 class _Loader:
-    """A single-use loader that applies a dump file to a cluster. `output` collects one line per change."""
+    """A single-use loader that applies a `sacctmgr dump` file to a cluster's accounting records.
+
+    `output` collects one line per change.
+    """
 
     def __init__(self, cluster: str, client: AccountingClient, *, is_clean: bool) -> None:
+        """Fetch the current accounting records of `cluster`, against which a dump file is applied.
+
+        With `is_clean`, the load removes the associations, limits and wckeys that the file omits.
+        """
         self.cluster, self.client, self.is_clean = cluster, client, is_clean
         self.current = CurrentState(cluster, client)
         self.output: list[str] = []
         self.new_qos: list[str] = []
 
     def load(self, lines: list[DumpLine]) -> list[str]:
-        """Apply the file's lines and return a description of each change.
+        """Apply the lines of a `sacctmgr dump` file and return a description of each change.
 
         QOS lists grow first and shrink last, so that no association lacks its default QOS in between.
         """
@@ -121,7 +138,10 @@ class _Loader:
                 action(entry)
 
     def _send_change(self, message_type: int, request: Any, action: str, subject: str = "") -> None:
-        """Send a request and add a line to the output, unless it changed nothing."""
+        """Send a request to the accounting server, and report `action subject` if it changed anything.
+
+        The line is added to `output`. `subject` defaults to the cluster's name.
+        """
         try:
             response = self.client.call(message_type, request)
         except PersistentRpcError as error:
@@ -138,6 +158,7 @@ class _Loader:
         self.output.append(f" {action} {subject or self.cluster}")
 
     def _add_qos(self, entries: list[DumpEntry]) -> None:
+        """Create the dump file's missing QOS with default settings, and drop the cached QOS names."""
         existing = {item.name for item in self.client.fetch_items(Dbd.DBD_GET_QOS, wire.DbQosCond())}
         for name, line in {item.line.name: item.line for item in entries if item.line.name not in existing}.items():
             with errors_at_line(line.number):
@@ -146,6 +167,7 @@ class _Loader:
         del self.client.qos
 
     def _change_qos(self, desired: wire.DbQos, existing: wire.DbQos) -> None:
+        """Send a modify request for the fields that `desired` sets differently from `existing`, if any."""
         if keys := _changed_field_names(
             _QOS_FIELDS, change := diff_fields(_QOS_FIELDS, desired, existing, self.client)
         ):
@@ -180,6 +202,7 @@ class _Loader:
             self._modify_association(existing, wire.DbAssocMembers(qos_list=qos))
 
     def _modify_association(self, existing: wire.DbAssocMembers, change: wire.DbAssocMembers) -> None:
+        """Apply the limits and parent that are set in `change`, if any, to an existing association."""
         keys = _changed_field_names((*LIMIT_FIELDS, v.FieldSpec("Parent", "parent_acct")), change)
         cond = wire.DbAssocCond([existing.acct], [self.cluster], id_list=[str(existing.id)])
         cond.user_list = [existing.user] if existing.user else None
@@ -192,7 +215,7 @@ class _Loader:
             )
 
     def _apply_entry(self, entry: DumpEntry, plan: LoadPlan) -> None:
-        """Add or update a line's entity and its association."""
+        """Add or update the cluster, account or user of one dump file line, and its association."""
         line, record, desired = entry
         self._apply_entity(line, plan.users[line.name].record if desired.user else record)
         is_default = desired.user and plan.users[line.name].record.default_acct == desired.acct
@@ -255,7 +278,7 @@ class _Loader:
                 self._send_change(Dbd.DBD_ADD_WCKEYS, wire.DbdWckeys([record]), text, f"{key} of {name}")
 
     def _remove_unlisted(self, plan: LoadPlan) -> None:
-        """Remove the associations and wckeys that the file omits. User root always stays in account root."""
+        """Remove associations and wckeys that the dump file omits. User root stays in account root."""
         unlisted = [
             assoc for key, assoc in self.current.assocs.items() if key not in plan.assocs and key != (ROOT, ROOT, "")
         ]
@@ -298,10 +321,12 @@ def _changed_field_names(specs: Iterable[v.FieldSpec], change: Any) -> str:
 
 
 def _describe_association(assoc: wire.DbAssocMembers) -> str:
+    """Describe an association as `account A`, `user U in A` or `user U in A for PARTITION`."""
     if not assoc.user:
         return f"account {assoc.acct}"
     return f"user {assoc.user} in {assoc.acct}" + (f" for {assoc.partition}" if assoc.partition else "")
 
 
 def _non_empty(items: Iterable[str | None] | None) -> list[str]:
+    """Return the items that are neither None nor empty, treating a missing list as empty."""
     return [item for item in items or () if item]

@@ -35,6 +35,11 @@ class LoadPlan:
     def __init__(
         self, lines: list[DumpLine], current: CurrentState, client: AccountingClient, *, is_clean: bool
     ) -> None:
+        """Parse a `sacctmgr load` file's lines and validate them against the `current` records.
+
+        With `is_clean`, the file cannot rely on existing associations, since unlisted ones will be removed. Raises
+        ValueError for an inconsistent file.
+        """
         self.qos = [parse_entry(item, client) for item in lines if item.title == "QOS"]
         self.assocs: dict[AssocKey, DumpEntry] = {}
         self.users: dict[str, DumpEntry] = {}
@@ -97,7 +102,10 @@ def _merge_root_limits(root: DbAssocMembers, entry: DumpEntry) -> None:
 
 
 def with_placeholder_qos(lines: list[DumpLine], client: AccountingClient) -> AccountingClient:
-    """Return a copy of the client with placeholder ids for the file's QOS, for parsing before they exist."""
+    """Return a copy of the client with made-up ids for the QOS that a `sacctmgr load` file defines.
+
+    This allows the file to be parsed before those QOS exist.
+    """
     provisional, names = copy(client), [line.name for line in lines if line.title == "QOS"]
     provisional.qos = client.qos | dict(enumerate(names, 1 + max(client.qos, default=0)))
     return provisional

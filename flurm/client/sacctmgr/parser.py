@@ -87,6 +87,11 @@ class ParsedCommand:
     """
 
     def __init__(self, verb: str, args: list[str], client: AccountingClient) -> None:
+        """Parse the `args` after a sacctmgr verb, starting with the entity type. Raises ValueError.
+
+        Values to set go into `record` for the entity itself and into `limits` for its associations. `client` resolves
+        QOS and TRES names.
+        """
         self.kind = match_keyword(entity := "".join(args[:1]), {name: name for name in ENTITY_SPECS}, "entity")
         if verb != "list" and entity.lower() == "c":
             raise ValueError(f'"{entity}" is ambiguous: it may be cluster or coordinator')

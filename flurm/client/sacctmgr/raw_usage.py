@@ -26,7 +26,7 @@ _KEY = "rawusage="
 
 
 class UsageReset(NamedTuple):
-    """A usage reset for one cluster, with display names of the affected associations or QOS."""
+    """A `RawUsage=0` reset for one cluster, with display names of the affected associations or QOS."""
 
     cluster: wire.DbCluster
     update: wire.DbUpdateObject
@@ -47,7 +47,7 @@ def sets_raw_usage(args: list[str]) -> bool:
 
 
 def plan_resets(args: list[str], client: AccountingClient) -> list[UsageReset]:
-    """Return the usage resets for the named clusters, or for the local one.
+    """Build the resets for `sacctmgr modify ... set RawUsage=0` on the named or the local cluster.
 
     Raises `NothingChangedError`, ValueError or `PersistentRpcError`.
     """
@@ -82,7 +82,10 @@ def _parse_args(args: list[str], client: AccountingClient) -> ParsedCommand:
 
 
 def _association_reset(command: ParsedCommand, cluster: wire.DbCluster) -> UsageReset:
-    """Build the reset for the selected associations. Resetting an account includes its descendants."""
+    """Build the `RawUsage=0` reset for the selected associations on one cluster.
+
+    Resetting an account includes its descendants.
+    """
     on_cluster = (
         assoc
         for assoc in command.client.fetch_items(Dbd.DBD_GET_ASSOCS, command.assoc_cond())
@@ -97,6 +100,7 @@ def _association_reset(command: ParsedCommand, cluster: wire.DbCluster) -> Usage
 
 
 def _qos_reset(command: ParsedCommand, cluster: wire.DbCluster) -> UsageReset:
+    """Build the `RawUsage=0` reset for the selected QOS on one cluster."""
     selected = command.client.fetch_items(Dbd.DBD_GET_QOS, command.cond())
     records: list[Any] = [wire.DbQos(id=qos.id, name=qos.name) for qos in selected]
     if cluster.rpc_version >= Version.V23_11:

@@ -55,7 +55,7 @@ def is_resource_keyword(arg: str) -> bool:
 
 
 def show(args: list[str], client: AccountingClient, options: Mapping[str, str | None]) -> None:
-    """Print the matching resources, one row per cluster with `withclusters`. Raises ValueError."""
+    """Run `sacctmgr list resource`, with one row per cluster for `withclusters`. Raises ValueError."""
     rest = [arg for arg in args if not (_WITH_CLUSTERS.matches(arg) or _WITH_DELETED.matches(arg))]
     cond, _ = _parse_args("list", rest, client)
     cond.with_clusters = int(any(map(_WITH_CLUSTERS.matches, args)) or bool(cond.cluster_list))
@@ -76,7 +76,10 @@ def show(args: list[str], client: AccountingClient, options: Mapping[str, str | 
 
 
 def add(args: list[str], client: AccountingClient) -> list[str]:
-    """Add resources, or add clusters to existing ones, and return the lines to print. Raises ValueError."""
+    """Run `sacctmgr add resource`: add license resources, or add clusters to existing ones.
+
+    Returns the lines to print. Raises ValueError.
+    """
     cond, desired = _parse_args("add", args, client)
     server, *others = cond.server_list or ["slurmdb"]
     clusters = list(dict.fromkeys(filter(None, cond.cluster_list or ())))
@@ -91,7 +94,10 @@ def add(args: list[str], client: AccountingClient) -> list[str]:
 
 
 def modify(args: list[str], client: AccountingClient) -> Any:
-    """Modify the matching resources and return the server's response. Raises ValueError or `PersistentRpcError`."""
+    """Run `sacctmgr modify resource` and return the accounting server's response.
+
+    Raises ValueError or `PersistentRpcError`.
+    """
     cond, desired = _parse_args("modify", args, client)
     if desired == wire.DbRes():
         raise ValueError("specify what to change with `set KEY=VALUE`")
@@ -102,9 +108,9 @@ def modify(args: list[str], client: AccountingClient) -> Any:
 
 
 def delete(args: list[str], client: AccountingClient) -> Any:
-    """Remove resources from the named clusters, or entirely, and return the server's response.
+    """Run `sacctmgr delete resource`: remove licenses from the named clusters, or entirely.
 
-    Raises ValueError or `PersistentRpcError`.
+    Returns the accounting server's response. Raises ValueError or `PersistentRpcError`.
     """
     cond, _ = _parse_args("delete", args, client)
     cond.with_clusters = int(bool(cond.cluster_list))
@@ -112,7 +118,7 @@ def delete(args: list[str], client: AccountingClient) -> Any:
 
 
 def _add_one(desired: wire.DbRes, clusters: list[str], client: AccountingClient) -> list[str]:
-    """Add one resource or its new cluster shares, and return the lines to print."""
+    """Add one license resource, or new clusters' shares of it, and return the lines to print."""
     cond = wire.DbResCond(name_list=[desired.name], server_list=[desired.server])
     if existing := client.fetch_items(Dbd.DBD_GET_RES, cond):
         shared = client.fetch_items(Dbd.DBD_GET_RES, replace(cond, with_clusters=1))
@@ -147,7 +153,7 @@ def _add_one(desired: wire.DbRes, clusters: list[str], client: AccountingClient)
 
 
 def _parse_args(verb: str, args: list[str], client: AccountingClient) -> tuple[wire.DbResCond, wire.DbRes]:
-    """Parse the arguments into `(filter, values to set)`."""
+    """Parse the arguments of `sacctmgr VERB resource` into `(filter, values to set)`."""
     cond, desired = wire.DbResCond(), wire.DbRes()
     keywords = before_set = _FILTERS | {"add": _SETTABLE_FIELDS, "list": _LIST_FILTERS}.get(verb, {})
     for arg in args:
@@ -172,7 +178,7 @@ def _parse_args(verb: str, args: list[str], client: AccountingClient) -> tuple[w
 
 
 def _check_resource_names(verb: str, cond: wire.DbResCond) -> None:
-    """Raise ValueError if a change names no resource, or if a name includes its server."""
+    """Raise ValueError if a sacctmgr change names no license resource, or a name has `@server`."""
     if verb != "list" and not cond.name_list:
         raise ValueError(f"specify the resources to {verb}")
     if any("@" in (name or "") for name in cond.name_list or ()):
@@ -180,6 +186,7 @@ def _check_resource_names(verb: str, cond: wire.DbResCond) -> None:
 
 
 def _parse_value(field: str, text: str, client: AccountingClient) -> Any:
+    """Parse the value of a license resource's `field` for sacctmgr. Raises ValueError."""
     if field in ("flags", "last_consumed") and client.version < Version.V23_02:
         raise ValueError("Flags and LastConsumed require slurmdbd 23.02 or newer")
     match field:
@@ -195,6 +202,9 @@ def _parse_value(field: str, text: str, client: AccountingClient) -> Any:
 
 
 def _percent(record: wire.DbRes, allowed: int, legacy_percent: int) -> int:
-    """Return a share as a percentage of the resource's count. `legacy_percent` is the 22.05 field."""
+    """Return the `allowed` share of a license resource as a percentage of its count.
+
+    `legacy_percent` is the field that 22.05 uses instead.
+    """
     share = legacy_percent or allowed % NO_VAL
     return 100 * share // max(record.count, 1) if record.flags & ResourceFlag.ABSOLUTE else share

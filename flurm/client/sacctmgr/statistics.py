@@ -25,10 +25,14 @@ _MESSAGE_NAMES = {int(msg_type): msg_type.name for msg_type in DbdMessageType} |
 
 
 def format_statistics(stats: DbStats, args: list[str]) -> Iterator[str]:
-    """Yield the lines of the report. `args` may name the sort order of the RPCs. Raises ValueError."""
+    """Yield the lines of `sacctmgr show stats`.
+
+    `args` may name the sort order of the RPCs. Raises ValueError.
+    """
     sort_key = table.match_keyword(" ".join(args) or "count", _SORT_KEYS, "order")
 
     def sort_calls(records: list[DbRpcObj] | None) -> list[RpcStats]:
+        """Convert wire RPC counters to `RpcStats`, in descending order of the selected sort key."""
         return sorted(
             (RpcStats(record.id, record.cnt, record.time) for record in records or ()), key=sort_key, reverse=True
         )
@@ -49,6 +53,7 @@ def format_statistics(stats: DbStats, args: list[str]) -> Iterator[str]:
 
 
 def _format_rollups(titles: tuple[str, ...], rollups: list[DbRollup]) -> Iterator[str]:
+    """Yield the timing lines of each usage rollup that has run, under its entry in `titles`."""
     for title, rollup in zip(titles, rollups, strict=False):
         if rollup.time_total:
             yield f"{title} last ran {format_time_with_epoch(rollup.timestamp)}"

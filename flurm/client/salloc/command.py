@@ -108,7 +108,10 @@ def _resolve_component_options(parsed_components: list[ParsedOptions], log: Comm
 
 
 class _AllocationSession:
-    """A granted allocation and its command, which receives `kill_signal` if the allocation is revoked."""
+    """An allocation that salloc holds while the user's command runs.
+
+    The command receives `kill_signal` if the allocation is revoked.
+    """
 
     def __init__(
         self,
@@ -118,6 +121,11 @@ class _AllocationSession:
         log: CommandLog,
         kill_signal: int,
     ) -> None:
+        """Take charge of salloc's granted allocations, one per hetjob component.
+
+        `inbox` delivers signals and the controller's messages. `kill_signal` is sent to the user's command if the
+        allocation is revoked; 0 has no effect.
+        """
         self._allocations, self._controller, self._inbox, self._log, self._kill_signal = (
             allocations,
             controller,
@@ -145,6 +153,11 @@ class _AllocationSession:
         return self._release(-child.returncode if child.returncode < 0 else child.returncode << 8)
 
     def _handle_event(self, event: object, child: subprocess.Popen[bytes]) -> None:
+        """Handle a signal or a controller message while salloc's command, `child`, runs.
+
+        SIGHUP and SIGTERM release the allocation and are forwarded. A revoked allocation sends the command its
+        `--kill-command` signal.
+        """
         job_id = self._job_id
         match event:
             # The child gets keyboard signals directly.
@@ -175,6 +188,7 @@ class _AllocationSession:
         return exit_status(wait_status)
 
     def _build_environment(self, jobs: list[wire.JobDescription]) -> dict[str, str]:
+        """Return the environment of salloc's command, merged over all hetjob components."""
         env = het_environment.merge_components(
             [self._component_environment(job, granted) for job, granted in zip(jobs, self._allocations, strict=True)]
         )
@@ -182,6 +196,7 @@ class _AllocationSession:
         return env | dict.fromkeys(() if NO_VAL in tasks else _NTASKS_ENV_VARS, str(sum(tasks)))
 
     def _component_environment(self, job: wire.JobDescription, granted: wire.Allocation) -> dict[str, str]:
+        """Return one job component's environment plus the SLURM_* variables of its allocation."""
         job_env = dict(
             entry.split("=", 1)
             for entry in job.environment

@@ -93,6 +93,10 @@ class _Attachment:
         controller: ControllerClient,
         log: CommandLog,
     ) -> None:
+        """Attach to the step's tasks on all its nodes, and start forwarding their input and output.
+
+        Nodes that fail or have no running tasks are logged and skipped.
+        """
         self._step, self._controller, self._log, self._inbox = step, controller, log, Inbox(controller)
         source, out, err = (
             _stream_endpoint(fd, name, options, log) for fd, name in enumerate(("input", "output", "error"))
@@ -148,6 +152,7 @@ class _Attachment:
         return wait_statuses.exit_status(wait_statuses.worst_status(statuses))
 
     def _is_step_gone(self) -> bool:
+        """Ask the controller whether the step no longer exists. An outage counts as still existing."""
         try:
             self._controller.request(MessageType.REQUEST_STEP_LAYOUT, self._step)
         except RpcError as error:

@@ -172,6 +172,7 @@ def _find_script(name: str) -> str:
 
 
 def _absolute_if_exists(directory: str, path: str) -> str:
+    """Return `path` resolved against `directory` if that file exists, or else `path` unchanged."""
     full = path if path.startswith("/") else f"{directory}/{path}"
     return full if Path(full).exists() else path
 
@@ -236,9 +237,10 @@ def _send_job(
 
 
 def merge_component_environments(environments: Sequence[Sequence[str | None]]) -> list[str | None]:
-    """Return a hetjob script's environment, with size variables suffixed by component number.
+    """Return a hetjob script's environment, given the environment of each component.
 
-    Suffixed size variables inherited from another job are dropped.
+    Variables for task, CPU and GPU counts and distribution, such as SLURM_NTASKS, get a suffix such as `_HET_GROUP_1`;
+    suffixed ones inherited from another job are dropped. All other variables come from the first component.
     """
     sizes = (
         (n, entry)
@@ -256,6 +258,10 @@ def merge_component_environments(environments: Sequence[Sequence[str | None]]) -
 def _submit(
     jobs: list[JobDescription], options: Options, controller: ControllerClient, cluster_name: str | None
 ) -> int:
+    """Submit a batch job, print its ID and return sbatch's exit status, which is the job's with --wait.
+
+    Several `jobs` form a heterogeneous job. `cluster_name`, if given, is printed with the ID. Raises CommandError.
+    """
     error_prefix = "sbatch: error: Batch job submission failed: "
     if len(jobs) == 1:
         response = _send_job(jobs[0], MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, error_prefix)
@@ -303,6 +309,7 @@ def _run_hetjob_test_only(jobs: list[JobDescription], controller: ControllerClie
 
 
 def _request_will_run(job: JobDescription, controller: ControllerClient, program: str) -> WillRunResponse:
+    """Ask when and where a job would start, printing any job_submit messages. Raises CommandError."""
     response = _send_job(job, MessageType.REQUEST_JOB_WILL_RUN, controller, "allocation failure: ", program)
     if not isinstance(response, WillRunResponse):
         text = response.err_msg if isinstance(response, ReturnCodeText) else None
@@ -313,6 +320,10 @@ def _request_will_run(job: JobDescription, controller: ControllerClient, program
 
 
 def _print_will_run(responses: list[WillRunResponse], placement: str, program: str) -> None:
+    """Print the --test-only estimate to stderr: start time, CPUs and jobs to be preempted.
+
+    `responses` has one entry per hetjob component, and `placement` is the text that names the nodes.
+    """
     start, cpus = (
         format_time(max(response.start_time for response in responses)),
         sum(response.proc_cnt for response in responses),
@@ -349,6 +360,7 @@ def _wait_for_job(job_id: int, controller: ControllerClient) -> int:
 
 
 def _exit_code(job: JobInfo) -> int:
+    """Return a finished job's exit code for `sbatch --wait`, or 1 if it failed without one."""
     status = job.exit_code & 0xFFFF
     if os.WIFEXITED(status) and (code := os.WEXITSTATUS(status)):
         return code

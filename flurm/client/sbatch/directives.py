@@ -50,7 +50,10 @@ def split_hetjob_script(script: str) -> list[str]:
 
 
 def _directive_args(script: str, prefix: str, name: str) -> Iterator[list[str]]:
-    """Yield the arguments of each line that starts with `prefix`, up to the first command."""
+    """Yield the arguments of each script line with a `prefix` such as #SBATCH, up to the first command.
+
+    `name` identifies the script in errors.
+    """
     for line_number, line in enumerate(script.split("\n"), start=1):
         if line.startswith(prefix):
             yield _tokenize(line.removeprefix(prefix), f"{name}: line {line_number}")
@@ -59,7 +62,10 @@ def _directive_args(script: str, prefix: str, name: str) -> Iterator[list[str]]:
 
 
 def _tokenize(text: str, location: str) -> list[str]:
-    """Split a directive into arguments, honouring quotes, backslash escapes and `#` comments."""
+    """Split an #SBATCH-style line into arguments, honouring quotes, backslashes and `#` comments.
+
+    An unmatched quote raises a CommandError that names `location`.
+    """
     args: list[str] = []
     position, in_arg = 0, False
     while position < len(text):

@@ -165,5 +165,6 @@ def _rlimit_env(options: Mapping[str, str | None]) -> dict[str, str]:
 
 
 def _format_soft_limit(rlimit: int) -> str:
+    """Format this process's soft limit for an RLIMIT_* resource as a number, 2**64-1 if unlimited."""
     soft, _ = resource.getrlimit(rlimit)
     return str(_UNLIMITED if soft == resource.RLIM_INFINITY else soft)

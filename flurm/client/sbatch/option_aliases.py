@@ -20,7 +20,10 @@ _OPTION_BY_TRES = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}
 
 
 def translate_newer_options(options: Iterable[tuple[str, str | None]], program: str) -> ParsedOptions:
-    """Replace newer options with their older equivalents, preserving order. Raises CommandError."""
+    """Replace job options of newer Slurm releases with older equivalents, preserving order.
+
+    This covers --tres-per-task, --tres-bind and a list of counts in --nodes. Raises CommandError.
+    """
     translated: ParsedOptions = []
     for name, value in options:
         match name:

@@ -159,10 +159,16 @@ def memory_conflict_warning(defaults: Mapping[str, str | None], cli_options: Map
 
 
 def _without(options: Mapping[str, str | None], names: Container[str]) -> dict[str, str | None]:
+    """Return a copy of `options` without the keys in `names`."""
     return {name: value for name, value in options.items() if name not in names}
 
 
 def _env_var_applies(variable: str, value: str, argument: Argument) -> bool:
+    """Return whether an environment variable with this value turns its command-line option on.
+
+    A false value leaves a flag off, except for the few variables whose value Slurm ignores. An empty value does not set
+    an option that requires an argument.
+    """
     if argument is Argument.NONE:
         return variable in _PRESENCE_ONLY_ENV_VARS or not is_false_value(value)
     return bool(value) or argument is Argument.OPTIONAL

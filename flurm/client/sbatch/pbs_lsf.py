@@ -22,6 +22,7 @@ _MAIL = {"a": "FAIL", "b": "BEGIN", "e": "END", "n": "NONE"}
 
 
 def _parse_directive(options: Sequence[Option], args: list[str]) -> ParsedOptions:
+    """Parse the arguments of a #PBS or #BSUB line. Raises CommandError for bad options or operands."""
     try:
         parsed, operands = parse("sbatch", options, args)
     except UsageError as error:
@@ -33,7 +34,7 @@ def _parse_directive(options: Sequence[Option], args: list[str]) -> ParsedOption
 
 
 def _translate_pbs(args: list[str]) -> ParsedOptions:
-    """Translate the arguments of a `#PBS` line."""
+    """Translate the arguments of a `#PBS` line into sbatch options."""
     options: ParsedOptions = []
     for letter, value in _parse_directive(_PBS_OPTIONS, args):
         if letter in _PBS_EQUIVALENTS:
@@ -44,7 +45,7 @@ def _translate_pbs(args: list[str]) -> ParsedOptions:
 
 
 def _translate_pbs_resources(text: str) -> ParsedOptions:
-    """Translate a resource list such as `-l nodes=2:ppn=4,walltime=1:00:00`."""
+    """Translate a PBS resource list such as `nodes=2:ppn=4,walltime=1:00:00` into sbatch options."""
     options: ParsedOptions = []
     for item in text.split(","):
         key, _, value = item.partition("=")
@@ -60,7 +61,7 @@ _PER_NODE_RESOURCES = {"gpus": "gpus_per_node", "mem": "mem", "ncpus": "mincpus"
 
 
 def _translate_pbs_nodes(text: str) -> ParsedOptions:
-    """Translate a node count (`2:ppn=4`) or a list of node names (`n1+n2`)."""
+    """Translate a PBS node count (`2:ppn=4`) or list of node names (`n1+n2`) into sbatch options."""
     first, *properties = text.split(":")
     names = [] if first.isdecimal() else first.split("+")
     count = len(names) or int(first)
@@ -91,7 +92,10 @@ _LSF_EQUIVALENTS = {
 
 
 def _translate_lsf(args: list[str]) -> ParsedOptions:
-    """Translate a `#BSUB` line, in which memory is KiB per task and hosts are separated by spaces."""
+    """Translate the arguments of a `#BSUB` line into sbatch options.
+
+    In LSF, memory is KiB per task and hosts are separated by spaces.
+    """
     options: ParsedOptions = []
     for letter, value in _parse_directive(_LSF_OPTIONS, args):
         if letter == "M":

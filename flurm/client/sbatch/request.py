@@ -85,6 +85,7 @@ def build_job_description(
 
 
 def _apply_fields(job: JobDescription, options: Options, now_s: float) -> None:
+    """Parse each sbatch option that describes the job and store it in `job`. Raises CommandError."""
     applied = set()
     for field in JOB_FIELDS:
         if field.option is None:

@@ -94,6 +94,10 @@ class FileBroadcaster:
         block_bytes: int = BLOCK_BYTES,
         timeout_s: int = TIMEOUT_S,
     ) -> None:
+        """Fetch the nodes and the sbcast credential of a job or step from the controller.
+
+        `timeout_s` applies to each block sent later. Raises CommandError.
+        """
         self._log, self._block_bytes, self._timeout_s = log, block_bytes, timeout_s
         try:
             self._nodes = NodeClient(
@@ -134,6 +138,7 @@ class FileBroadcaster:
                 self._send_block(request)
 
     def _send_block(self, request: wire.FileBcast) -> None:
+        """Send one block of the file to all the nodes. Raises CommandError if any of them fails."""
         for name, response in self._nodes.request_all(MessageType.REQUEST_FILE_BCAST, request, self._timeout_s).items():
             if isinstance(response, RpcError):
                 raise self._log.make_error(f"REQUEST_FILE_BCAST({name}): {response}", response.number & 0xFF or 1)

@@ -101,6 +101,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _cancel_on_cluster(request: CancelRequest, controller: ControllerClient) -> int:
+    """Cancel or signal the requested steps, then jobs, on one cluster; return the exit status."""
     steps = [target for target in request.targets if "." in target]
     status = max([_cancel_step(request, target, controller) for target in steps], default=0)
     request = msgspec.structs.replace(request, targets=[target for target in request.targets if "." not in target])
@@ -120,6 +121,10 @@ def _cancel_step(request: CancelRequest, target: str, controller: ControllerClie
 
 
 def _cancel_jobs(request: CancelRequest, controller: ControllerClient) -> int:
+    """Cancel or signal the jobs selected by ID or by filters, and return the highest exit status.
+
+    With --interactive, the user confirms each job.
+    """
     if not request.has_filters:
         matches = _fetch_matching_jobs(request, controller) if request.options.keys() >= {"ctld", "verbose"} else []
         expanded = [(target, list(_exact_targets(_select_targets(matches, [target])))) for target in request.targets]
@@ -142,7 +147,7 @@ def _cancel_jobs(request: CancelRequest, controller: ControllerClient) -> int:
 
 
 def parse_request(argv: list[str]) -> CancelRequest:
-    """Parse the command line. Raises UsageError or CommandError."""
+    """Parse scancel's command line and SCANCEL_* variables. Raises UsageError or CommandError."""
     parsed, operands = parse("scancel", OPTIONS, argv)
     parsed = [("user", str(os.getuid())) if name == "me" else (name, value) for name, value in parsed]
     options = _options_from_env() | dict(parsed)
@@ -194,6 +199,7 @@ def _split_operand(operand: str) -> list[str]:
 
 
 def _check_state(states: str) -> None:
+    """Raise CommandError unless scancel's `--state` lists only PENDING, RUNNING or SUSPENDED."""
     for state in states.split(","):
         if parse_job_state(state) not in _CANCELLABLE:
             raise CommandError(
@@ -202,12 +208,14 @@ def _check_state(states: str) -> None:
 
 
 def _parse_user(text: str) -> int:
+    """Return the uid for a user name or number. Raises CommandError."""
     if (uid := uid_of(text)) is None:
         raise CommandError(f"scancel: error: Invalid user name: {text}")
     return uid
 
 
 def _parse_signal(text: str | None) -> int:
+    """Return the number for scancel's `--signal` name or number, or SIGKILL if it is absent."""
     if text is None:
         return int(signals.SIGKILL)
     if text.isdecimal() and int(text):
@@ -220,6 +228,10 @@ def _parse_signal(text: str | None) -> int:
 
 
 def _fetch_matching_jobs(request: CancelRequest, controller: ControllerClient) -> list[JobInfo]:
+    """Fetch the unfinished jobs that match scancel's filters and job IDs. Raises CommandError.
+
+    Federation siblings are included unless the request is local.
+    """
     flags, uid = int(ShowFlag.ALL | ShowFlag.LOCAL), request.options.get("user")
     msg_type = MessageType.REQUEST_JOB_INFO if uid is None else MessageType.REQUEST_JOB_USER_INFO
     query = JobInfoRequest(show_flags=flags) if uid is None else UserJobsRequest(int(uid), flags)
@@ -253,6 +265,7 @@ def _select_targets(jobs: list[JobInfo], targets: list[str]) -> Iterator[JobInfo
 
 
 def _matches_filters(options: dict[str, str | None], job: JobInfo) -> bool:
+    """Return whether a job is unfinished and passes all of scancel's filters except --nodelist."""
     if job.job_state & 0xFF not in _CANCELLABLE:
         return False
     uid = int(options["user"] or 0) if "user" in options else None
@@ -273,6 +286,7 @@ def _matches_filters(options: dict[str, str | None], job: JobInfo) -> bool:
 
 
 def _matches_filter(options: dict[str, str | None], name: str, value: str | None) -> bool:
+    """Return whether scancel's filter option `name` is absent or equals the job's `value`."""
     return name not in options or options[name] == value
 
 
@@ -282,10 +296,12 @@ def _strip_default_marker(wckey: str | None) -> str | None:
 
 
 def _matches_filter_ignoring_case(options: dict[str, str | None], name: str, value: str | None) -> bool:
+    """Return whether scancel's filter `name` is absent or equals `value`, ignoring ASCII case."""
     return name not in options or (value is not None and ascii_lower(options[name] or "") == ascii_lower(value))
 
 
 def _job_id_aliases(job: JobInfo) -> set[str]:
+    """Return the IDs that select a job record: its raw ID, its displayed ID and its array's ID."""
     ids = {str(job.job_id), format_job_id(job)}
     if job.array_job_id:
         ids.add(str(job.array_job_id))
@@ -308,6 +324,7 @@ def _exact_targets(jobs: Iterable[JobInfo]) -> Iterator[str]:
 
 
 def _prompt_to_cancel(job: JobInfo, step: str = "") -> bool:
+    """Ask the user whether to cancel a job, or its `step` if given. End of input means no."""
     subject = f"step_id={format_job_id(job)}.{step}" if step else f"job_id={format_job_id(job)}"
     prompt = f"Cancel {subject} name={job.name} partition={job.partition} [y/n]? "
     try:
@@ -365,6 +382,7 @@ def _signal_many(request: CancelRequest, targets: list[str], controller: Control
 
 
 def _announce(request: CancelRequest, target: str) -> None:
+    """With `scancel --verbose`, print to stderr that the job or step `target` is being signalled."""
     if "verbose" in request.options:
         terminates = request.signal == signals.SIGKILL and not request.flags
         action = "Terminating" if terminates else f"Signal {request.signal} to"

@@ -95,6 +95,7 @@ def run(argv: list[str], local: Callable[[], ControllerClient]) -> int:
 
 
 def _dispatch(name: str, args: list[str], settings: ShowOptions, controller: Callable[[], ControllerClient]) -> int:
+    """Run the scontrol subcommand that `name` abbreviates and return its exit status."""
     if show_entry := lookup_keyword(name, _SHOW):
         return show_entry[1](args, settings, controller)
     if job_entry := lookup_keyword(name, JOB_COMMANDS):
@@ -108,11 +109,13 @@ def _dispatch(name: str, args: list[str], settings: ShowOptions, controller: Cal
 
 
 def _reconfigure(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run `scontrol reconfigure`, which makes the controller reread its configuration."""
     request_or_fail(controller(), MessageType.REQUEST_RECONFIGURE, None, "slurm_reconfigure error")
     return 0
 
 
 def _shutdown(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run `scontrol shutdown [slurmctld]`, which asks all daemons, or only controllers, to stop."""
     arg = single_arg_or_none(args, "shutdown")
     if arg is not None and arg.lower() not in ("slurmctld", "controller"):
         raise CommandError(f"invalid shutdown argument:{arg}")
@@ -135,7 +138,10 @@ def _takeover(args: list[str], controller: Callable[[], ControllerClient]) -> in
 
 
 def _reboot(args: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Run `reboot`. Fail without a RebootProgram, since the nodes would go down and never return."""
+    """Run `scontrol reboot`.
+
+    Fails without a RebootProgram, since the nodes would go down and never return.
+    """
     record, client, error_prefix = reboot.parse_reboot(args), controller(), "scontrol_reboot_nodes error"
     if not getattr(
         request_or_fail(client, MessageType.REQUEST_BUILD_INFO, LastUpdate(), error_prefix), "reboot_program", None
@@ -146,11 +152,13 @@ def _reboot(args: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _cancel_reboot(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run `scontrol cancel_reboot NODES`, which withdraws the nodes' pending reboot requests."""
     record = reboot.parse_cancel_reboot(args)
     return run_simple_rpc(controller(), MessageType.REQUEST_UPDATE_NODE, record, "slurm_update error")
 
 
 def _fsdampeningfactor(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run `scontrol fsdampeningfactor N`, which sets the controller's FairShareDampeningFactor."""
     if single_arg_or_none(args, "fsdampeningfactor") is None:
         raise CommandError("too few arguments for keyword:fsdampeningfactor")
     if not args[0].isdecimal() or not 0 < int(args[0]) < NO_VAL16:
@@ -188,6 +196,7 @@ def _token(args: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _errnumstr(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run `scontrol errnumstr CODE`, which prints the text of a Slurm error code."""
     if len(args) != 1:
         raise CommandError("one arguments required for keyword:errnumstr")
     if not re.fullmatch("-?[0-9]{1,10}", args[0]):
@@ -197,12 +206,17 @@ def _errnumstr(args: list[str], controller: Callable[[], ControllerClient]) -> i
 
 
 def _list_local(kind: str, args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run scontrol's listpids, listjobs or liststeps for this host, as selected by `kind`.
+
+    `kind` is "pids", "jobs" or "steps".
+    """
     from flurm.client.scontrol.local import print_local_listing
 
     return print_local_listing(kind, args, controller().config)
 
 
 def _pidinfo(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run `scontrol pidinfo PID`, which shows the job that a local process belongs to."""
     from flurm.client.scontrol.local import pidinfo
 
     return pidinfo(args, controller)

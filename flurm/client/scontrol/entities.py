@@ -36,7 +36,10 @@ _UPDATES = {
 
 
 def create(args: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Create a partition, a reservation or nodes. Node arguments go to the controller as one line."""
+    """Run `scontrol create` for a partition, a reservation or nodes.
+
+    Node arguments go to the controller as one line.
+    """
     args = _move_entity_first(args)
     if args and _PARTITION.matches(args[0].partition("=")[0]):
         name_pair, *pairs = parse_pairs(args)
@@ -62,7 +65,10 @@ def create(args: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def update(args: list[str], controller: Callable[[], ControllerClient], as_uid: int | None = None) -> int:
-    """Update the entity that the arguments name. With `as_uid`, root updates a job as that user."""
+    """Run `scontrol update` on the job, node or other entity that the arguments name.
+
+    With `as_uid`, root updates a job as that user.
+    """
     if not args:
         raise CommandError("too few arguments for update keyword")
     if exclusions := suspend_exclusions.build_requests(parse_pairs(args)):
@@ -87,7 +93,7 @@ def update(args: list[str], controller: Callable[[], ControllerClient], as_uid: 
 
 
 def delete(args: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Delete nodes, a partition or a reservation."""
+    """Run `scontrol delete` for nodes, a partition or a reservation."""
     if len(args) > (1 if args and "=" in args[0] else 2):
         raise CommandError("too many arguments for keyword:delete")
     key, _, names = "=".join(args).partition("=")

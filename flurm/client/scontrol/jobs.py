@@ -175,6 +175,7 @@ def _send(msg_type: MessageType, record: Record, job: str, controller: Controlle
 
 
 def _print_plugin_message(message: str | None) -> None:
+    """Print a job_submit plugin's message to stderr, with `scontrol:` before each line."""
     for line in (message or "").splitlines():
         print(f"scontrol: {line}", file=sys.stderr)
 
@@ -223,6 +224,7 @@ def _expand_job_list(text: str) -> list[str]:
 
 
 def _active_job_ids_by_name(name: str, controller: ControllerClient, user_id: int | None = None) -> list[str]:
+    """Fetch the IDs of unfinished jobs with this name, optionally of one user. An array has one ID."""
     request = JobInfoRequest(show_flags=int(ShowFlag.LOCAL))
     try:
         jobs = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
@@ -233,9 +235,10 @@ def _active_job_ids_by_name(name: str, controller: ControllerClient, user_id: in
 
 
 def _make_hold_handler(**fields: int) -> Callable[[list[str], ControllerClient], int]:
-    """Return a handler that holds or releases jobs by updating `fields`."""
+    """Return a scontrol handler that holds or releases jobs by setting these JobDescription fields."""
 
     def update_hold(args: list[str], controller: ControllerClient) -> int:
+        """Hold or release each job that `args` select, and return 1 if any of them fails."""
         status = 0
         _enable_job_submit_messages(controller)
         for job in _resolve_job_ids(args, controller):
@@ -254,7 +257,13 @@ _INCOMPLETE = 1
 
 
 def _make_requeue_handler(flags: int) -> Callable[[list[str], ControllerClient], int]:
+    """Return the handler for `scontrol requeue` or `requeuehold`, which sends `flags` for each job."""
+
     def requeue_jobs(args: list[str], controller: ControllerClient) -> int:
+        """Requeue each job that `args` select, and return 1 if any of them fails.
+
+        `args` may also contain `State=SpecialExit` and `Incomplete`.
+        """
         all_flags, ids = flags, []
         for arg in args:
             name, equals, value = arg.partition("=")
@@ -274,7 +283,10 @@ def _make_requeue_handler(flags: int) -> Callable[[list[str], ControllerClient],
 
 
 def _make_suspend_handler(op: SuspendOp) -> Callable[[list[str], ControllerClient], int]:
+    """Return the handler for `scontrol suspend` or `scontrol resume`, according to `op`."""
+
     def suspend_or_resume(args: list[str], controller: ControllerClient) -> int:
+        """Suspend or resume each job that `args` select, and return 1 if any of them fails."""
         status = 0
         for job in _resolve_job_ids(args, controller):
             record = SuspendJob(op=int(op), job_id=NO_VAL, job_id_str=job)
@@ -285,12 +297,14 @@ def _make_suspend_handler(op: SuspendOp) -> Callable[[list[str], ControllerClien
 
 
 def _top(args: list[str], controller: ControllerClient) -> int:
+    """Run `scontrol top JOBS`, which moves jobs ahead of their owner's other pending jobs."""
     jobs = ",".join(args)
     code, _ = _send(MessageType.REQUEST_TOP_JOB, TopJob(job_id_str=jobs), jobs, controller)
     return int(code != 0)
 
 
 def _parse_raw_job_id(arg: str, controller: ControllerClient) -> int:
+    """Resolve an argument such as `12_3` or `JobId=12+1` to a numeric job ID. Raises CommandError."""
     try:
         return resolve_raw_job_id(arg.rpartition("=")[2], controller)
     except RpcError as error:
@@ -300,6 +314,7 @@ def _parse_raw_job_id(arg: str, controller: ControllerClient) -> int:
 
 
 def _notify(args: list[str], controller: ControllerClient) -> int:
+    """Run `scontrol notify JOB MESSAGE`, which has the controller deliver a message to the job."""
     job = StepId(job_id=_parse_raw_job_id(args[0], controller), step_id=NO_VAL, step_het_comp=NO_VAL)
     try:
         controller.request(MessageType.REQUEST_JOB_NOTIFY, JobNotify(job, " ".join(args[1:])))
@@ -309,6 +324,10 @@ def _notify(args: list[str], controller: ControllerClient) -> int:
 
 
 def _wait_job(args: list[str], controller: ControllerClient) -> int:
+    """Run `scontrol wait_job JOB`: poll until the job's nodes are ready.
+
+    Raises CommandError if the job is not running or the query fails.
+    """
     job_id = _parse_raw_job_id(single_arg_or_none(args, "wait_job") or "", controller)
     record = JobIdRequest(job_id=job_id, step_id=StepId(job_id=job_id), show_flags=0)
     delays = iter(_POLL_S)
@@ -331,6 +350,11 @@ def _wait_job(args: list[str], controller: ControllerClient) -> int:
 
 
 def _write_batch_script(args: list[str], controller: ControllerClient) -> int:
+    """Run `scontrol write batch_script JOB [FILE]`, which saves the job's script.
+
+    FILE defaults to slurm-JOB.sh, and `-` means stdout. A failure to fetch the script is printed, but the exit status
+    is still 0.
+    """
     if args[0].lower() == "config":
         raise CommandError("FLURM does not support `write config`; use `scontrol show config` or `flurm client-config`")
     if args[0].lower() not in ("batch_script", "batch"):

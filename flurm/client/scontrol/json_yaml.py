@@ -36,7 +36,7 @@ _LOCAL_LISTINGS = {
 
 
 def print_document(args: list[str], options: Mapping[str, str | None], controller: ControllerClient) -> int:
-    """Print a subcommand's result as JSON or YAML and return the exit status."""
+    """Run a scontrol subcommand with --json or --yaml output and return the exit status."""
     printer = StructuredPrinter("scontrol", options, controller)
     command, *rest = "=".join(args).split("=")
     if Keyword("ping", 3).matches(command) and not rest:

@@ -77,7 +77,7 @@ def print_local_listing(kind: str, args: list[str], config: Config) -> int:
 
 
 def list_steps(args: list[str], config: Config) -> list[LocalStep]:
-    """Return the steps for `liststeps [NODE]`."""
+    """Return the steps with a socket in the local spool directory, for `scontrol liststeps [NODE]`."""
     _check_max_args(1, args, "liststeps")
     node = args[0] if args else _local_node_name(config)
     spool = Path(config.node_spool_dir(node, _short_hostname()))
@@ -90,13 +90,13 @@ def list_steps(args: list[str], config: Config) -> list[LocalStep]:
 
 
 def list_jobs(args: list[str], config: Config) -> list[LocalStep]:
-    """Return one step per job for `listjobs [NODE]`."""
+    """Return one step of each job on this host, for `scontrol listjobs [NODE]`."""
     _check_max_args(1, args, "listjobs")
     return list({entry.job_id: entry for entry in list_steps(args, config)}.values())
 
 
 def list_processes(args: list[str], config: Config) -> list[StepProcess]:
-    """Return the processes for `listpids [JOB[.STEP] | '*' [NODE]]`."""
+    """Return this host's step processes for `scontrol listpids [JOB[.STEP] | '*' [NODE]]`."""
     entries = []
     for step in _select_steps(args, config):
         try:
@@ -195,6 +195,7 @@ def _parse_listpids_target(args: list[str]) -> tuple[str, str]:
 
 
 def _select_steps(args: list[str], config: Config) -> list[LocalStep]:
+    """Return the local steps that `scontrol listpids` selects. Raises CommandError if none match."""
     job, step = _parse_listpids_target(args)
     local_steps, node = list_steps(args[1:], config), "".join(args[1:]) or _local_node_name(config)
     if entries := [entry for entry in local_steps if job in ("", str(entry.job_id)) and step in ("", entry.step_id)]:
@@ -207,6 +208,7 @@ def _select_steps(args: list[str], config: Config) -> list[LocalStep]:
 
 
 def _check_max_args(count: int, args: list[str], keyword: str) -> None:
+    """Raise CommandError if the scontrol subcommand `keyword` has more than `count` arguments."""
     if len(args) > count:
         raise CommandError(f"too many arguments for keyword:{keyword}")
 
@@ -216,6 +218,7 @@ def _short_hostname() -> str:
 
 
 def _daemon_address(config: Config) -> tuple[str, int]:
+    """Return the (host, port) of the node daemon on this host."""
     name = _local_node_name(config)
     node = config.node(name)
     return (node and node.address) or "localhost", flurmd_port(config, name)

@@ -23,7 +23,7 @@ _LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "deb
 
 
 def set_level(args: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Run `setdebug LEVEL [nodes=NAMES]`."""
+    """Run `scontrol setdebug LEVEL [nodes=NAMES]`, which sets the controller's or nodes' log level."""
     args, nodes = _split_nodes_arg(args, "setdebug")
     arg = (single_arg_or_none(args, "setdebug") or "").lower()
     if arg not in _LEVELS and not (arg.isdecimal() and int(arg) < len(_LEVELS)):
@@ -52,7 +52,7 @@ def set_flags(args: list[str], controller: Callable[[], ControllerClient]) -> in
 
 
 def set_scheduler_level(args: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Run `schedloglevel 0|1`."""
+    """Run `scontrol schedloglevel 0|1`, which turns the scheduler log off or on."""
     if (arg := single_arg_or_none(args, "schedloglevel")) is None:
         raise CommandError("too few arguments for keyword:schedloglevel")
     levels = {"disable": 0, "0": 0, "enable": 1, "1": 1}

@@ -24,7 +24,10 @@ __all__ = [
 
 
 class Pair(NamedTuple):
-    """A `name=value` argument. `sign` comes from `+=` or `-=`, and `is_bare` means that it has no `=`."""
+    """A `name=value` argument of `scontrol create` or `update`.
+
+    `sign` comes from `+=` or `-=`, and `is_bare` means that it has no `=`.
+    """
 
     name: str
     value: str
@@ -32,6 +35,7 @@ class Pair(NamedTuple):
     is_bare: bool = False
 
     def __str__(self) -> str:
+        """Format the argument as `name=value`, with any sign before the `=`."""
         return f"{self.name}{self.sign}={self.value}"
 
 
@@ -41,7 +45,7 @@ def unsupported_key_error(pair: Pair) -> CommandError:
 
 
 def single_arg_or_none(args: list[str], keyword: str) -> str | None:
-    """Return the only argument, or None.
+    """Return the only argument of the scontrol subcommand `keyword`, or None if it has none.
 
     Extra arguments raise CommandError, because ignoring them could widen the command's effect.
     """
@@ -60,7 +64,11 @@ def apply_pairs(
     table: Mapping[str, Setter],
     unknown_key_error: Callable[[Pair], CommandError] = unsupported_key_error,
 ) -> None:
-    """Store each pair in `record` with its setter from `table`. Raises CommandError."""
+    """Store scontrol's `name=value` arguments in the request `record`. Raises CommandError.
+
+    `table` maps keywords, which may be abbreviated, to the functions that validate and store their values. A pair with
+    `+=` or `-=` counts as an unknown key.
+    """
     for pair in pairs:
         entry = None if pair.sign else lookup_keyword(pair.name, table)
         if entry is None:
@@ -69,7 +77,7 @@ def apply_pairs(
 
 
 def text_setter(field: str) -> Setter:
-    """Return a setter that stores the value unchanged."""
+    """Return a function that stores a scontrol argument's value unchanged in a request's `field`."""
     return lambda record, pair, key: setattr(record, field, pair.value)
 
 
@@ -81,9 +89,10 @@ def set_cpu_bind(record: Any, pair: Pair, key: str) -> None:
 
 
 def int_setter(field: str, maximum: int) -> Setter:
-    """Return a setter for an integer from 0 to `maximum`."""
+    """Return a function that stores a scontrol value from 0 to `maximum` in a request's `field`."""
 
     def set_int(record: Any, pair: Pair, key: str) -> None:
+        """Store the pair's value as an integer, or raise a CommandError naming `key` if it is invalid."""
         if not re.fullmatch(r"\d{1,12}", pair.value, re.ASCII) or int(pair.value) > maximum:
             raise CommandError(f"scontrol: error: Invalid {key} value: {pair.value}")
         setattr(record, field, int(pair.value))
@@ -92,10 +101,14 @@ def int_setter(field: str, maximum: int) -> Setter:
 
 
 def limit_setter(field: str, maximum: int) -> Setter:
-    """Return an integer setter that also accepts `unlimited` and `infinite`, stored as `maximum`."""
+    """Return a function that stores a scontrol limit from 0 to `maximum` in a request's `field`.
+
+    `unlimited` and `infinite` are stored as `maximum`.
+    """
     set_number = int_setter(field, maximum)
 
     def set_limit(record: Any, pair: Pair, key: str) -> None:
+        """Store the pair's integer value, or the field's maximum for `unlimited` or `infinite`."""
         if pair.value.lower() in ("unlimited", "infinite"):
             setattr(record, field, maximum)
         else:

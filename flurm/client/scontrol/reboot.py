@@ -13,7 +13,7 @@ _NEXT_STATES = {"d[own]": int(NodeState.DOWN), "r[esume]": int(NodeStateFlag.RES
 
 
 def parse_reboot(args: list[str]) -> RebootRequest:
-    """Build the request from the arguments of `reboot`. Raises CommandError."""
+    """Build the request from the arguments of `scontrol reboot`. Raises CommandError."""
     record, names = RebootRequest(next_state=NO_VAL), []
     for arg in args:
         match arg.lower().partition("="):
@@ -38,6 +38,10 @@ def parse_cancel_reboot(args: list[str]) -> NodeUpdate:
 
 
 def _single_node_list(names: list[str], keyword: str, missing_message: str) -> str:
+    """Return the one hostlist argument of the scontrol subcommand `keyword`.
+
+    Raises CommandError if there are several, or with `missing_message` if it is absent or empty.
+    """
     if len(names) > 1:
         raise CommandError(f"too many arguments for keyword:{keyword}")
     if not any(names):

@@ -57,18 +57,22 @@ def parse_reservation(pairs: Sequence[Pair]) -> ReservationUpdate:
 
 
 def _make_setter(field: str, parse: Callable[[Pair], object]) -> Setter:
+    """Return a function that stores `parse(pair)` in `field` of a reservation request."""
     return lambda record, pair, key: setattr(record, field, parse(pair))
 
 
 def _prefix_items_with_sign(pair: Pair) -> str:
+    """Put the sign of `+=` or `-=` before each list item, so that `Users+=a,b` gives `+a,+b`."""
     return ",".join(pair.sign + item for item in pair.value.split(","))
 
 
 def _parse_duration_s(value: str) -> int:
+    """Parse a Slurm duration into seconds, in whole minutes and capped just below NO_VAL."""
     return min(60 * parse_minutes(value), NO_VAL - 1)
 
 
 def _parse_counts(value: str) -> list[int]:
+    """Parse comma-separated positive counts, where the suffix `k` means 1024. Raises ValueError."""
     counts = [int(item.lower().removesuffix("k")) << 10 * (item[-1] in "kK") for item in value.split(",")]
     if not all(0 < item < NO_VAL for item in counts):
         raise ValueError(value)
@@ -76,6 +80,10 @@ def _parse_counts(value: str) -> list[int]:
 
 
 def _set_tres(record: ReservationUpdate, pair: Pair, key: str) -> None:
+    """Split a reservation's `TRES=` list into its core, node, license and GRES fields.
+
+    Raises ValueError for any other TRES.
+    """
     for name, _, count in (token.partition("=") for token in pair.value.split(",")):
         if name.lower() in ("cpu", "node"):
             setattr(record, "core_cnts" if name.lower() == "cpu" else "node_cnts", _parse_counts(count))
@@ -96,17 +104,23 @@ def _set_tres_per_node(record: ReservationUpdate, pair: Pair, key: str) -> None:
 
 
 def _set_duration(record: ReservationUpdate, pair: Pair, key: str) -> None:
+    """Set a reservation's duration in minutes, flagged as a relative change for `+=` or `-=`."""
     record.duration = parse_minutes(pair.value)
     record.flags |= {"+": F.DUR_PLUS, "-": F.DUR_MINUS}.get(pair.sign, 0)
 
 
 def _set_skip(record: ReservationUpdate, pair: Pair, key: str) -> None:
+    """Set the flag that skips a recurring reservation's next occurrence. `Skip` takes no value."""
     if pair.value:
         raise ValueError(key)
     record.flags |= F.SKIP
 
 
 def _set_flags(record: ReservationUpdate, pair: Pair, key: str) -> None:
+    """Apply a reservation's `Flags=` list, in which `-` clears a flag. Raises ValueError.
+
+    A duration, as in `PURGE_COMP=10`, sets the purge delay.
+    """
     for token in filter(None, _prefix_items_with_sign(pair).split(",")):
         name, _, delay = token.lstrip("+-").partition("=")
         if (entry := lookup_keyword(name, _FLAGS)) is None or not (bit := entry[1][token[0] == "-"]):
@@ -144,6 +158,7 @@ _SIGNED_KEYS: dict[str, Setter] = {
 
 
 def _fetch_reservations(controller: ControllerClient) -> list[ReservationInfo]:
+    """Fetch all reservations from the controller. Raises CommandError."""
     try:
         request = MessageType.REQUEST_RESERVATION_INFO, ReservationInfoRequest()
         return controller.fetch(ReservationInfoResponse, *request).reservation_array
@@ -178,6 +193,7 @@ def format_reservation_flags(flags: int) -> str:
 
 
 def _reservation_lines(resv: ReservationInfo) -> Iterator[str]:
+    """Yield the lines of one reservation for `scontrol show reservation`."""
     state, start, end, duration = _format_times(resv)
     flags = format_reservation_flags(resv.flags).replace(
         "PURGE_COMP", f"PURGE_COMP={format_full_duration(resv.purge_comp_time)}"

@@ -22,9 +22,10 @@ _SHELLS = {"sh": ('export {}="{}"\n', "unset {}\n"), "csh": ('setenv {} "{}"\n',
 
 
 def write_scripts(change: JobDescription, controller: ControllerClient) -> int:
-    """Write slurm_job_ID_resize.sh and .csh to the current directory and return the exit status.
+    """Write scripts that correct a resized job's environment, and return the exit status.
 
-    Does nothing unless it is called from inside a job and `change` resized a running job.
+    They are slurm_job_ID_resize.sh and .csh in the current directory. Does nothing unless it is called from inside a
+    job and `change` resized a running job.
     """
     job = change.job_id_str or ""
     if "SLURM_JOB_ID" not in os.environ or not job.isdecimal() or (change.min_nodes == NO_VAL and not change.req_nodes):
@@ -55,6 +56,7 @@ def write_scripts(change: JobDescription, controller: ControllerClient) -> int:
 
 
 def _write_script(path: Path, text: str) -> None:
+    """Write a resized job's environment script, created with mode 0700. Raises CommandError."""
     try:
         with os.fdopen(trusted_paths.open_file(path, os.O_WRONLY | os.O_CREAT, 0o700), "w") as file:
             file.truncate()

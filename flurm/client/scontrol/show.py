@@ -80,15 +80,21 @@ def show(args: list[str], settings: ShowOptions, controller: ControllerFactory) 
 
 
 def _query_flags(settings: ShowOptions) -> int:
+    """Return a query's `show_flags`: LOCAL, plus ALL for --all and DETAIL for --details."""
     return int(ShowFlag.LOCAL | (ShowFlag.ALL if settings.all else 0) | (ShowFlag.DETAIL if settings.details else 0))
 
 
 def _load_error(call: str, error: RpcError, settings: ShowOptions) -> CommandError:
+    """Build the error for a failed query, named after the Slurm API function `call`.
+
+    With --quiet, an invalid job ID gives an error without text.
+    """
     is_silent = "quiet" in settings.options and error.number == Errno.ESLURM_INVALID_JOB_ID
     return CommandError("" if is_silent else f"{call} error: {error}")
 
 
 def _show_jobs(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show job` for the job ID `target`, or for all jobs; return the exit status."""
     selector = _parse_selector(target)
     try:
         records = _load_jobs(selector, settings, controller())
@@ -109,6 +115,10 @@ def _show_jobs(target: str | None, settings: ShowOptions, controller: Controller
 
 
 def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: ControllerClient) -> list[JobInfo]:
+    """Fetch one job's records, or all jobs, from the clusters that scontrol's options select.
+
+    Raises RpcError.
+    """
     options, flags = settings.options, _query_flags(settings)
     all_copies = "sibling" in options or "SCONTROL_SIBLING" in os.environ
     if selector is not None:
@@ -130,6 +140,7 @@ def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: 
 
 
 def _parse_selector(target: str | None) -> JobSelector | None:
+    """Parse the optional job or step ID of `scontrol show`. Raises CommandError if it is invalid."""
     if target is None:
         return None
     try:
@@ -140,6 +151,7 @@ def _parse_selector(target: str | None) -> JobSelector | None:
 
 
 def _load_threads_per_core(controller: ControllerClient) -> dict[str, int]:
+    """Fetch the threads per core by node name, or return {} if the query fails."""
     try:
         return threads_per_core(load_nodes(controller))
     except RpcError:
@@ -157,6 +169,7 @@ def _step_number(selector: JobSelector | None) -> int:
 
 
 def _show_steps(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show step` for a job, one step or all steps, and return the exit status."""
     selector = _parse_selector(target)
     step_id = StepId(job_id=NO_VAL, step_id=_step_number(selector), step_het_comp=NO_VAL)
     try:
@@ -181,6 +194,7 @@ def _show_steps(target: str | None, settings: ShowOptions, controller: Controlle
 
 
 def _show_nodes(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show node` for the hostlist `target` or all nodes; return 1 if any is unknown."""
     try:
         future = ShowFlag.FUTURE if "future" in settings.options else 0
         records = load_nodes(controller(), _query_flags(settings) | ShowFlag.ALL | future)
@@ -200,6 +214,7 @@ def _show_nodes(target: str | None, settings: ShowOptions, controller: Controlle
 
 
 def _expand_hostlist(text: str) -> list[str]:
+    """Expand a hostlist into node names, raising CommandError if it is invalid."""
     try:
         return expand(text)
     except HostlistError as error:
@@ -207,11 +222,13 @@ def _expand_hostlist(text: str) -> list[str]:
 
 
 def _load_partitions(controller: ControllerClient, *, show_all: bool):  # type: ignore[no-untyped-def]
+    """Fetch the partition records, including hidden ones if `show_all` is set. Raises RpcError."""
     request = PartitionInfoRequest(show_flags=int(ShowFlag.ALL) if show_all else 0)
     return controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, request).partition_array
 
 
 def _show_partitions(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show partition` for the one named `target`, or all; return the exit status."""
     try:
         client = controller()
         records = _load_partitions(client, show_all=settings.all or target is not None)
@@ -231,12 +248,14 @@ def _show_partitions(target: str | None, settings: ShowOptions, controller: Cont
 
 
 def _show_assoc_mgr(args: list[str], settings: ShowOptions, controller: ControllerClient) -> int:
+    """Run `scontrol show assoc_mgr`: print the controller's cached users, associations and QOS."""
     from flurm.client.scontrol import show_assoc_mgr
 
     return show_assoc_mgr.show(args, controller, one_line=settings.one_line)
 
 
 def _show_config(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show config`: print the settings, then whether each controller is up."""
     client = controller()
     try:
         body = client.fetch(BuildInfoResponse, MessageType.REQUEST_BUILD_INFO, LastUpdate())
@@ -281,6 +300,7 @@ def print_node_addresses(args: list[str], controller: ControllerFactory) -> int:
 
 
 def _show_hostnames(target: str | None) -> int:
+    """Run `scontrol show hostnames`, which prints each name in a hostlist on its own line."""
     for name in _expand_hostlist(_hostlist_or_default(target)):
         print(name)
     return 0
@@ -294,6 +314,7 @@ def _hostlist_or_default(target: str | None) -> str:
 
 
 def _read_hostlist_from_stdin() -> str:
+    """Join the words on stdin into a hostlist. Raises CommandError if stdin is a terminal."""
     if sys.stdin.isatty():
         raise CommandError("SLURM_NODELIST environment variable undefined and no host list given")
     if not (names := sys.stdin.read().split()):
@@ -302,7 +323,10 @@ def _read_hostlist_from_stdin() -> str:
 
 
 def _make_hostlist_handler(*, sort: bool) -> Callable[[str | None], int]:
+    """Return the handler for `scontrol show hostlist`, or for `hostlistsorted` if `sort` is set."""
+
     def show_hostlist(target: str | None) -> int:
+        """Print node names as a compact hostlist. A `target` starting with `/` or `.` is a file of names."""
         text = _hostlist_or_default(target)
         if text.startswith(("/", ".")):
             try:
@@ -317,18 +341,22 @@ def _make_hostlist_handler(*, sort: bool) -> Callable[[str | None], int]:
 
 
 def _show_licenses(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show licenses` for the one named `target`, or all; return the exit status."""
     return show_license_topology.show_licenses(target, controller(), one_line=settings.one_line)
 
 
 def _show_burst_buffers(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show burstbuffer` and return the exit status. `target` is ignored."""
     return show_burst_buffers.show_buffer_info(controller(), one_line=settings.one_line, verbose=settings.verbose)
 
 
 def _show_topology(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show topology`, limited to the switch, block or node `target` if given."""
     return show_license_topology.show_topology(target, controller())
 
 
 def _show_reservations(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show reservation` for the one named `target`, or all; return the exit status."""
     return reservations.show(target, controller(), settings.notice, one_line=settings.one_line)
 
 

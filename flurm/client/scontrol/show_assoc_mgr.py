@@ -26,7 +26,10 @@ _FLAGS = {"assoc": AssocMgrFlag.ASSOC, "qos": AssocMgrFlag.QOS, "users": AssocMg
 
 
 def show(args: list[str], controller: ControllerClient, *, one_line: bool) -> int:
-    """Print the records selected by `users=`, `accounts=`, `qos=` and `flags=`, and return 0."""
+    """Run `scontrol show assoc_mgr`: print the controller's users, associations and QOS; return 0.
+
+    `users=`, `accounts=`, `qos=` and `flags=` in `args` select the records.
+    """
     try:
         request = _parse_request(args)
         response = controller.fetch(wire.AssocMgrInfoResponse, MessageType.REQUEST_ASSOC_MGR_INFO, request)
@@ -51,6 +54,10 @@ def show(args: list[str], controller: ControllerClient, *, one_line: bool) -> in
 
 
 def _parse_request(args: list[str]) -> wire.AssocMgrInfoRequest:
+    """Parse the `users=`, `accounts=`, `qos=` and `flags=` filters of `scontrol show assoc_mgr`.
+
+    Raises ValueError.
+    """
     filters: dict[str, Any] = {}
     for key, _, value in (arg.partition("=") for arg in args):
         if not split_commas(value):
@@ -61,6 +68,7 @@ def _parse_request(args: list[str]) -> wire.AssocMgrInfoRequest:
 
 
 def _format_user(user: wire.DbUser) -> str:
+    """Format a user's line of `scontrol show assoc_mgr`."""
     return (
         f"UserName={user.name}({user.uid}) DefAccount={or_null(user.default_acct)} "
         f"DefWckey={or_null(user.default_wckey)} AdminLevel={ADMIN_LEVELS.get(user.admin_level, 'Not Set')}"
@@ -78,16 +86,19 @@ def _limit(limit: int, used: int | None = None) -> str:
 
 
 def _to_float(text: str | None) -> float:
+    """Parse a number that was sent as text, treating a missing value as 0."""
     return float(text or 0)
 
 
 class _AssocMgrFormatter:
-    """A formatter of association and QOS records, on one line or several."""
+    """A formatter of association and QOS records for `scontrol show assoc_mgr`."""
 
     def __init__(self, tres_names: Sequence[str | None], one_line: bool) -> None:
+        """Store the TRES names, in the order of the records' per-TRES arrays, and the --oneliner choice."""
         self._tres_names, self._one_line = tres_names, one_line
 
     def format_association(self, record: wire.DbAssocWithUsage) -> str:
+        """Format an association's shares, limits and usage for `scontrol show assoc_mgr`."""
         assoc, used = record.assoc, record.usage
         user = f"{assoc.user}({assoc.uid})" if assoc.user else ""
         parent = f"{assoc.parent_acct}({assoc.parent_id})" if assoc.parent_acct else ""
@@ -117,6 +128,7 @@ class _AssocMgrFormatter:
         )
 
     def format_qos(self, record: wire.DbQosWithUsage) -> str:
+        """Format a QOS's limits and usage, also per account and user, for `scontrol show assoc_mgr`."""
         qos, used = record.qos, record.usage
         return self._join_lines(
             f"QOS={qos.name}({qos.id})",
@@ -161,6 +173,7 @@ class _AssocMgrFormatter:
             yield from [f"{name}={{{jobs} {tres}}}"] if self._one_line else (f"  {name}", f"    {jobs}", f"    {tres}")
 
     def _group_tres_lines(self, record: wire.DbAssocWithUsage | wire.DbQosWithUsage) -> Iterator[str]:
+        """Yield the GrpTRES, GrpTRESMins and GrpTRESRunMins lines, each with limits and usage."""
         used = record.usage
         yield f"GrpTRES={self._format_tres_usage(record.grp_tres_ctld, used.grp_used_tres)}"
         used_minutes = [int(_to_float(seconds)) // 60 for seconds in used.usage_tres_raw]
@@ -173,12 +186,15 @@ class _AssocMgrFormatter:
         return f"GrpWall={_with_usage(limits.grp_wall, f'{used.grp_used_wall / 60:.2f}')}"
 
     def _format_tres_usage(self, limits: Sequence[int], used: Sequence[int]) -> str:
+        """Format every TRES as `name=limit(used)`, with `N` for no limit."""
         return ",".join(
             f"{name}={_with_usage(limit, n)}" for name, limit, n in zip(self._tres_names, limits, used, strict=False)
         )
 
     def _format_tres_limits(self, limits: Sequence[int]) -> str:
+        """Format each TRES that has a limit as `name=limit`."""
         return ",".join(f"{name}={n}" for name, n in zip(self._tres_names, limits, strict=False) if n != INFINITE64)
 
     def _join_lines(self, *lines: str) -> str:
+        """Join a record's lines, indented below the first, or with spaces for --oneliner."""
         return (" " if self._one_line else "\n    ").join(lines)

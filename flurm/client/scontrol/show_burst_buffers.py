@@ -49,6 +49,7 @@ def show_buffer_info(controller: ControllerClient, *, one_line: bool, verbose: b
 
 
 def _plugin_config_lines(plugin: wire.BurstBufferInfo) -> Iterator[str]:
+    """Yield a burst buffer plugin's pools, flags and timeouts for `scontrol show burst`."""
     yield f"Name={plugin.name} DefaultPool={or_null(plugin.default_pool)} {_format_space(plugin)}"
     yield from (f"PoolName[{number}]={pool.name} {_format_space(pool)}" for number, pool in enumerate(plugin.pool))
     yield "Flags=" + ",".join(name.title().replace("_", "") for name in _FLAGS if plugin.flags & BurstBufferFlag[name])
@@ -64,6 +65,7 @@ def _plugin_config_lines(plugin: wire.BurstBufferInfo) -> Iterator[str]:
 
 
 def _format_space(pool: wire.BurstBufferInfo | wire.BurstBufferInfoResponsePool) -> str:
+    """Format a burst buffer pool's granularity and its total, free and used space."""
     return (
         f"Granularity={_format_size(pool.granularity)} TotalSpace={_format_size(pool.total_space)} "
         f"FreeSpace={_format_size(max(0, pool.total_space - pool.unfree_space))} "
@@ -72,6 +74,7 @@ def _format_space(pool: wire.BurstBufferInfo | wire.BurstBufferInfoResponsePool)
 
 
 def _format_buffer(entry: wire.BurstBufferInfoResponseBuffers, verbose: bool) -> str:
+    """Format one allocated burst buffer. `verbose` adds its account, partition and QOS."""
     job = (
         entry.job_id if entry.array_task_id == NO_VAL else f"{entry.array_job_id}_{entry.array_task_id}({entry.job_id})"
     )
@@ -93,6 +96,7 @@ _VERBOSE_ONLY_KEYS = ("Account", "Partition", "QOS")
 
 
 def _format_user(uid: int) -> str:
+    """Format a user as `UserID=name(uid)`."""
     return f"UserID={user_name(uid)}({uid})"
 
 

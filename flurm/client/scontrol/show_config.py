@@ -274,10 +274,15 @@ def config_lines(body: BuildInfoResponse, now_s: float) -> Iterator[str]:
 
 
 def _format_setting(name: str, value: str) -> str:
+    """Format one aligned `name = value` line of `scontrol show config`."""
     return f"{name:<{_WIDTH}} = {value}"
 
 
 def _format_value(value: Any, kind: str) -> str:
+    """Format a setting for `scontrol show config`.
+
+    `kind` names a special formatter or a unit to append, such as "sec", or is empty for plain text.
+    """
     if kind in _FORMATTERS:
         return _FORMATTERS[kind](value)
     text = "(null)" if value is None else str(value)
@@ -285,15 +290,18 @@ def _format_value(value: Any, kind: str) -> str:
 
 
 def _controller_host_lines(body: BuildInfoResponse) -> Iterator[str]:
+    """Yield a `SlurmctldHost[N]` line per controller, with its address if that is not its name."""
     for index, (host, address) in enumerate(zip(body.control_machine, body.control_addr, strict=False)):
         yield _format_setting(f"SlurmctldHost[{index}]", str(host) if host == address else f"{host}({address})")
 
 
 def _yes_no_formatter(flag: ConfigFlag) -> Callable[[int], str]:
+    """Return a function that formats configuration flags as `Yes` if `flag` is set, or else `No`."""
     return lambda flags: "Yes" if flags & flag else "No"
 
 
 def _flags_formatter(table: dict[int, str], default: str = "(null)") -> Callable[[int], str]:
+    """Return a function that lists a bitmask's names from `table`, or gives `default` if none is set."""
     return lambda flags: ",".join(name for bit, name in table.items() if flags & bit) or default
 
 
@@ -324,6 +332,7 @@ _HEALTH = {1: "IDLE", 2: "ALLOC", 4: "MIXED"}
 
 
 def _format_health_check_states(states: int) -> str:
+    """Format HealthCheckNodeState bits as names, such as `CYCLE,IDLE` or `ANY`."""
     if states & 0xF == 0xF:
         names = ["ANY"]
     else:
@@ -332,6 +341,7 @@ def _format_health_check_states(states: int) -> str:
 
 
 def _format_select_params(flags: int) -> str:
+    """Format SelectTypeParameters bits as names such as `CR_CORE_MEMORY`, or as `NONE`."""
     names = [f"CR_{flag.name}" for flag in (SelectFlag.CPU, SelectFlag.SOCKET, SelectFlag.CORE) if flags & flag]
     if flags & SelectFlag.MEMORY:
         names = [f"{name}_MEMORY" for name in names] or ["CR_MEMORY"]
@@ -352,6 +362,7 @@ def _sorted_flags_formatter(bits: Mapping[str, int], default: str) -> Callable[[
 
 
 def _lowercase_name(item: tuple[str, int]) -> str:
+    """Return the sort key that orders (name, bit) pairs by name, ignoring case."""
     return item[0].lower()
 
 

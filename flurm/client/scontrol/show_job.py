@@ -26,7 +26,10 @@ def join_lines(lines: Sequence[str], *, one_line: bool) -> str:
 
 
 def format_job(job: JobInfo, now_s: float, *, one_line: bool, details: bool, threads: Mapping[str, int]) -> str:
-    """Format a job. `threads` maps nodes to threads per core, for the CPU IDs shown with `details`."""
+    """Format a job for `scontrol show job`.
+
+    `threads` maps nodes to threads per core, for the CPU IDs shown with `details`.
+    """
     view = FormatContext(now_s, details, threads)
     lines: list[list[str]] = []
     for field in JOB_FIELDS:

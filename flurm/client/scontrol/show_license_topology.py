@@ -39,6 +39,7 @@ def show_licenses(name: str | None, controller: ControllerClient, *, one_line: b
 
 
 def _license_lines(entry: LicenseInfo) -> Iterator[str]:
+    """Yield the lines of one license for `scontrol show licenses`."""
     total, used, reserved = entry.lic_array_total, entry.lic_array_in_use, entry.lic_array_reserved
     free = max(0, total - used - entry.lic_array_last_deficit)
     yield f"LicenseName={entry.lic_array_name}"
@@ -78,6 +79,7 @@ def _switches_and_blocks(response: TopologyInfoResponse) -> list[TopologySwitch 
 
 
 def _node_names(entry: TopologySwitch | TopologyBlock) -> list[str]:
+    """Return the nodes under a topology switch or block, or [] if its hostlist is invalid."""
     try:
         return expand(entry.nodes or "")
     except HostlistError:
@@ -85,11 +87,13 @@ def _node_names(entry: TopologySwitch | TopologyBlock) -> list[str]:
 
 
 def _block_line(block: TopologyBlock) -> str:
+    """Format a block's line of `scontrol show topology`."""
     line = f"{'AggregatedBlock' if block.aggregated else 'BlockName'}={block.name} BlockIndex={block.block_index}"
     return line + (f" Nodes={block.nodes}" if block.nodes else "") + (f" BlockSize={block.size}" if block.size else "")
 
 
 def _switch_line(switch: TopologySwitch) -> str:
+    """Format a switch's line of `scontrol show topology`."""
     line = f"SwitchName={switch.name} Level={switch.level} LinkSpeed={switch.link_speed}"
     line += f" Nodes={switch.nodes}" if switch.nodes else ""
     return line + (f" Switches={switch.switches}" if switch.switches else "")

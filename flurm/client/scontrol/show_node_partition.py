@@ -46,10 +46,12 @@ def format_node(node: NodeInfo, partitions: Sequence[str], *, one_line: bool) ->
 
 
 def _format_cpu_bind(bits: int) -> str:
+    """Format a node's or partition's `CpuBind=` item with a leading space, or "" if it is unset."""
     return f" CpuBind={format_cpu_bind_flags(bits)}" if bits else ""
 
 
 def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
+    """Yield the `scontrol show node` lines of a node that belongs to the named `partitions`."""
     arch = f" Arch={node.arch}" if node.arch else ""
     yield f"NodeName={node.name}{arch}{_format_cpu_bind(node.cpu_bind)} CoresPerSocket={node.cores} "
     load = "N/A" if node.cpu_load == NO_VAL else f"{node.cpu_load / 100:.2f}"
@@ -112,6 +114,7 @@ def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
 
 
 def _format_watts(value: int) -> str:
+    """Format a power reading, or return `n/s` (not supported) if there is none."""
     return "n/s" if value == NO_VAL else str(value)
 
 
@@ -121,13 +124,17 @@ def format_partition(part: PartitionInfo, *, one_line: bool) -> str:
 
 
 def _format_minutes(minutes: int, default: str) -> str:
+    """Format minutes as `[days-]HH:MM:SS` or `UNLIMITED`, or return `default` if they are unset."""
     if minutes == INFINITE:
         return "UNLIMITED"
     return default if minutes == NO_VAL else format_full_duration(minutes * 60)
 
 
 def _partition_lines(part: PartitionInfo) -> Iterator[str]:
+    """Yield the lines of one partition for `scontrol show partition`."""
+
     def yes_no(flag: PartitionFlag) -> str:
+        """Return `YES` if the partition has the flag, or else `NO`."""
         return "YES" if part.flags & flag else "NO"
 
     yield f"PartitionName={part.name}"
@@ -184,6 +191,7 @@ def format_job_defaults(defaults: Sequence[JobDefaults] | None) -> str:
 
 
 def _format_oversubscribe(part: PartitionInfo) -> str:
+    """Format a partition's OverSubscribe setting: `EXCLUSIVE`, `NO`, `YES:N` or `FORCE:N`."""
     share = part.max_share & ~SHARED_FORCE
     if part.max_share & SHARED_FORCE:
         return f"FORCE:{share}"
@@ -191,6 +199,7 @@ def _format_oversubscribe(part: PartitionInfo) -> str:
 
 
 def _format_select_type(cr_type: int) -> str:
+    """Format a partition's SelectTypeParameters, such as `CR_CORE_MEMORY`, or `NONE`."""
     names = [name for bit, name in ((1, "CR_CPU"), (2, "CR_SOCKET"), (4, "CR_CORE")) if cr_type & bit]
     if cr_type & 0x10:
         names = [f"{name}_MEMORY" for name in names] or ["CR_MEMORY"]

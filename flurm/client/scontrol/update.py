@@ -64,7 +64,10 @@ def empty_job_update(job_id: str) -> JobDescription:
 
 
 def parse_job_update(name_pair: Pair, pairs: Sequence[Pair], now_s: float) -> UpdateRequest:
-    """Build an update for the jobs that `name_pair` selects by ID or by name."""
+    """Build a `scontrol update` request for the jobs that `name_pair` selects by ID or by name.
+
+    `pairs` are the other `name=value` arguments. Raises CommandError.
+    """
     change = UpdateRequest(empty_job_update(name_pair.value), by_name=not _JOB_ID.matches(name_pair.name))
     changes = 0
     for pair in pairs:
@@ -81,7 +84,10 @@ def parse_job_update(name_pair: Pair, pairs: Sequence[Pair], now_s: float) -> Up
 
 
 def _apply_job_pair(change: UpdateRequest, pair: Pair, key: str, field: JobField, update: Update, now_s: float) -> bool:
-    """Store one pair in the request and return whether it changes anything."""
+    """Store one `name=value` argument in a job update and return whether it changes anything.
+
+    `key` is the name spelled in full, for errors. Raises CommandError.
+    """
     value = _effective_value(pair, key, update)
     try:
         if update.apply is not None:
@@ -100,7 +106,10 @@ def _apply_job_pair(change: UpdateRequest, pair: Pair, key: str, field: JobField
 
 
 def _effective_value(pair: Pair, key: str, update: Update) -> str:
-    """Return a pair's value with its sign, or the default for a bare key. Raises CommandError."""
+    """Return the text to parse for a `scontrol update` argument, including the sign of `+=` or `-=`.
+
+    A key without `=` gets its default value. Raises CommandError if the key does not accept the sign.
+    """
     if pair.is_bare:
         return update.bare_value
     if pair.sign and update.sign_separator is None:

@@ -75,7 +75,10 @@ _KEYS: dict[str, Setter] = {
 
 
 def parse_node_update(name_pair: Pair, pairs: Sequence[Pair]) -> NodeUpdate:
-    """Build a node update request. Raises CommandError."""
+    """Build the request for `scontrol update` from `NodeName=` and the other `name=value` pairs.
+
+    Raises CommandError.
+    """
     record = NodeUpdate(node_names=name_pair.value)
     apply_pairs(record, pairs, _KEYS)
     if not pairs:

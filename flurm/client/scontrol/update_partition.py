@@ -28,12 +28,14 @@ _DEFAULT_MAX_SHARE = 4
 
 
 def _invalid_value_error(pair: Pair, key: str, acceptable: str) -> CommandError:
+    """Build scontrol's error for an invalid partition setting, listing the `acceptable` values."""
     return CommandError(
         f"scontrol: error: Invalid input: {pair}\nscontrol: error: Acceptable {key} values are {acceptable}"
     )
 
 
 def _unsupported_key_error(pair: Pair) -> CommandError:
+    """Build scontrol's error for a key that a partition update does not accept."""
     return CommandError(
         f"scontrol: error: Update of this parameter is not supported: {pair}\n\nscontrol: error: Request aborted"
     )
@@ -45,7 +47,10 @@ _ERROR_SUFFIX = "slurm_update error: No error"
 
 
 def _minutes_setter(field: str) -> Setter:
+    """Return a function that stores a duration as minutes in `field` of a partition update."""
+
     def set_minutes(part: PartitionUpdate, pair: Pair, key: str) -> None:
+        """Store the pair's duration in the partition update, in minutes. Raises CommandError."""
         try:
             setattr(part, field, parse_minutes(pair.value))
         except ValueError:
@@ -55,7 +60,10 @@ def _minutes_setter(field: str) -> Setter:
 
 
 def _flag_setter(on: PartitionFlag, off: PartitionFlag) -> Setter:
+    """Return a function that adds flag `on` to a partition update for YES, or flag `off` for NO."""
+
     def set_flag(part: PartitionUpdate, pair: Pair, key: str) -> None:
+        """Add the flag for the pair's YES or NO value to the partition update. Raises CommandError."""
         if pair.value.lower() not in _YES + _NO:
             raise _invalid_value_error(pair, key, "YES and NO")
         part.flags |= int(on if pair.value.lower() in _YES else off)
@@ -64,7 +72,13 @@ def _flag_setter(on: PartitionFlag, off: PartitionFlag) -> Setter:
 
 
 def _memory_setter(field: str, flag: int) -> Setter:
+    """Return a function that stores a size in MiB in `field` of a partition update.
+
+    `flag` is MEM_PER_CPU for a size per CPU, or 0 for one per node.
+    """
+
     def set_memory(part: PartitionUpdate, pair: Pair, key: str) -> None:
+        """Store the pair's size in MiB with any per-CPU flag, or 0 for `unlimited`. Raises CommandError."""
         if pair.value.lower() != "unlimited" and not re.fullmatch(r"\d{1,15}", pair.value, re.ASCII):
             raise CommandError(f"scontrol: error: Invalid {key} value: {pair.value}")
         setattr(part, field, 0 if pair.value.lower() == "unlimited" else int(pair.value) | flag)
@@ -73,10 +87,14 @@ def _memory_setter(field: str, flag: int) -> Setter:
 
 
 def _node_count_setter(field: str) -> Setter:
-    """Return a setter for a node count, which may have a binary `k` or `m` suffix."""
+    """Return a function that stores a node count in `field` of a partition update.
+
+    The count may have a binary `k` or `m` suffix.
+    """
     set_limit = limit_setter(field, INFINITE)
 
     def set_node_count(part: PartitionUpdate, pair: Pair, key: str) -> None:
+        """Store the pair's node count, which may be `unlimited` or have a binary `k` or `m` suffix."""
         match = re.fullmatch(r"(\d{1,6})([kKmM])", pair.value, re.ASCII)
         shift = {"k": 10, "m": 20}[match[2].lower()] if match else 0
         set_limit(part, Pair(pair.name, str(int(match[1]) << shift)) if match else pair, key)
@@ -85,6 +103,7 @@ def _node_count_setter(field: str) -> Setter:
 
 
 def _set_state(part: PartitionUpdate, pair: Pair, key: str) -> None:
+    """Set a partition's state from a unique prefix of UP, DOWN, DRAIN or INACTIVE."""
     prefix = pair.value.upper()
     matches = [state for name, state in PartitionState.__members__.items() if prefix and name.startswith(prefix)]
     if len(matches) != 1:
@@ -118,6 +137,7 @@ def _set_exclusive(part: PartitionUpdate, pair: Pair, key: str) -> None:
 
 
 def _set_preempt_mode(part: PartitionUpdate, pair: Pair, key: str) -> None:
+    """Set a partition's PreemptMode from comma-separated names or `OFF`. Raises CommandError."""
     try:
         part.preempt_mode = int(sum(PreemptMode[name] for name in set(pair.value.upper().split(",")) - {"OFF"}))
     except KeyError:
@@ -182,7 +202,10 @@ def _distribute_node_sign(pair: Pair) -> Pair:
 
 
 def parse_partition_update(name_pair: Pair, pairs: Sequence[Pair]) -> PartitionUpdate:
-    """Build a partition update request. Raises CommandError."""
+    """Build scontrol's request from `PartitionName=` and the other `name=value` pairs.
+
+    Raises CommandError.
+    """
     record = PartitionUpdate(name=name_pair.value)
     try:
         apply_pairs(record, [_distribute_node_sign(pair) for pair in pairs], _KEYS, _unsupported_key_error)

@@ -56,6 +56,10 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _decode_crontab(data: bytes) -> str:
+    """Decode a UTF-8 or UTF-16 crontab and normalize its newlines.
+
+    Raises CommandError for invalid text or a NUL byte.
+    """
     try:
         text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
     except UnicodeError as error:
@@ -66,12 +70,17 @@ def _decode_crontab(data: bytes) -> str:
 
 
 def _to_command_error(error: RpcError, call: str) -> CommandError:
+    """Convert a failed crontab RPC to scrontab's error. `call` is "request" or "update".
+
+    A generic SLURM_ERROR is reported as scrontab being disabled.
+    """
     if error.number in (Errno.SLURM_ERROR, -1):
         return CommandError("scrontab: fatal: scrontab is disabled on this cluster")
     return CommandError(f"scrontab: fatal: slurm_{call}_crontab failed: {error.message or error}")
 
 
 def _fetch_crontab(user: pwd.struct_passwd, controller: ControllerClient) -> str:
+    """Fetch a user's crontab, or "" if there is none, marking disabled lines with `#DISABLED: `."""
     try:
         response = controller.fetch(wire.CrontabResponse, MessageType.REQUEST_CRONTAB, wire.CrontabRequest(user.pw_uid))
     except RpcError as error:
@@ -89,6 +98,10 @@ def _fetch_crontab(user: pwd.struct_passwd, controller: ControllerClient) -> str
 
 
 def _install_crontab(text: str, user: pwd.struct_passwd, controller: ControllerClient) -> None:
+    """Replace a user's crontab and its recurring jobs on the controller. Empty text removes them.
+
+    Raises CommandError.
+    """
     gid = os.getgid() if user.pw_uid == os.getuid() else user.pw_gid
     request = wire.CrontabUpdateRequest(
         text or None, wire.JobDescriptionList([*parse_crontab(text, user.pw_dir)]), user.pw_uid, gid

@@ -61,6 +61,11 @@ def parse_crontab(text: str, home: str) -> Iterator[JobDescription]:
 
 
 def _parse_entry(line: str, options: dict[str, str | None], first_line: int, last_line: int) -> JobDescription:
+    """Build the recurring job for a crontab line, which has a schedule and a command.
+
+    `options` are its sbatch options. `first_line` and `last_line` span the entry and its #SCRON lines. Raises
+    ValueError or CommandError.
+    """
     entry = _ENTRY.fullmatch(line)
     if entry is None or len(fields := _SCHEDULE_ALIASES.get(entry[1].lower(), entry[1]).lower().split()) != len(
         _FIELDS
@@ -83,6 +88,10 @@ def _parse_entry(line: str, options: dict[str, str | None], first_line: int, las
 
 
 def _parse_time_field(field: str, minimum: int, maximum: int, size: int, names: str) -> Bits:
+    """Parse a cron time field such as `1-5,*/10` into a bitmap of `size` bits. Raises ValueError.
+
+    `names` lists space-separated names for the values from `minimum` up, such as `jan feb`.
+    """
     numbers = {text: n for n in range(minimum, maximum + 1) for text in (str(n), f"{n:02}")}
     numbers |= {name: n for n, name in enumerate(names.split(), minimum)}
     mask = 0

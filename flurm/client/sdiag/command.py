@@ -37,7 +37,7 @@ _SORT_KEYS: dict[str, SortKey] = {
 
 
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Print or reset the statistics and return the exit status."""
+    """Run sdiag: print or reset the controller's statistics and return the exit status."""
     parsed, operands = parse("sdiag", OPTIONS, argv)
     if operands:
         raise UsageError(f"sdiag: error: Unknown arguments: {' '.join(operands)}")
@@ -64,6 +64,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _request_stats(controller: ControllerClient, command: StatsCommand, error_prefix: str) -> StatsResponse:
+    """Get or reset the controller's statistics. Raises a CommandError with `error_prefix`."""
     try:
         return controller.fetch(StatsResponse, MessageType.REQUEST_STATS_INFO, StatsRequest(command))
     except RpcError as error:
@@ -71,6 +72,7 @@ def _request_stats(controller: ControllerClient, command: StatsCommand, error_pr
 
 
 def _summary_lines(stats: StatsResponse) -> Iterator[str]:
+    """Yield sdiag's opening section: timestamps, thread and agent counts, and job counts."""
     yield _RULE
     yield f"sdiag output at {format_time_with_epoch(stats.req_time)}"
     yield f"Data since      {format_time_with_epoch(stats.req_time_start)}"
@@ -91,6 +93,7 @@ def _summary_lines(stats: StatsResponse) -> Iterator[str]:
 
 
 def _main_scheduler_lines(stats: StatsResponse) -> Iterator[str]:
+    """Yield sdiag's section on the main scheduler's cycles."""
     cycles, seconds = stats.schedule_cycle_counter, stats.req_time - stats.req_time_start
     yield "Main schedule statistics (microseconds):"
     yield f"\tLast cycle:   {stats.schedule_cycle_last}"
@@ -105,6 +108,8 @@ def _main_scheduler_lines(stats: StatsResponse) -> Iterator[str]:
 
 
 def _backfill_lines(stats: StatsResponse) -> Iterator[str]:
+    """Yield sdiag's section on the backfill scheduler, then the gettimeofday() latency."""
+
     def mean_line(title: str, total: int) -> list[str]:
         """Return a line with the mean per backfill cycle, or no line if no cycle has run."""
         return [f"\t{title}: {total // stats.bf_cycle_counter}"] if stats.bf_cycle_counter else []
@@ -130,6 +135,7 @@ def _backfill_lines(stats: StatsResponse) -> Iterator[str]:
 
 
 def _rpc_lines(stats: StatsResponse, sort_key: SortKey) -> Iterator[str]:
+    """Yield sdiag's RPC statistics by message type and by user, then the pending RPCs."""
     yield "Remote Procedure Call statistics by message type"
     for rpc in sorted(map(RpcStats, stats.rpc_type_id, stats.rpc_type_cnt, stats.rpc_type_time), key=sort_key):
         yield f"\t{_rpc_name(rpc.key):40}({rpc.key:5}) {rpc}"
@@ -148,4 +154,5 @@ def _rpc_lines(stats: StatsResponse, sort_key: SortKey) -> Iterator[str]:
 
 
 def _rpc_name(msg_type: int) -> str:
+    """Return the name of a message type in the commands' default protocol version, 22.05."""
     return message_name(msg_type, VERSION)

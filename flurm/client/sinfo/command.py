@@ -122,7 +122,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def parse_request(argv: list[str]) -> SinfoRequest:
-    """Parse the command line and environment. Raises UsageError or CommandError."""
+    """Parse sinfo's command line and SINFO_* variables. Raises UsageError or CommandError."""
     parsed, operands = parse("sinfo", OPTIONS, argv)
     if operands:
         raise CommandError(f"sinfo: error: Unrecognized option: {operands[0]}")
@@ -142,7 +142,10 @@ def parse_request(argv: list[str]) -> SinfoRequest:
 
 
 def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool = False) -> None:
-    """Query one cluster or its federation and print the listing. `is_named` means that -M selected it."""
+    """Query one cluster or its federation and print sinfo's listing.
+
+    `is_named` means that -M selected the cluster.
+    """
     if request.has("reservation"):
         from flurm.client.scontrol.reservations import print_reservation_table
 
@@ -188,6 +191,10 @@ def _show_flags(request: SinfoRequest) -> int:
 def _load_partitions_and_nodes(
     controller: ControllerClient, flags: int, *, needs_preempt_mode: bool
 ) -> PartitionsAndNodes:
+    """Fetch a cluster's (partitions, nodes) with the given `ShowFlag` bits.
+
+    With `needs_preempt_mode`, partitions without a PreemptMode get the cluster's. Raises RpcError or CommandError.
+    """
     query = PartitionInfoRequest(show_flags=flags)
     partitions = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, query).partition_array
     if needs_preempt_mode:
@@ -232,6 +239,7 @@ def _render_clusters(
 
 
 def _default_format_name(request: SinfoRequest) -> str:
+    """Return the name of the built-in sinfo format that -s, -N, -R and -l select."""
     long = "_long" if request.has("long") else ""
     if request.has("summarize"):
         return "summary"
@@ -245,6 +253,10 @@ def _default_format_name(request: SinfoRequest) -> str:
 def _parse_columns(
     request: SinfoRequest, default_format: str, on_error: Callable[[str], None] = print_to_stderr
 ) -> list[Column]:
+    """Return sinfo's columns from `-O`, or else from `-o`, or else from `default_format`.
+
+    Unknown fields are reported to `on_error`.
+    """
     if (long_spec := request.options.get("Format")) is not None:
         if long_spec.lower() == "all":
             return all_columns(FIELDS_BY_LETTER, "|")
@@ -256,6 +268,10 @@ def _parse_columns(
 
 
 def _widen_to_fit(column: Column, groups: Sequence[NodeGroup]) -> Column:
+    """Widen sinfo's fixed-width PARTITION or NODELIST column to its longest value.
+
+    Other columns are returned unchanged.
+    """
     if not column.width or column.field is None or column.field not in _AUTO_WIDTH_FIELDS:
         return column
     return column._replace(width=max([column.width, *(len(column.field.text(group, None) or "") for group in groups)]))

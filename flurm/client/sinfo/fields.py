@@ -18,22 +18,25 @@ __all__ = ["FIELDS_BY_LETTER", "FIELDS_BY_NAME"]
 
 
 def _group_field(header: str, text: Callable[[NodeGroup], str], truncation: Truncation = "all") -> FormatField:
+    """Define an sinfo field whose text is computed from an output line's partition and nodes."""
     return FormatField(header, lambda group, view: text(group), truncation)
 
 
 def _node_field(header: str, text: Callable[[NodeInfo], str], default: str = "(null)") -> FormatField:
-    """Define a field that shows a value of the group's first node."""
+    """Define an sinfo field that shows a value of the line's first node, or `default` without one."""
     return _group_field(header, lambda group: text(group.first) if group.first else default)
 
 
 def _partition_field(header: str, text: Callable[[PartitionInfo], str]) -> FormatField:
+    """Define an sinfo field that shows a value of the output line's partition."""
     return _group_field(header, lambda group: text(group.partition))
 
 
 def _minimum_field(header: str, value: Callable[[NodeInfo], int]) -> FormatField:
-    """Define a numeric field that shows the group's minimum, followed by `+` if the nodes differ."""
+    """Define an sinfo field that shows the minimum over a line's nodes, with `+` if they differ."""
 
     def format_minimum(group: NodeGroup) -> str:
+        """Format the lowest value among the nodes, followed by `+` if some have a higher one."""
         low, high = group.value_range(value)
         return str(low) if low == high else f"{low}+"
 
@@ -41,9 +44,13 @@ def _minimum_field(header: str, value: Callable[[NodeInfo], int]) -> FormatField
 
 
 def _range_field(header: str, value: Callable[[NodeInfo], int], unknown: int, fmt: Callable[[int], str]) -> FormatField:
-    """Define a field that shows the range of a periodically reported value, with `N/A` if unreported."""
+    """Define an sinfo field that shows the range of a reported value over a line's nodes.
+
+    `unknown` is the value of a node that has not reported it, and is shown as `N/A`.
+    """
 
     def format_range(group: NodeGroup) -> str:
+        """Format the nodes' values as `low-high`, or as a single value if they agree."""
         ends = ("N/A" if bound == unknown else fmt(bound) for bound in dict.fromkeys(group.value_range(value)))
         return "-".join(ends)
 
@@ -55,10 +62,12 @@ def _join_with_slashes(counts: tuple[int, ...]) -> str:
 
 
 def _format_minutes(minutes: int) -> str:
+    """Format a partition's time limit for sinfo: a duration, `infinite`, or `n/a` if it is unset."""
     return "infinite" if minutes == INFINITE else "n/a" if minutes == NO_VAL else format_duration(minutes * 60)
 
 
 def _format_job_size(part: PartitionInfo) -> str:
+    """Format the range of node counts that a partition allows per job, such as `1-infinite`."""
     low = max(part.min_nodes, 1)
     if part.max_nodes == INFINITE:
         return f"{low}-infinite"
@@ -66,6 +75,7 @@ def _format_job_size(part: PartitionInfo) -> str:
 
 
 def _format_oversubscribe(part: PartitionInfo) -> str:
+    """Format a partition's OverSubscribe setting: `EXCLUSIVE`, `NO`, `YES:N` or `FORCE:N`."""
     share, force = part.max_share & ~SHARED_FORCE, part.max_share & SHARED_FORCE
     if share == 0:
         return "EXCLUSIVE"
@@ -75,14 +85,17 @@ def _format_oversubscribe(part: PartitionInfo) -> str:
 
 
 def _format_partition_name(part: PartitionInfo) -> str:
+    """Return a partition's name, followed by `*` if it is the default partition."""
     return (part.name or "") + ("*" if part.flags & PartitionFlag.DEFAULT else "")
 
 
 def _format_reason_time(node: NodeInfo) -> str:
+    """Format the time at which a node's Reason was set, or `Unknown`."""
     return format_time(node.reason_time)
 
 
 def _format_reason_user(node: NodeInfo, *, long: bool) -> str:
+    """Format the user who set a node's Reason, as `name(uid)` if `long`, or `Unknown` if unset."""
     if not node.reason_time or node.reason_uid == NO_VAL:
         return "Unknown"
     try:
@@ -152,6 +165,7 @@ FIELDS_BY_LETTER = {
 
 
 def _join_unique_values(group: NodeGroup, attribute: str) -> str:
+    """Join the distinct values of a NodeInfo attribute over an sinfo line's nodes with commas."""
     seen = list(dict.fromkeys(getattr(node, attribute) or "" for node in group.nodes))
     return ",".join(seen)
 

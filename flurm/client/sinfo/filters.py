@@ -81,18 +81,22 @@ def _negate(predicate: StatePredicate) -> StatePredicate:
 
 
 def _match_base_state(*states: int) -> StatePredicate:
+    """Return a test for whether a node state, ignoring its flags, is one of `states`."""
     return lambda state: state & NODE_STATE_BASE in states
 
 
 def _match_flag(flag: int) -> StatePredicate:
+    """Return a test for whether a node state has `flag` set."""
     return lambda state: bool(state & flag)
 
 
 def _is_drained(state: int) -> bool:
+    """Return whether a node state has the DRAIN flag and is neither ALLOCATED nor MIXED."""
     return bool(state & _F.DRAIN) and state & NODE_STATE_BASE not in _BUSY_STATES
 
 
 def _is_draining(state: int) -> bool:
+    """Return whether a node state has the DRAIN flag and is still ALLOCATED or MIXED."""
     return bool(state & _F.DRAIN) and state & NODE_STATE_BASE in _BUSY_STATES
 
 
@@ -132,6 +136,10 @@ STATE_NAMES = tuple(names.split()[0] for names, _ in _STATES)
 
 
 def _lookup_state_predicate(token: str) -> StatePredicate:
+    """Return the node state test for the first `sinfo -t` name that `token` abbreviates.
+
+    Raises CommandError if there is none.
+    """
     for names, predicate in _STATES:
         if token and any(name.startswith(token.lower()) for name in names.split()):
             return predicate

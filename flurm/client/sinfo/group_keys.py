@@ -17,20 +17,27 @@ __all__ = ["node_group_key", "partition_group_key"]
 
 
 def node_group_key(columns: Sequence[Column], *, by_node: bool, exact: bool) -> Callable[[NodeInfo], object]:
-    """Return the function that computes a node's grouping key. `exact` includes numeric fields."""
+    """Return a key function that is equal for nodes that may share a line of sinfo's output.
+
+    `by_node` (-N) keeps all nodes apart. `exact` also compares the numeric fields that are shown.
+    """
     if by_node:
         return lambda node: node.name
     return _key_for_columns(_NODE_KEYS | _EXACT_NODE_KEYS if exact else _NODE_KEYS, columns)
 
 
 def partition_group_key(columns: Sequence[Column], *, by_node: bool) -> Callable[[PartitionInfo], object]:
-    """Return the function that computes a partition's grouping key."""
+    """Return a key function that is equal for partitions that may share a line of sinfo's output.
+
+    `by_node` (-N) keeps all partitions apart.
+    """
     return (lambda part: part.name) if by_node else _key_for_columns(_PARTITION_KEYS, columns)
 
 
 def _key_for_columns(
     getters: Mapping[str, Callable[[Any], object]], columns: Sequence[Column]
 ) -> Callable[[Any], object]:
+    """Return a key function that combines the `getters`, keyed by header, of the columns shown."""
     headers = {column.field.header for column in columns if column.field}
     selected = [getter for header, getter in getters.items() if header in headers]
     return lambda item: tuple(getter(item) for getter in selected)

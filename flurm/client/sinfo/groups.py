@@ -19,7 +19,7 @@ _F = NodeStateFlag
 
 
 class NodeGroup(msgspec.Struct):
-    """The partition and nodes of one output line. The node list may be empty."""
+    """The partition and nodes of one line of sinfo's output. The node list may be empty."""
 
     partition: PartitionInfo
     partition_index: int
@@ -81,9 +81,10 @@ def group_nodes(
     node_key: NodeKey,
     partition_key: Callable[[PartitionInfo], object],
 ) -> list[NodeGroup]:
-    """Group nodes into lines in partition order. A partition with no matching node gets an empty line.
+    """Group nodes with equal `node_key` into sinfo's output lines, in partition order.
 
-    Partitions with the same key share their lines, and a node is counted once per line.
+    A partition with no matching node gets a line without nodes. Partitions with the same key share their lines, and a
+    node is counted once per line.
     """
     by_name = {node.name: node for node in nodes}
     groups: dict[object, NodeGroup] = {}
@@ -105,16 +106,20 @@ def group_nodes(
 
 
 def _has_nodes(groups: dict[object, NodeGroup], key: object) -> bool:
-    """Return whether any line for the same partitions has nodes."""
+    """Return whether any sinfo line with the same partition key as `key` has nodes.
+
+    Keys are (partition key, node key) pairs.
+    """
     return any(other_key[0] == key[0] and group.nodes for other_key, group in groups.items())  # type: ignore[index]
 
 
 def _by_first_node(value: Callable[[NodeInfo], Any]) -> Callable[[NodeGroup], Any]:
-    """Return a sort key on the group's first node that puts empty groups first."""
+    """Return a sort key on the first node of an sinfo line that puts lines without nodes first."""
     return lambda group: (1, value(group.first)) if group.first else (0,)
 
 
 def _natural_sort_key(name: str | None) -> tuple[str, int]:
+    """Split a name into its prefix and trailing number, so that `n2` sorts before `n10`."""
     prefix = (name or "").rstrip("0123456789")
     return prefix, int((name or "")[len(prefix) :] or 0)
 
@@ -159,7 +164,7 @@ _SORT_KEYS: dict[str, Callable[[NodeGroup], Any]] = {
 
 
 def sort_groups(groups: Sequence[NodeGroup], order: str) -> list[NodeGroup]:
-    """Sort lines by the letters of `-S`, most significant first, ignoring unknown letters.
+    """Sort sinfo's lines by the letters of `-S`, most significant first, ignoring unknown letters.
 
     `-` reverses a key, and `#P` is the configured partition order.
     """

@@ -56,7 +56,10 @@ _LONG_FORMAT = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %
 
 
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Print one line per job and partition, or the weights, and return the exit status."""
+    """Run sprio: print each job's priority factors per partition, or the weights.
+
+    Returns the exit status.
+    """
     parsed, operands = parse("sprio", OPTIONS, argv)
     if help_lists.print_if_requested(_HELP_LISTS, dict(parsed)):
         return 0
@@ -93,7 +96,10 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _collect_options(parsed: ParsedOptions, operands: list[str]) -> dict[str, str | None]:
-    """Return the validated options by name. Each -j without a value takes the next operand as its job list."""
+    """Return sprio's validated options by name.
+
+    Each -j without a value takes the next operand as its job list.
+    """
     job_options = [("jobs", operands.pop(0)) for item in parsed if item == ("jobs", None) and operands]
     parsed = [item for item in parsed if item != ("jobs", None)] + job_options
     if operands:
@@ -107,6 +113,7 @@ def _collect_options(parsed: ParsedOptions, operands: list[str]) -> dict[str, st
 
 
 def _resolve_job_id(name: str, controller: ControllerClient) -> str:
+    """Resolve an ID such as `12_3` or `12+1` to the numeric job ID, as text. Raises CommandError."""
     try:
         return str(resolve_raw_job_id(name, controller))
     except (ValueError, RpcError) as error:
@@ -115,7 +122,10 @@ def _resolve_job_id(name: str, controller: ControllerClient) -> str:
 
 
 def _load_factors(controller: ControllerClient, options: Mapping[str, str | None]) -> list[tuple[str, Row]]:
-    """Fetch (cluster, factors) pairs, keeping only a federated job's first copy without --sibling."""
+    """Fetch the jobs' priority factors as (cluster name, record) pairs.
+
+    Without --sibling, only a federated job's first copy is kept.
+    """
     members = (
         cluster_selection.federation_members(controller)
         if cluster_selection.wants_federation("sprio", options, controller)
@@ -143,10 +153,15 @@ def _needs_account_or_qos(options: Mapping[str, str | None]) -> bool:
 
 
 def _shows_siblings(options: Mapping[str, str | None]) -> bool:
+    """Return whether --sibling or SPRIO_SIBLING asks for every cluster's copy of a federated job."""
     return "sibling" in options or "SPRIO_SIBLING" in os.environ
 
 
 def _choose_format(options: Mapping[str, str | None], weights: dict[str, Any]) -> str:
+    """Return sprio's format string: `-o`, or else SPRIO_FORMAT unless --long is set, or a built-in one.
+
+    `weights` holds the priority weights by format letter. The default format omits factors without a weight.
+    """
     factor_columns = "".join(
         f" %.{20 if letter == 'T' else 10}{letter}" for letter, weight in weights.items() if weight
     )
@@ -161,7 +176,10 @@ def _choose_format(options: Mapping[str, str | None], weights: dict[str, Any]) -
 
 
 def _make_field(letter: str) -> FormatField:
+    """Define sprio's output field for a format letter, which also keys its value in each row."""
+
     def format_value(row: dict[str, Any], _: object) -> str:
+        """Format the row's value, with decimals only for normalized priorities (lowercase letters)."""
         value = row.get(letter, "")
         return (
             f"{value:.{0 if letter.isupper() else 14 if letter == 'y' else 7}f}"
@@ -173,7 +191,10 @@ def _make_field(letter: str) -> FormatField:
 
 
 def _values_by_letter(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
-    """Return a job's priority values, keyed by format letter."""
+    """Return a job's priority factors and identifying fields, keyed by sprio's format letters.
+
+    A factor's uppercase letter has its weighted value, and the lowercase one its normalized value.
+    """
     values = dict[str, Any]()
     factors = row if row.prio_factors == PriorityFactors() else row.prio_factors  # A nested record since 23.02.
     for letter, (_, name) in _FACTORS.items():
@@ -195,6 +216,7 @@ def _values_by_letter(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
 
 
 def _filter_and_sort(rows: list[dict[str, Any]], options: Mapping[str, str | None]) -> list[dict[str, Any]]:
+    """Apply sprio's job, partition and user filters and --sort to rows keyed by format letter."""
     for option, keys in (("jobs", ["i"]), ("partition", ["r"]), ("user", ["u", "uid"])):
         if allowed := split_commas(options.get(option)):
             rows = [row for row in rows if any(str(row[key]) in allowed for key in keys)]

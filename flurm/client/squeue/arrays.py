@@ -24,6 +24,7 @@ def expand_arrays(records: Sequence[JobInfo]) -> list[JobInfo]:
 
 
 def _split_into_tasks(job: JobInfo, tasks: Sequence[int]) -> list[JobInfo]:
+    """Return a copy of a multi-task array record for each of `tasks`, or `[job]` for other records."""
     if not job.array_task_str:
         return [job]
     return [msgspec.structs.replace(job, array_task_str=None, array_task_id=task) for task in tasks]
@@ -61,12 +62,15 @@ def _merge_records(array: JobInfo, singles: Sequence[JobInfo]) -> JobInfo:
 
 
 def _merge_key(job: JobInfo) -> tuple[object, ...]:
+    """Return what pending array tasks must share to be on one squeue line: array, partition, name."""
     return job.array_job_id, job.partition, job.name
 
 
 def _is_pending_task(job: JobInfo) -> bool:
+    """Return whether the record is a single pending array task, rather than a range of them."""
     return bool(job.array_job_id) and job.array_task_id != NO_VAL and jobs.is_pending(job)
 
 
 def _with_tasks(job: JobInfo, tasks: Collection[int]) -> JobInfo:
+    """Return a copy of a job array record that lists exactly `tasks` and has no throttle."""
     return msgspec.structs.replace(job, array_task_str=format_id_ranges(sorted(tasks)), array_max_tasks=0)

@@ -178,7 +178,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def parse_request(argv: list[str]) -> SqueueRequest:
-    """Parse the command line and environment. Raises UsageError or CommandError."""
+    """Parse squeue's command line and SQUEUE_* variables. Raises UsageError or CommandError."""
     parsed, operands = parse("squeue", OPTIONS, argv)
     cli_options = dict(parsed)
     for name in ("jobs", "steps"):
@@ -202,6 +202,10 @@ def parse_request(argv: list[str]) -> SqueueRequest:
 
 
 def _build_filter(options: dict[str, str | None], parsed: ParsedOptions) -> JobFilter:
+    """Build squeue's job filter from its options. Raises CommandError.
+
+    `parsed` gives their command-line order, because the later of --me and --users wins.
+    """
     job_filter = JobFilter()
     if (text := options.get("jobs")) is not None:
         job_filter.selectors = _parse_job_ids(text)
@@ -234,6 +238,7 @@ def _build_filter(options: dict[str, str | None], parsed: ParsedOptions) -> JobF
 
 
 def _parse_duration_s(text: str) -> int:
+    """Parse the duration of squeue's --running-over or --running-under. Raises CommandError."""
     try:
         return parse_seconds(text)
     except ValueError:
@@ -241,6 +246,7 @@ def _parse_duration_s(text: str) -> int:
 
 
 def _parse_job_ids(text: str) -> list[JobSelector]:
+    """Parse a list of job IDs such as `17,18_3`, raising squeue's CommandError if one is invalid."""
     try:
         return parse_job_selectors(text)
     except ValueError as error:
@@ -257,7 +263,10 @@ def _parse_step_ids(text: str) -> list[JobSelector]:
 
 
 def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: bool = False) -> None:
-    """Query one cluster or its federation and print the listing. `is_named` means that -M selected it."""
+    """Query one cluster or its federation and print squeue's listing.
+
+    `is_named` means that -M selected the cluster.
+    """
     view = FormatContext(time.time(), keeps_units=request.has("noconvert"))
     is_federated = cluster_selection.wants_federation("squeue", request.options, controller)
     members = (cluster_selection.federation_members(controller) if is_federated else None) or [controller]
@@ -369,6 +378,7 @@ def _parse_columns(
     fields_by_letter: Mapping[str, FormatField],
     error_prefix: str,
 ) -> list[Column]:
+    """Return squeue's columns from `-O`, or else from `-o`, or else from the `default` format."""
     if (text := request.value("Format")) is not None:
         return parse_long_format(text, fields_by_name, error_prefix)
     return parse_short_format(_option_or_default(request, "format", default), fields_by_letter, error_prefix)
@@ -381,12 +391,18 @@ def _option_or_default(request: SqueueRequest, name: str, default: str) -> str:
 
 
 def _show_flags(request: SqueueRequest) -> int:
+    """Return the `ShowFlag` bits for squeue's job and step queries."""
     shows_hidden = request.has("all") or request.has("partitions")
     extra_flags = (ShowFlag.ALL if shows_hidden else 0) | (ShowFlag.DETAIL if request.has("details") else 0)
     return int(ShowFlag.LOCAL | extra_flags)
 
 
 def _load_jobs(request: SqueueRequest, members: list[ControllerClient], *, is_named: bool = False) -> list[JobInfo]:
+    """Fetch the jobs for squeue from the clusters in `members`. Raises CommandError.
+
+    A single requested job is looked up across the federation, unless --local is set or -M selected the cluster
+    (`is_named`).
+    """
     selectors, all_copies = request.filter.selectors, request.has("sibling")
     try:
         if selectors is not None and len(selectors) == 1:
@@ -400,6 +416,7 @@ def _load_jobs(request: SqueueRequest, members: list[ControllerClient], *, is_na
 
 
 def _fetch_cluster_jobs(request: SqueueRequest, controller: ControllerClient) -> list[JobInfo]:
+    """Fetch one cluster's jobs, only those of one user if squeue's filter names exactly one."""
     flags, users = _show_flags(request), request.filter.users
     if users is not None and len(users - {NO_VAL}) == 1:
         (uid,) = users - {NO_VAL}
@@ -409,6 +426,7 @@ def _fetch_cluster_jobs(request: SqueueRequest, controller: ControllerClient) ->
 
 
 def _load_steps(request: SqueueRequest, members: list[ControllerClient]) -> list[StepInfo]:
+    """Fetch the steps for `squeue -s` from the clusters in `members`. An unknown job has none."""
     step_id = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
     selectors = request.filter.selectors
     if selectors is not None and len(selectors) == 1:
@@ -442,5 +460,6 @@ def _resolve_node_names(names: set[str], controller: ControllerClient, *, must_e
 
 
 def _local_hostnames() -> tuple[str, ...]:
+    """Return this host's short name, its full name and `localhost`, in order of preference."""
     full = socket.gethostname()
     return full.partition(".")[0], full, "localhost"

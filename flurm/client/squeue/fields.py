@@ -33,9 +33,11 @@ __all__ = [
 
 
 def _make_job_field(row: JobField, column: Column) -> FormatField:
+    """Build the squeue output field that shows the job attribute `row` as `column` declares."""
     get_value, fmt = row.getter, column.fmt
 
     def format_value(job: JobInfo, view: FormatContext) -> str | None:
+        """Format the job's attribute, or return None if it is missing and has no custom formatter."""
         raw = get_value(job)
         return None if raw is None and fmt is str_or_null else fmt(raw)
 
@@ -43,6 +45,7 @@ def _make_job_field(row: JobField, column: Column) -> FormatField:
 
 
 def _make_sort_key(row: JobField, column: Column) -> Callable[[JobInfo, FormatContext], Any]:
+    """Return the `squeue -S` key of a job attribute: the column's own function, or else the value."""
     get_value = row.getter
     return column.sort_key if callable(column.sort_key) else lambda job, view: or_empty(get_value(job))
 
@@ -69,6 +72,7 @@ def format_step_info_id(step: StepInfo) -> str:
 
 
 def _step_field(header: str, text: Callable[[StepInfo], str | None], truncation: Truncation = "all") -> FormatField:
+    """Define a field of `squeue -s` whose text is computed from the step alone."""
     return FormatField(header, lambda step, view: text(step), truncation)
 
 
@@ -78,10 +82,12 @@ def _attribute_field(header: str, name: str) -> FormatField:
 
 
 def _format_step_limit(step: StepInfo) -> str:
+    """Format a step's time limit as a duration or `UNLIMITED`."""
     return "UNLIMITED" if step.time_limit == INFINITE else format_duration(step.time_limit * 60)
 
 
 def _format_step_cpu_freq(step: StepInfo) -> str:
+    """Format a step's requested CPU frequency as `MIN-MAX:GOVERNOR`."""
     low, high, governor = map(format_cpu_freq, (step.cpu_freq_min, step.cpu_freq_max, step.cpu_freq_gov))
     return f"{low}-{high}:{governor}"
 

@@ -63,7 +63,11 @@ def select_jobs(records: Iterable[JobInfo], selectors: Sequence[JobSelector]) ->
 
 
 class JobFilter(msgspec.Struct):
-    """The criteria for showing a job. None means no restriction. Names, accounts and QOS are lowercase."""
+    """The criteria by which squeue selects jobs and steps.
+
+    None means no restriction, except that without `states` only pending, running, suspended, completing and staging-out
+    jobs match. Names, accounts and QOS are lowercase.
+    """
 
     selectors: list[JobSelector] | None = None
     states: list[int] | None = None
@@ -86,6 +90,7 @@ class JobFilter(msgspec.Struct):
         )
 
     def _matches_job(self, job: JobInfo) -> bool:
+        """Return whether a job passes every squeue filter except the list of job IDs."""
         return (
             self._matches_state(job.job_state)
             and self._matches_user(job.user_id)
@@ -110,14 +115,17 @@ class JobFilter(msgspec.Struct):
         )
 
     def _matches_user(self, user_id: int) -> bool:
+        """Return whether a user is among those requested, if any, and is not excluded by --notme."""
         return _is_allowed(self.users, user_id) and user_id != self.excluded_uid
 
     def _matches_run_time(self, job: JobInfo) -> bool:
+        """Return whether a job passes --running-over and --running-under. A pending job fails either."""
         if self.running_over_s is None and self.running_under_s is None:
             return True
         return not jobs.is_pending(job) and self._is_run_time_in_range(jobs.seconds_used(job, time.time()))
 
     def _is_run_time_in_range(self, used_s: int) -> bool:
+        """Return whether `used_s` is strictly within the --running-over and --running-under bounds."""
         over_s, under_s = self.running_over_s, self.running_under_s
         return (over_s is None or used_s > over_s) and (under_s is None or used_s < under_s)
 
@@ -137,6 +145,7 @@ class JobFilter(msgspec.Struct):
 
 
 def _is_allowed(allowed: Collection[Any] | None, value: object) -> bool:
+    """Return whether `value` is in `allowed`, where None allows everything."""
     return allowed is None or value in allowed
 
 
@@ -145,10 +154,15 @@ def _lower_or_none(name: str | None) -> str | None:
 
 
 def _license_names(text: str | None) -> list[str]:
+    """Return the names in a license request such as `a:2,b` or `a|b`, without their counts."""
     return [item.partition(":")[0] for item in (text or "").replace("|", ",").split(",") if item]
 
 
 def _selects_step(selector: JobSelector, step: StepInfo) -> bool:
+    """Return whether a job or step ID from the command line matches the step.
+
+    An ID without a step matches all steps of its job.
+    """
     if selector.task_id is None:
         job_matches = selector.job_id in (step.step_id.job_id, step.array_job_id)
     else:
@@ -172,7 +186,7 @@ def parse_job_selectors(text: str) -> list[JobSelector]:
 
 
 def parse_states(text: str, program: str) -> list[int]:
-    """Parse state names into numbers, with `all` for every state. Raises CommandError."""
+    """Parse job state names into numbers, or `all` into `[ALL_STATES]`. Raises CommandError."""
     if text.lower() == "all":
         return [ALL_STATES]
     states = []

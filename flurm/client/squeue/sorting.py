@@ -33,21 +33,25 @@ def sort_latest_first(jobs: Sequence[Any], view: FormatContext) -> list[Any]:
 
 
 def sort_jobs(jobs: Sequence[Any], order: str, view: FormatContext) -> list[Any]:
-    """Sort jobs by the letters of `-S`, most significant first. `-` before a letter reverses it.
+    """Sort jobs by the letters of `squeue -S`, most significant first.
 
-    Raises CommandError for an unknown letter.
+    `-` before a letter reverses it. Raises CommandError for an unknown letter.
     """
     return _sort_by_spec(jobs, order, view, JOB_SORT_KEYS)
 
 
 def sort_steps(items: Sequence[Any], order: str, view: FormatContext) -> list[Any]:
-    """Sort steps by the letters of `-S`, ignoring letters that do not apply to steps."""
+    """Sort steps by the letters of `squeue -S`, ignoring letters that do not apply to steps."""
     return _sort_by_spec(items, order, view, _STEP_SORT_KEYS, strict=False)
 
 
 def _sort_by_spec(
     items: Sequence[Any], order: str, view: FormatContext, keys: Mapping[str, SortKey], *, strict: bool = True
 ) -> list[Any]:
+    """Sort jobs or steps by a `squeue -S` value such as `P,-t`, using the function for each letter.
+
+    A letter that is not in `keys` raises CommandError if `strict` is set, and is ignored otherwise.
+    """
     result = list(items)
     for sign, letter in reversed(re.findall(r"([+-]?)(cluster|[^-+,\s])", order)):
         if (key := _cluster_sort_key if letter == "cluster" else keys.get(letter)) is not None:
@@ -58,6 +62,7 @@ def _sort_by_spec(
 
 
 def _cluster_sort_key(item: Any, view: FormatContext) -> str:
+    """Return the cluster name of a job or step, for `squeue -S cluster`."""
     return item.cluster or ""
 
 

@@ -44,7 +44,7 @@ _RULE = "-" * 80
 
 
 class ReportTable(NamedTuple):
-    """A generated report: the notes below its title, its columns and its rows."""
+    """A generated sreport report: the notes below its title, its columns and its rows."""
 
     notes: list[str]
     columns: list[table.Column]
@@ -52,7 +52,7 @@ class ReportTable(NamedTuple):
 
 
 class ReportSpec(NamedTuple):
-    """The definition of one report: its title, argument keywords and builder.
+    """The definition of one sreport report: its title, argument keywords and builder.
 
     Arguments without a key go to the first keyword. `shows_duration` adds the period's length to the title.
     """
@@ -66,10 +66,14 @@ class ReportSpec(NamedTuple):
 def _usage_report_builder(
     rows_of: Callable[[UsageReports], list[Row]], before: str, after: str = "used"
 ) -> Callable[[ReportQuery], ReportTable]:
-    """Return a builder for a usage report with default columns `before` and `after` the TRES name."""
+    """Return a function that builds an sreport usage report from the rows that `rows_of` fetches.
+
+    `before` and `after` list the default columns on either side of the optional TRES name column.
+    """
     is_reservation_report = rows_of is UsageReports.reservations
 
     def build(query: ReportQuery) -> ReportTable:
+        """Fetch the usage report's rows and select its columns from `format=` or the default."""
         rows, by_tres = rows_of(UsageReports(query)), query.has_explicit_tres or is_reservation_report
         default_format = f"{before},tres,{after.removesuffix(',energy')}" if by_tres else f"{before},{after}"
         available = _available_columns(rows, query, min_width=20 if is_reservation_report else 8)
@@ -85,6 +89,7 @@ def _job_report_builder(
     """Return a builder for a job size report whose name column has the given title and width."""
 
     def build(query: ReportQuery) -> ReportTable:
+        """Fetch the jobs and build the table, with the name columns followed by one per job size range."""
         report = job_sizes.JobSizeReport(query, by_account=by_account, by_wckey=by_wckey)
         names = [table.Column(*spec, itemgetter(spec[0])) for spec in (("Cluster", 9), (title, width))]
         notes = [f"TRES type is {query.client.tres[query.tres_ids[0]]}"] * query.has_explicit_tres
@@ -179,9 +184,10 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _available_columns(rows: list[Row], query: ReportQuery, min_width: int) -> list[table.Column]:
-    """Return the columns present in the rows, with amount columns at least `min_width` wide."""
+    """Return the sreport columns present in the rows, with usage columns at least `min_width` wide."""
 
     def amount_column(title: str) -> table.Column:
+        """Return a column that shows the usage under `title` in the report's display unit."""
         width = 10 if title == "TRES Count" else query.unit.column_width((row[title] for row in rows), min_width)
         return table.Column(title, width, lambda row: query.unit.format(row[title]))
 

@@ -32,6 +32,10 @@ class JobSizeReport:
     """
 
     def __init__(self, query: ReportQuery, *, by_account: bool, by_wckey: bool) -> None:
+        """Fetch the jobs for `sreport job` and sum their usage or number per CPU count range.
+
+        Rows are per account, per wckey, or per pair if both flags are set. Raises ValueError.
+        """
         if len(query.tres_ids) > 1:
             raise ValueError("job reports support only one TRES at a time")
         self._query, self._counts_jobs = query, "printjobcount" in query.params
@@ -62,7 +66,10 @@ class JobSizeReport:
         unit = self._query.unit
 
         def range_column(bucket: int, title: str) -> Column:
+            """Return the column for the job size range with index `bucket`."""
+
             def format_cell(row: Row) -> str:
+                """Format the row's usage or job count in this size range. A percentage is of the row's total."""
                 return unit.format(UsageAmount(row["sums"][bucket], {"": row["sums"].total()}, self._counts_jobs))
 
             return Column(title, 20 if unit.name and unit.shows_percent else 13, format_cell)
@@ -112,6 +119,7 @@ class JobSizeReport:
         match_field = "parent_acct" if "acctasparent" in query.params else "acct"
 
         def matching_ancestors(job: wire.DbJob) -> list[str]:
+            """Return the accounts above the job's association under which the report counts the job."""
             accounts, assoc = [], assocs.get((job.cluster, job.associd))
             while assoc is not None:
                 accounts += [assoc.acct] * (not assoc.user and getattr(assoc, match_field) in selected_accounts)
@@ -122,4 +130,5 @@ class JobSizeReport:
 
 
 def _allocated_amount(job: wire.DbJob, tres_id: int) -> int:
+    """Return the amount of a TRES that the job was allocated, or 0 if none is recorded."""
     return max(0, parse_amounts(job.tres_alloc_str).get(tres_id, 0))

@@ -41,6 +41,11 @@ class ReportQuery:
         keywords: Sequence[str],
         federation: wire.DbFederation | None,
     ) -> None:
+        """Parse an sreport report's period, clusters, TRES, unit and filters. Raises ValueError.
+
+        The period defaults to yesterday and is rounded to hours. `keywords` lists the report's own arguments, and
+        arguments without a key go to the first. The members of `federation` are used if no clusters are selected.
+        """
         self.client, self.params, now_s = client, _parse_params(args, keywords), int(time.time())
         self.start_s = _round_to_hour(parse_past_time(self.params.get("start"))) or day_start(now_s, -1)
         end_s = _round_to_hour(parse_past_time(self.params.get("end"))) or day_start(now_s)
@@ -96,7 +101,10 @@ def _resolve_tres_ids(names: list[str], client: AccountingClient) -> list[int]:
 
 
 def _parse_params(args: Sequence[str], keywords: Sequence[str]) -> dict[str, str]:
-    """Parse arguments into values by keyword. Repeated keywords accumulate, except start, end and topcount."""
+    """Parse sreport's arguments into values by keyword.
+
+    Repeated keywords accumulate, except start, end and topcount. Arguments without a key go to the first of `keywords`.
+    """
     known, params = (*_COMMON_KEYWORDS, *keywords), dict[str, str]()
     for arg in args:
         key, equals, value = arg.partition("=")

@@ -9,7 +9,10 @@ __all__ = ["UNITS", "UsageAmount"]
 
 
 class UsageAmount(NamedTuple):
-    """TRES seconds with the per-cluster totals that are the base for percentages, or a unitless count."""
+    """A usage figure in sreport: TRES seconds, or a unitless count if `is_count` is set.
+
+    `totals` holds the per-cluster totals that are the base for percentages.
+    """
 
     seconds: int
     totals: dict[str, int]
@@ -23,7 +26,7 @@ class UsageAmount(NamedTuple):
 
 
 class DisplayUnit(NamedTuple):
-    """A unit selected with `-t`. A unit without a name shows only the percentage."""
+    """A unit selected with `sreport -t`. A unit without a name shows only the percentage."""
 
     name: str | None
     seconds: int
@@ -49,6 +52,7 @@ class DisplayUnit(NamedTuple):
         )
 
     def _format_number(self, amount: UsageAmount) -> str:
+        """Format the amount's seconds as a rounded number of this unit, without a percentage."""
         return str(round(amount.seconds / self.seconds))
 
 

@@ -28,9 +28,10 @@ TIME_CATEGORIES = {"Allocated": "alloc", "Down": "down", "PLND Down": "pdown", "
 
 
 class UsageReports:
-    """The usage reports for one query. Each public method returns the rows of one report."""
+    """The usage reports of sreport for one query. Each public method returns the rows of one report."""
 
     def __init__(self, query: ReportQuery) -> None:
+        """Set up cached per-cluster usage lookups for an sreport query. Nothing is fetched yet."""
         self._query, self._client, self._tres_ids = query, query.client, query.tres_ids
         self._periods = cache(self._periods_of)
         self._reported, self._mean_count = cache(self._reported_seconds), cache(self._mean_tres_count)
@@ -118,6 +119,7 @@ class UsageReports:
         ]
 
     def _reservation_row(self, reservation: wire.DbReservation, tres: Any) -> Row:
+        """Return a reservation's report row for one TRES, with its allocated and idle time."""
         length_s = reservation.time_end - reservation.time_start
         totals = {"": (total_s := length_s * tres.count)}
         return {
@@ -138,6 +140,7 @@ class UsageReports:
         }
 
     def _wckey_rows(self) -> list[Row]:
+        """Fetch wckey usage and return a report row per cluster, wckey, user and TRES."""
         query = self._query
         cond = wire.DbWckeyCond(
             name_list=query.get_list("wckeys"), user_list=query.get_list("users"), **query.usage_filter
@@ -167,6 +170,7 @@ class UsageReports:
         return [row for group in users for row in group]
 
     def _tres_cells(self, cluster: str, tres_id: int) -> Row:
+        """Return a row's TRES Name and TRES Count cells. The count is the cluster's average amount."""
         size = self._mean_count(cluster, tres_id)
         return {
             "TRES Name": self._client.tres[tres_id],
@@ -174,7 +178,10 @@ class UsageReports:
         }
 
     def _sum_seconds(self, record: Any, tres_id: int, category: str) -> UsageAmount:
-        """Sum a record's seconds of one TRES and category over all periods."""
+        """Sum a cluster's, association's or wckey's seconds of one TRES over all rollup periods.
+
+        `category` selects the field, such as "alloc" for `alloc_secs`.
+        """
         periods = [period for period in record.accounting_list or () if period.tres_rec.id == tres_id]
         seconds = sum(getattr(period, f"{category}_secs") for period in periods)
         cluster = str(record.name if isinstance(record, wire.DbCluster) else record.cluster)
@@ -194,7 +201,7 @@ class UsageReports:
         return [period for period in (record and record.accounting_list) or () if period.tres_rec.id == tres_id]
 
     def _reported_seconds(self, cluster: str, tres_id: int) -> int:
-        """Return a cluster's total seconds of a TRES across all time categories."""
+        """Return a cluster's allocated, down, planned down, idle and planned seconds of a TRES, summed."""
         return sum(
             getattr(period, f"{category}_secs")
             for period in self._periods(cluster, tres_id)
@@ -215,7 +222,7 @@ class UsageReports:
 
 
 def _sum_rows(rows: list[Row]) -> list[Row]:
-    """Merge rows that differ only in their amounts by adding the amounts."""
+    """Merge sreport rows that differ only in their `UsageAmount` cells by adding those cells."""
     sums: dict[tuple[object, ...], Row] = {}
     for row in rows:
         amounts = {title: value for title, value in row.items() if isinstance(value, UsageAmount)}

@@ -102,6 +102,11 @@ class _Srun:
         controller: ControllerClient,
         log: CommandLog,
     ) -> None:
+        """Validate srun's options, fork the cleanup process and start listening for messages.
+
+        `jobs` has the job description of each step component. The cleanup process ends the job or step if srun is
+        killed. Raises CommandError.
+        """
         self._components, self._jobs, self._controller, self._log = components, jobs, controller, log
         self._options = options = components[0].options
         """The source of the options that apply to all components."""
@@ -237,6 +242,11 @@ class _Srun:
         allocs: list[wire.Allocation],
         job_id: int,
     ) -> list[ComponentLauncher]:
+        """Run the SPANK pre-launch hook and return a launcher for each created step component.
+
+        This builds the tasks' environment, opens the I/O files and performs --bcast. `job_id` is the ID that the tasks
+        see.
+        """
         changes: dict[str, str | None] = {}
         for request in requests:
             changes |= plugins.active_hooks().before_launch(request, [arg or "" for arg in request.argv])
@@ -290,6 +300,7 @@ class _Srun:
     def _launch_and_wait(
         self, launchers: list[ComponentLauncher], layouts: list[wire.StepLayout], nodes: NodeClient
     ) -> int:
+        """Start the MPI and I/O servers, launch all tasks, and return the step's wait status at its end."""
         _raise_fd_limit(len(nodes.names))
         first = launchers[0].request
         mpi_step_id = (
@@ -318,6 +329,7 @@ class _Srun:
 
 
 def _apply_env_changes(environment: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:
+    """Return the environment with `changes` applied, where None removes a variable."""
     return {name: value for name, value in (environment | changes).items() if value is not None}
 
 

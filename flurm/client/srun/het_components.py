@@ -44,7 +44,7 @@ _SINGLE_COMPONENT_OPTIONS = ("interactive", "multi_prog", "pty")
 
 
 class CommandSegment(NamedTuple):
-    """The options and command of one colon-separated segment of the command line."""
+    """The options and command of one colon-separated segment of srun's command line."""
 
     parsed: ParsedOptions
     command: list[str]
@@ -62,9 +62,9 @@ class StepComponent(NamedTuple):
 
 
 def parse_segments(argv: list[str]) -> list[CommandSegment]:
-    """Split the command line at colons. A segment without a command uses the next one's.
+    """Parse srun's command line into its colon-separated segments. Raises UsageError.
 
-    Raises UsageError.
+    A segment without a command uses the next one's.
     """
     parsed, operands = parse("srun", OPTIONS + plugins.active_hooks().options, argv, stop_at_operand=True)
     if ":" not in operands:
@@ -129,7 +129,10 @@ def for_existing_job(
 
 
 def propagate_step_options(segments: list[CommandSegment], log: CommandLog) -> list[CommandSegment]:
-    """Copy step-wide options to every segment. Raises CommandError if their values conflict."""
+    """Copy step-wide options, such as --mpi, to every colon-separated segment of srun's arguments.
+
+    Raises CommandError if their values conflict.
+    """
     common: dict[str, str | None] = {}
     for name, value in (
         pair for segment in segments for pair in dict(segment.parsed).items() if pair[0] in STEP_WIDE_OPTIONS
@@ -189,11 +192,16 @@ def _parse_het_groups(cli_options: Options, default_group: int, count: int, log:
 
 
 def _min_nodes(component: StepComponent) -> int:
+    """Return the lower bound of a step component's --nodes, or 1 if that is not a plain number."""
     low = (component.options.get("nodes") or "").partition("-")[0]
     return int(low) if low.isdecimal() else 1
 
 
 def _finalize_components(components: list[StepComponent], log: CommandLog) -> list[StepComponent]:
+    """Validate srun's step components and reconcile each one's task and node options.
+
+    Raises CommandError for a missing command, or an option that a heterogeneous step does not support.
+    """
     if not all(component.command for component in components):
         raise CommandError("srun: fatal: No command given to execute.")
     if components[1:] and (
@@ -206,6 +214,11 @@ def _finalize_components(components: list[StepComponent], log: CommandLog) -> li
 
 
 def _finalize_options(component: StepComponent, log: CommandLog) -> Options:
+    """Return a step component's options with its task count, node count and node list reconciled.
+
+    The task count covers the --multi-prog file, and there are no more nodes than tasks. --pty is dropped if there is no
+    terminal.
+    """
     options = dict(component.options)
     if "pty" in options and not os.isatty(pty_fd(options, log)):
         log.error("Not using a pseudo-terminal, disregarding --pty option")

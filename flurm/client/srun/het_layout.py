@@ -18,12 +18,12 @@ __all__ = ["combined_job_env", "merge_layouts", "set_het_offsets", "task_offsets
 
 
 def task_offsets(layouts: Sequence[wire.StepLayout]) -> list[int]:
-    """Return the global ID of each component's first task."""
+    """Return the global ID of the first task of each component of a heterogeneous step."""
     return list(accumulate((component.task_cnt for component in layouts[:-1]), initial=0))
 
 
 def merge_layouts(layouts: Sequence[wire.StepLayout]) -> wire.StepLayout:
-    """Merge component layouts into one. A node that hosts two components appears twice."""
+    """Merge the layouts of a heterogeneous step into one. A node with two components appears twice."""
     if len(layouts) == 1:
         return layouts[0]
     with_offsets = zip(layouts, task_offsets(layouts), strict=True)
@@ -33,7 +33,10 @@ def merge_layouts(layouts: Sequence[wire.StepLayout]) -> wire.StepLayout:
 
 
 def set_het_offsets(requests: Sequence[wire.LaunchTasks], layout: wire.StepLayout, leader_id: int) -> None:
-    """Record each component's position in its launch request. `leader_id` is NO_VAL in an ordinary job."""
+    """Record each step component's node and task offsets in its launch request.
+
+    `layout` covers the whole heterogeneous step. `leader_id` is the hetjob's ID, or NO_VAL in an ordinary job.
+    """
     counts = [component.ntasks for component in requests]
     component_by_task = [index for index, count in enumerate(counts) for _ in range(count)]
     for index, request in enumerate(requests):

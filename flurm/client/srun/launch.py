@@ -126,6 +126,7 @@ def with_multi_prog_ntasks(command: list[str], options: Options, log: CommandLog
 
 
 def _read_multi_prog_file(path: str, log: CommandLog) -> str:
+    """Return the text of a --multi-prog configuration file. Raises CommandError."""
     try:
         return decode_text_file(Path(path).read_bytes())
     except OSError as error:
@@ -153,6 +154,7 @@ def is_executable(program: str, work_dir: str) -> bool:
 
 
 def _implied_gpu_bind(options: Options) -> str | None:
+    """Return the `tres_bind` value that --gpus-per-task or --ntasks-per-gpu implies, or None."""
     if per_task := count_gpus(options.get("gpus_per_task")):
         return f"gpu:per_task:{per_task}"
     return f"gpu:single:{options['ntasks_per_gpu']}" if options.get("ntasks_per_gpu") else None

@@ -48,6 +48,11 @@ class ComponentLauncher:
         controller: ControllerClient,
         log: CommandLog,
     ) -> None:
+        """Open a step component's I/O files and, with --bcast, copy its program to the nodes.
+
+        Also completes `request` with the file names, CPU binding and OOM policy. `environment` is the tasks'
+        environment. Raises CommandError.
+        """
         self.request, self._component, self._environment, self._log = request, component, environment, log
         self._config = config = controller.config
         step = request.step_id
@@ -93,7 +98,10 @@ class ComponentLauncher:
         return streams
 
     def launch(self, nodes: NodeClient, inbox: Inbox) -> None:
-        """Send the launch request to this component's nodes and post any failures to the inbox."""
+        """Send the launch request to this step component's nodes.
+
+        Each failure is posted as a `LaunchFailed` to `inbox`, srun's event queue.
+        """
         targets = nodes.subset(expand(self.request.complete_nodelist))
         for name, response in targets.request_all(
             MessageType.REQUEST_LAUNCH_TASKS, self.request, LAUNCH_TIMEOUT_S

@@ -44,7 +44,7 @@ class TerminationPolicy(NamedTuple):
 
 
 class LaunchFailed(NamedTuple):
-    """An inbox event: a node rejected the launch request or could not be reached."""
+    """An event for srun's main loop: a node rejected the task launch or could not be reached."""
 
     step: wire.StepId
     node: str
@@ -55,6 +55,7 @@ class ComponentTasks:
     """The state of one step component's tasks, identified by their IDs within the component."""
 
     def __init__(self, step: wire.StepId, layout: wire.StepLayout, streams: StdioServer) -> None:
+        """Start tracking a step component's tasks, awaiting a launch result and output from each node."""
         self.step, self.name = step, f"StepId={format_step_id(step)}"
         self.tasks_by_node = dict(zip(expand(layout.node_list), layout.tids, strict=True))
         self.node_by_task = {task: node for node, tasks in self.tasks_by_node.items() for task in tasks}
@@ -103,6 +104,7 @@ class StepMonitor:
         log: CommandLog,
         policy: TerminationPolicy,
     ) -> None:
+        """Prepare srun to monitor a step's components, with `policy` deciding when to end them early."""
         self.window: WindowSizeServer | None = None
         self.was_interrupted = False
         """Whether Ctrl-C killed running tasks."""
@@ -135,9 +137,11 @@ class StepMonitor:
         )
 
     def _is_running(self) -> bool:
+        """Return whether any task of any step component has yet to exit."""
         return any(component.is_running for component in self._components)
 
     def _handle_event(self, event: object) -> None:
+        """Handle a node failure, user message or output error; pass other events to each component."""
         match event:
             case wire.SrunNodeFail(nodelist=nodes):
                 self._on_nodes_failed(expand(nodes))
@@ -152,6 +156,10 @@ class StepMonitor:
                     self._handle_component_event(component, event)
 
     def _handle_component_event(self, component: ComponentTasks, event: object) -> None:
+        """Handle a task exit, launch result, lost I/O connection or step completion of `component`.
+
+        Events for other components are ignored.
+        """
         match event:
             case wire.TaskExit(step_id=component.step):
                 self._on_tasks_exited(
@@ -181,6 +189,10 @@ class StepMonitor:
                 self._start_abort_timer()
 
     def _on_tasks_exited(self, component: ComponentTasks, tasks: list[int], status: int) -> None:
+        """Record and report that `tasks` ended with wait status `status`.
+
+        Applies --kill-on-bad-exit, and starts the --wait timer on the first exit.
+        """
         if not tasks:
             return
         component.exit_statuses |= dict.fromkeys(tasks, status)
@@ -216,6 +228,7 @@ class StepMonitor:
         self._kill()
 
     def _on_nodes_failed(self, nodes: list[str]) -> None:
+        """Stop waiting for the step's failed nodes, if any, and kill the step unless --no-kill is set."""
         affected = [
             (component, node) for component in self._components for node in nodes if node in component.tasks_by_node
         ]
@@ -227,6 +240,10 @@ class StepMonitor:
             self._kill()
 
     def _on_signal(self, signum: signal.Signals) -> None:
+        """Handle a signal to srun: resize the terminal, forward it, print task states or kill the step.
+
+        The effect of a first Ctrl-C depends on srun's options. A second one within a second kills the step.
+        """
         is_first_interrupt = signum is signal.SIGINT and time.monotonic() - self._last_interrupt_s > DOUBLE_INTERRUPT_S
         if signum is signal.SIGWINCH:
             if self.window is not None:
@@ -255,9 +272,11 @@ class StepMonitor:
         self._kill()
 
     def _log_terminating(self) -> None:
+        """Print `Terminating StepId=...` for each step component."""
         self._log.info("\n".join(f"Terminating {component.name}" for component in self._components))
 
     def _log_task_states(self) -> None:
+        """Print which of the step's tasks are running, have exited abnormally or have exited."""
         for component in self._components:
             failed = {task for task, status in component.exit_statuses.items() if status}
             running, succeeded = (
@@ -268,17 +287,23 @@ class StepMonitor:
                 self._log.info(f"{component.name} {_format_task_list(sorted(tasks))}: {state}" if tasks else None)
 
     def _kill(self) -> None:
+        """If any task is still running, send SIGKILL to the step and limit how long srun waits for it."""
         if self._is_running():
             self._send_signal(signal.SIGKILL)
             self._start_abort_timer()
 
     def _start_abort_timer(self) -> None:
+        """Give the aborted step's running tasks KillWait plus two seconds before srun stops waiting.
+
+        Does nothing if that deadline is already set.
+        """
         if self._abort_deadline_s is None and self._is_running():
             timeout_s = self._controller.config.kill_wait + 2
             self._is_terminating, self._abort_deadline_s = True, time.monotonic() + timeout_s
             self._log.info(f"Job step aborted: Waiting up to {timeout_s} seconds for job step to finish.")
 
     def _send_signal(self, signum: int, exclude: ComponentTasks | None = None) -> None:
+        """Ask the controller to signal every step component except `exclude`."""
         for component in (other for other in self._components if other is not exclude):
             try:
                 self._controller.request(
@@ -289,4 +314,5 @@ class StepMonitor:
 
 
 def _format_task_list(tasks: list[int]) -> str:
+    """Format task IDs as `task 3` or `tasks 0-2,5`."""
     return f"task{'s' if len(tasks) > 1 else ''} {format_id_ranges(tasks)}"

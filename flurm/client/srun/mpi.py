@@ -66,6 +66,10 @@ class _FenceCollector:
     """A collector of the next PMI-2 fence, which stores (nodes represented, data) for each sender."""
 
     def __init__(self, nodes: NodeClient, address: str) -> None:
+        """Prepare to collect the first PMI-2 fence from a step's `nodes`.
+
+        `address` is the path of the step's PMI-2 socket on each node, to which the results are forwarded.
+        """
         self._nodes, self._address = nodes, address
         self._sequence = 1
         self._received: dict[int, tuple[int, bytes]] = {}

@@ -84,7 +84,7 @@ _TRES_ENV_PATTERNS = (
 def effective_options(
     parsed: ParsedOptions, variables: Mapping[str, str] = os.environ, previous: Sequence[ParsedOptions] = ()
 ) -> Options:
-    """Merge the command line, the environment, and options inherited from `previous` components.
+    """Merge srun's command line, environment, and options inherited from `previous` components.
 
     Raises CommandError.
     """

@@ -32,7 +32,10 @@ class TaskRange(NamedTuple):
 
 
 class Redirection(NamedTuple):
-    """A stream's local endpoint, and the file name, task ID or None that is sent to the nodes."""
+    """Where srun's --input, --output or --error sends one standard stream of the tasks.
+
+    `endpoint` is srun's local end. `remote_spec` is the file name, task ID or None that is sent to the nodes.
+    """
 
     endpoint: Endpoint
     remote_spec: str | None = None
@@ -46,10 +49,18 @@ class Redirection(NamedTuple):
 def open_redirections(
     options: Options, spec: LaunchSpec, task_range: TaskRange, appends: bool, log: CommandLog
 ) -> tuple[Redirection, Redirection, Redirection]:
-    """Open the (stdin, stdout, stderr) redirections. stderr defaults to stdout's. Raises CommandError."""
+    """Open srun's (stdin, stdout, stderr) redirections. stderr defaults to stdout's.
+
+    `spec` supplies the values for filename patterns. Raises CommandError.
+    """
     write_flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if appends else os.O_TRUNC)
 
     def open_stream(fd: int, role: str, target: str | None) -> Redirection:
+        """Resolve the --input, --output or --error value `target` for srun's descriptor `fd`.
+
+        A file shared by all tasks is opened here, whereas the nodes open per-task and per-node files. `role` names the
+        stream in errors.
+        """
         target = "0" if "pty" in options else target or "all"
         if target.lower() in ("all", "-"):
             return Redirection(Endpoint(fd))

@@ -16,12 +16,17 @@ __all__ = ["Shepherd", "terminate_job_or_step"]
 
 
 class Shepherd:
-    """A forked cleanup process. Create it before starting any threads.
+    """A forked process that ends srun's job or steps if srun is killed.
 
-    It reads a pipe until EOF, then ends the jobs and steps on the last line.
+    Create it before starting any threads. It reads a pipe from srun until EOF, then ends the jobs and steps on the last
+    line.
     """
 
     def __init__(self, controller: ControllerClient) -> None:
+        """Fork a detached process that, when srun exits, ends the jobs and steps last set as targets.
+
+        Call this before starting any threads.
+        """
         read_fd, self._write_fd = os.pipe()
         if os.fork() == 0:
             try:

@@ -214,6 +214,7 @@ def _set_default_distribution(request: wire.StepCreateRequest, per_node: int | N
 
 
 def _step_flags(options: Options) -> int:
+    """Return the `StepFlag` bits for srun's options, such as WHOLE, EXCLUSIVE and OVERLAP_FORCE."""
     shares_job = "jobid" in options
     is_exact = "exact" in options or ("cpus_per_task" in options and "overcommit" not in options)
     is_exact |= bool(options.get("cpus_per_gpu")) and _requests_gpus(options) and "whole" not in options
@@ -223,6 +224,7 @@ def _step_flags(options: Options) -> int:
 
 
 def _requests_gpus(options: Options) -> bool:
+    """Return whether --gres or a --gpus* option asks for GPUs. `--gres=none` overrides them all."""
     gres = (options.get("gres") or "").lower()
     has_gpu_option = any(map(options.get, ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task")))
     return gres != "none" and (has_gpu_option or "gpu" in re.split("[,:/]", gres))

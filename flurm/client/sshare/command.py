@@ -40,6 +40,7 @@ _LONG_FORMAT = "rawshares,normshares,rawusage,normusage,effectvusage,fairshare,l
 
 
 def _format_fraction(value: float) -> str:
+    """Format a share or usage fraction with six decimals, or return "" if it is unset."""
     return "" if NO_VAL <= value < float("inf") else table.format_float(value)
 
 
@@ -59,13 +60,14 @@ COLUMNS = (
 
 
 def _build_columns(response: SharesResponse) -> list[Column]:
-    """Return all columns, including those that need the response's account depths and TRES names."""
+    """Return all of sshare's columns, using the response for account indentation and TRES names."""
     depths: dict[str | None, int] = {}
     for row in response.assoc_shares_list or ():
         if not row.user:
             depths[row.name] = depths.get(row.parent, 0) + 1
 
     def format_tres(amounts: Iterable[int]) -> str:
+        """Format one amount per TRES as `name=amount` pairs, omitting unlimited ones."""
         return ",".join(f"{name}={n}" for name, n in zip(response.tres_names, amounts, strict=False) if n != INFINITE64)
 
     return [
@@ -80,7 +82,7 @@ def _build_columns(response: SharesResponse) -> list[Column]:
 
 
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Print the accounts and the user's associations in them, and return the exit status."""
+    """Run sshare: print the shares and usage of accounts and users, and return the exit status."""
     parsed, operands = parse("sshare", OPTIONS, argv)
     if operands:
         raise UsageError(
@@ -99,10 +101,12 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _is_uid(text: str) -> bool:
+    """Return whether `text` is a number that stands for that uid, rather than a user's name."""
     return text.isdecimal() and len(text) < 10 and uid_of(text) == int(text)
 
 
 def _show(options: dict[str, str | None], controller: ControllerClient) -> int:
+    """Fetch one cluster's shares, print them as a table, JSON or YAML, and return the exit status."""
     requested = [
         formatting.user_name(int(user)) if _is_uid(user) else user for user in split_commas(options.get("users"))
     ]

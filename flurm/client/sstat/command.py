@@ -50,7 +50,7 @@ _PID_FORMAT = "jobid,nodelist,pids"
 
 
 class _StatRow(NamedTuple):
-    """An output row: a step's usage, aggregated over the nodes in `node_stats`."""
+    """An output row of sstat: a step's usage, aggregated over the nodes in `node_stats`."""
 
     step: wire.DbStep
     node_stats: Mapping[str, wire.StepStat]
@@ -74,7 +74,7 @@ COLUMNS = (
 
 
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
-    """Print one line per step, or per node with --pidformat, and return the exit status."""
+    """Run sstat: print usage per running step, or per node with --pidformat; return the exit status."""
     parsed, operands = parse("sstat", OPTIONS, argv)
     options = table.collect_options(parsed)
     if help_lists.print_if_requested([table.help_format_list(COLUMNS)], options):
@@ -95,6 +95,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 def _collect_rows(
     targets: list[wire.SelectedStep], options: dict[str, str | None], controller: ControllerClient
 ) -> Iterator[_StatRow]:
+    """Query the selected steps' nodes and yield an sstat row per step, or per node with --pidformat."""
     unit = parse_display_unit(None, converts="noconvert" not in options)
     for step, client in (
         item for target in targets for item in _find_running_steps(target, controller, all_steps="allsteps" in options)
@@ -150,6 +151,7 @@ def _fetch_node_stats(step: wire.StepInfo, controller: ControllerClient) -> dict
 
 
 def _aggregate_stats(step: wire.StepInfo, responses: list[wire.StepStat]) -> wire.DbStep:
+    """Combine the usage that a step's nodes report into one accounting step record."""
     tasks = sum(stat.num_tasks for stat in responses)
     used = step_usage.to_wire(sum((step_usage.from_wire(stat.jobacct) for stat in responses), NO_USAGE))
     used.act_cpufreq = sum(stat.jobacct.act_cpufreq for stat in responses)
@@ -165,5 +167,6 @@ def _aggregate_stats(step: wire.StepInfo, responses: list[wire.StepStat]) -> wir
 
 
 def _print_error(text: str) -> None:
+    """Print an sstat error to stderr, after flushing stdout to keep the output in order."""
     sys.stdout.flush()
     print(f"sstat: error: {text}", file=sys.stderr)

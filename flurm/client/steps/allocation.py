@@ -92,9 +92,10 @@ def await_nodes(
     log: CommandLog,
     report: Callable[[str], None],
 ) -> None:
-    """Wait until the allocated nodes have booted and run their prolog. Raises like `allocate`.
+    """Wait until the allocated nodes have booted and run their prolog.
 
-    Other programs wait for the messages passed to `report` and parse the node list from them.
+    Other programs wait for the messages passed to `report` and parse the node list from them. Raises RpcError, or
+    CommandError on a signal, after releasing the job.
     """
     job_id, has_waited = allocs[0].job_id, False
     try:
@@ -213,6 +214,11 @@ def _switch_to_working_cluster(alloc: wire.Allocation, controller: ControllerCli
 def _wait_until_granted(
     job_id: int, controller: ControllerClient, inbox: Inbox, log: CommandLog, deadline_s: float
 ) -> wire.Allocation:
+    """Wait for a pending job's allocation, through the controller's callback or by polling.
+
+    Raises RpcError if the job is cancelled or the monotonic `deadline_s` passes (ESLURM_NODES_BUSY), and CommandError
+    on a terminating signal.
+    """
     while time.monotonic() < deadline_s:
         event = _next_event(job_id, inbox, log, min(deadline_s, time.monotonic() + POLL_INTERVAL_S))
         if isinstance(event, wire.Allocation) and event.job_id == job_id:
@@ -252,7 +258,10 @@ def _sleep_interruptibly(inbox: Inbox, delay_s: float) -> None:
 
 
 def _next_event(job_id: int, inbox: Inbox, log: CommandLog, deadline_s: float) -> object:
-    """Return the next event, or None at the deadline. Raises on a terminating signal or cancellation."""
+    """Return the next message or signal while waiting for a job to start, or None at the deadline.
+
+    Raises CommandError on a terminating signal, and RpcError if the job has been cancelled.
+    """
     event = inbox.next_event(deadline_s)
     if event in TERMINATING_SIGNALS:
         log.info(f"Job allocation {job_id} has been revoked")

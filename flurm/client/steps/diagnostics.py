@@ -45,6 +45,10 @@ class CommandLog(NamedTuple):
         return CommandError(f"{self.name}: error: {text}", status)
 
     def _write(self, text: str | None, level_prefix: str) -> None:
+        """Write each line to stderr after the command's name and `level_prefix`, ignoring I/O errors.
+
+        Control characters are escaped.
+        """
         end = "\r\n" if os.isatty(2) else "\n"  # The terminal may be in raw mode.
         with contextlib.suppress(OSError):
             for line in (text or "").splitlines():

@@ -34,7 +34,11 @@ def merge_components(envs: Sequence[Mapping[str, str]]) -> dict[str, str]:
 def task_env(
     exported: Mapping[str, str], process_env: Mapping[str, str], component_env: Mapping[str, str]
 ) -> dict[str, str]:
-    """Return `exported` with values inherited from `process_env` replaced by the component's own."""
+    """Adapt the `exported` task environment to one hetjob component.
+
+    A variable inherited unchanged from `process_env` takes its value from `component_env`, or is dropped if it is not
+    there. Other variables are kept.
+    """
     inherited = {name for name, value in exported.items() if process_env.get(name) == value}
     explicit = {name: value for name, value in exported.items() if name not in inherited}
     return {name: component_env[name] for name in inherited if name in component_env} | explicit

@@ -35,9 +35,16 @@ _MAX_MESSAGE_BYTES = 1 << 22
 
 
 class Inbox:
-    """A queue of the messages received on `port`, caught signals, and events passed to `put`."""
+    """The event queue of srun, salloc or sattach.
+
+    It holds the daemon messages received on `port`, caught signals, and events passed to `put`.
+    """
 
     def __init__(self, controller: ControllerClient) -> None:
+        """Create the event queue and start listening for daemon messages on a port in SrunPortRange.
+
+        Raises NotConfiguredError with JWT authentication, or if no port is free.
+        """
         if isinstance(controller.signer, JwtSigner):
             raise NotConfiguredError("node daemons do not accept JWT authentication; unset SLURM_JWT")
         config = controller.config
@@ -62,6 +69,10 @@ class Inbox:
         return None
 
     def _handle_connection(self, connection: socket.socket) -> None:
+        """Receive and acknowledge one message, then queue it, or relay it if it opens X11 forwarding.
+
+        Only messages from root, the current user, SlurmUser or SlurmdUser are accepted.
+        """
         data = receive(connection, time.monotonic() + (connection.gettimeout() or 0), _MAX_MESSAGE_BYTES)
         frame = decode_frame(data or b"", is_request=True)
         with contextlib.suppress(CredentialError, NotConfiguredError):

@@ -31,7 +31,7 @@ _SHARED_OPTIONS = (
 
 
 def build_option_table(overrides: Iterable[Option], prefix: str) -> tuple[Option, ...]:
-    """Return the shared job options merged with a command's own, which take precedence.
+    """Return the job options that srun and salloc share, merged with one command's `overrides`.
 
     `prefix` replaces SBATCH in the names of the environment variables.
     """

@@ -35,6 +35,7 @@ class NodeClient:
     """An RPC client for a set of node daemons."""
 
     def __init__(self, controller: ControllerClient, names: Sequence[str]) -> None:
+        """Set up a client for the named nodes, with `controller` supplying addresses and credentials."""
         self.names = list(names)
         self._controller = controller
 

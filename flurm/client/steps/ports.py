@@ -32,6 +32,7 @@ def listen(config: Config, serve: Callable[[socket.socket], None], long_lived: i
     listener, slots = bind_srun_port(config), threading.Semaphore(MAX_CONNECTIONS + long_lived)
 
     def handle_connection(connection: socket.socket) -> None:
+        """Serve one accepted connection, ignoring peer errors, then close it and free its slot."""
         with connection, contextlib.suppress(OSError, ProtocolError):  # An unknown or disconnected peer.
             connection.settimeout(config.message_timeout)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -39,6 +40,7 @@ def listen(config: Config, serve: Callable[[socket.socket], None], long_lived: i
         slots.release()
 
     def accept_loop() -> None:
+        """Accept connections forever, each in its own thread, pausing at the connection limit."""
         while slots.acquire():
             try:
                 background_thread("serves a connection", partial(handle_connection, listener.accept()[0])).start()

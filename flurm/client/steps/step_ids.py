@@ -35,6 +35,7 @@ def parse_selected_step(text: str) -> SelectedStep:
 
 
 def _parse_id_part(text: str | None) -> int:
+    """Convert a number or a step name such as `batch` to its wire value, or None to NO_VAL."""
     return NO_VAL if text is None else _SPECIAL_STEPS.get(text) or int(text)
 
 

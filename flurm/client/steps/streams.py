@@ -31,20 +31,26 @@ _WRITE_LOCK = threading.Lock()
 
 
 class Endpoint(NamedTuple):
-    """A local file descriptor and the task that it serves, by default all tasks."""
+    """A local file descriptor for a step's stdin, stdout or stderr, for one task or by default all."""
 
     fd: int
     task: int = ALL_TASKS
 
 
 class OutputWriteFailed(NamedTuple):
-    """An inbox event: a local write failed, so further output on that stream is discarded."""
+    """An event for srun's or sattach's main loop: writing task output locally failed.
+
+    Further output on that stream is discarded.
+    """
 
     reason: str
 
 
 class ConnectionLost(NamedTuple):
-    """An inbox event: the connection to the node with this index failed before all its output arrived."""
+    """An event for srun's or sattach's main loop: a node's I/O connection failed with output missing.
+
+    `node` is the node's index in the step.
+    """
 
     streams: StdioServer
     node: int
@@ -55,9 +61,10 @@ class ConnectionLost(NamedTuple):
 
 
 class StdioServer:
-    """A server on `port` for the I/O connections of a step's nodes, which reports EOFs to the inbox.
+    """A server on `port` for the stdin, stdout and stderr connections of a step's nodes.
 
-    `tasks` lists each node's task IDs. Output labels are numbered from `first_task`.
+    It reports EOFs to the command's event queue. `tasks` lists each node's task IDs. Output labels are numbered from
+    `first_task`.
     """
 
     def __init__(
@@ -72,6 +79,11 @@ class StdioServer:
         labels: bool,
         first_task: int = 0,
     ) -> None:
+        """Start listening for a step's I/O connections, whose output is written to `out` and `err`.
+
+        Nodes must present `key`. `tasks` lists each node's task IDs. With `labels`, each line starts with its task's ID
+        plus `first_task`. EOFs and errors are posted to `inbox`.
+        """
         self.drained: set[int] = set()
         """Indexes of the nodes that will send no more output."""
         self._inbox, self._key, self._first_task = inbox, key, first_task
@@ -96,6 +108,7 @@ class StdioServer:
             self._condition.wait_for(lambda: targets <= self._connections.keys())
 
         def send(data: bytes) -> None:
+            """Send stdin data to the target nodes, or EOF if it is empty. Socket errors are not raised."""
             for node in targets:
                 connection, streams = self._connections[node]
                 try:
@@ -120,6 +133,7 @@ class StdioServer:
                         enable_keepalive(connection)
 
     def _serve_node(self, connection: socket.socket) -> None:
+        """Copy a node's task output to the local streams until its connection closes or fails."""
         streams = SrunStreams(self._key, self._tasks)
         try:
             while data := connection.recv(1 << 18):
@@ -140,6 +154,7 @@ class StdioServer:
                 self._mark_drained(streams.init.nodeid)
 
     def _register_connection(self, node: int, connection: socket.socket, streams: SrunStreams) -> None:
+        """Record a node's first I/O connection, clear its timeout and wake waiting stdin senders."""
         if node not in self._connections:
             connection.settimeout(None)
             with self._condition:
@@ -147,7 +162,10 @@ class StdioServer:
                 self._condition.notify_all()
 
     def _mark_node(self, node: int, marked: set[int]) -> None:
-        """Add a node to the failed or unfinished set, and report a lost connection once it is in both."""
+        """Add a node to `marked`: the set with a connection error, or the set that left streams open.
+
+        Once the node is in both, a `ConnectionLost` event is posted.
+        """
         with self._condition:
             marked.add(node)
             if node in self._failed and node in self._unfinished:
@@ -155,10 +173,15 @@ class StdioServer:
                 self._inbox.put(ConnectionLost(self, node))
 
     def _mark_drained(self, node: int) -> None:
+        """Record that a node will send no more task output, and wake the command's main loop."""
         self.drained.add(node)
         self._inbox.put("drained")
 
     def _write_output(self, outputs: list[OutputReceived]) -> None:
+        """Write the selected tasks' output to the local stdout and stderr destinations.
+
+        After a write error, that stream is discarded and SIGPIPE or `OutputWriteFailed` is posted as an event.
+        """
         with _WRITE_LOCK:
             for stream, chunks in groupby(outputs, lambda chunk: chunk.stream):
                 if (endpoint := self._endpoints.get(stream)) is None:
@@ -177,6 +200,7 @@ class StdioServer:
                     )
 
     def _add_labels(self, chunk: OutputReceived) -> bytes:
+        """Return a chunk of task output, with the task ID before each line if --label is set."""
         if not self._label_width:
             return chunk.data
         lines = chunk.data.removesuffix(b"\n").split(b"\n")
@@ -190,6 +214,7 @@ def start_stdin_forwarding(routes: Sequence[tuple[Endpoint, StdioServer, set[int
 
 
 def _forward_stdin(fd: int, routes: Sequence[tuple[Endpoint, StdioServer, set[int]]]) -> None:
+    """Copy `fd` to the stdin of the tasks whose (endpoint, server, nodes) route reads it, until EOF."""
     senders = [streams.make_input_sender(source.task, nodes) for source, streams, nodes in routes if source.fd == fd]
     while True:
         data = b""

@@ -41,9 +41,13 @@ def raw_mode(enabled: bool) -> Iterator[None]:
 
 
 class WindowSizeServer:
-    """A server that sends the window size to the first task's node, which finds it through `variables`."""
+    """A server that sends the terminal's size to the first task's node, for `srun --pty`.
+
+    The node finds it through the SLURM_PTY_* environment variables in `variables`.
+    """
 
     def __init__(self, config: Config, fd: int) -> None:
+        """Start listening, and put the port and the size of terminal `fd` in SLURM_PTY_* `variables`."""
         self._fd, size = fd, os.get_terminal_size(fd)
         self._connections: set[socket.socket] = set()
         values = zip(("WIN_COL", "WIN_ROW", "PORT"), (*size, listen(config, self._hold_connection)), strict=True)
@@ -56,6 +60,7 @@ class WindowSizeServer:
                 connection.send(struct.pack(">HH", *os.get_terminal_size(self._fd)), socket.MSG_DONTWAIT)
 
     def _hold_connection(self, connection: socket.socket) -> None:
+        """Keep a node's connection registered for window size updates until it closes or sends data."""
         connection.settimeout(None)
         self._connections.add(connection)
         try:

@@ -32,7 +32,7 @@ def request_forwarding(job: JobDescription, scope: str, log: CommandLog) -> None
 
 
 def connect(job: JobDescription) -> socket.socket:
-    """Connect to the display in the job's own request, never to another address. Raises OSError."""
+    """Connect to the X11 display in the job's own request, never to another address. Raises OSError."""
     if job.x11_target_port:
         return socket.create_connection((job.x11_target, job.x11_target_port))
     with socket.socket(socket.AF_UNIX) as server:

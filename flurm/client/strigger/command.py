@@ -24,7 +24,10 @@ Options = Mapping[str, str | None]
 
 
 class TriggerEvent(NamedTuple):
-    """An event's short option, type bit and resource type. With --jobid, node events apply to the job."""
+    """An strigger event's short option, type bit and resource type.
+
+    With --jobid, node events apply to the job.
+    """
 
     letter: str
     kind: TriggerType
@@ -110,6 +113,7 @@ def _trigger_from_options(options: Options) -> Trigger:
 
 
 def _set_trigger(request: Trigger, options: Options, controller: Callable[[], ControllerClient]) -> None:
+    """Run `strigger --set`: validate the trigger, fill in what it watches and register it."""
     resources = {event.resource for name, event in _EVENTS.items() if name in options}
     if not resources:
         raise _make_error(f"You must specify a trigger ({', '.join(f'--{name}' for name in _EVENTS)})")
@@ -129,6 +133,7 @@ def _set_trigger(request: Trigger, options: Options, controller: Callable[[], Co
 
 
 def _check_program(line: str | None) -> None:
+    """Raise CommandError unless strigger's --program starts with the absolute path of a regular file."""
     if not line:
         raise _make_error("You must specify a --program value")
     if not line.startswith("/"):
@@ -138,6 +143,7 @@ def _check_program(line: str | None) -> None:
 
 
 def _clear_triggers(request: Trigger, options: Options, controller: Callable[[], ControllerClient]) -> None:
+    """Run `strigger --clear`, which deletes the triggers selected by --id, --jobid or --user."""
     if not (request.trigger_array_trig_id or request.trigger_array_res_id or "user" in options):
         raise _make_error("You must specify a --id, --jobid, or --user to clear")
     if unsupported_filter := next((name for name in (*_EVENTS, "node", "program") if name in options), None):
@@ -146,6 +152,7 @@ def _clear_triggers(request: Trigger, options: Options, controller: Callable[[],
 
 
 def _list_triggers(request: Trigger, options: Options, controller: Callable[[], ControllerClient]) -> None:
+    """Run `strigger --get`: print the triggers that match the filters in `request` and `options`."""
     response = controller().fetch(TriggerMessage, MessageType.REQUEST_TRIGGER_GET, TriggerMessage())
     matches = [trigger for trigger in response.triggers if _matches_filters(trigger, request, options)]
     if matches and "noheader" not in options:
@@ -155,6 +162,7 @@ def _list_triggers(request: Trigger, options: Options, controller: Callable[[], 
 
 
 def _matches_filters(trigger: Trigger, request: Trigger, options: Options) -> bool:
+    """Return whether `trigger` passes the `strigger --get` options, parsed into `request`."""
     fields = {"id": "trig_id", "jobid": "res_id", "user": "user_id", "program": "program", "offset": "offset"}
     compared = (f"trigger_array_{field}" for name, field in (fields | {"flags": "flags"}).items() if name in options)
     if request.trigger_array_trig_type & ~trigger.trigger_array_trig_type:
@@ -169,6 +177,7 @@ def _matches_filters(trigger: Trigger, request: Trigger, options: Options) -> bo
 
 
 def _format_trigger(trigger: Trigger) -> str:
+    """Format a trigger as a row of the `strigger --get` table."""
     return _ROW_FORMAT.format(
         trigger.trigger_array_trig_id,
         next(
@@ -192,4 +201,5 @@ def _int_option(options: Options, name: str, pattern: str) -> int:
 
 
 def _make_error(text: str) -> CommandError:
+    """Build a fatal error with the prefix `strigger: error: `."""
     return CommandError(f"strigger: error: {text}")

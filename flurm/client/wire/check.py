@@ -22,7 +22,10 @@ VERDICTS = ("exact", "differs", "failed", "unchecked")
 
 
 class RoundTripProblem(msgspec.Struct, frozen=True):
-    """A message or file that did not round-trip exactly. `offset` is relative to the message start."""
+    """A recorded Slurm message that did not decode and re-encode exactly, or an unreadable recording.
+
+    `verdict` is "differs", "failed" or "unchecked". `offset` is relative to the message start.
+    """
 
     file: str
     frame: int
@@ -43,15 +46,20 @@ class RoundTripProblem(msgspec.Struct, frozen=True):
 
 
 class RoundTripReport:
-    """The accumulated counts and problems of a round-trip check."""
+    """The counts and problems from decoding and re-encoding recorded Slurm messages."""
 
     def __init__(self) -> None:
+        """Start an empty report.
+
+        `counts` tallies the outcomes per (version, message name), and `raw` the recorded stream segments that were not
+        split into messages.
+        """
         self.counts: dict[tuple[str, str], Counter[str]] = {}
         self.raw = 0
         self.problems: list[RoundTripProblem] = []
 
     def add(self, item: RecordingItem, result: RoundTripResult) -> None:
-        """Record the result for one message."""
+        """Count the outcome of decoding and re-encoding one message, and list it unless it was exact."""
         name = result.name if result.verdict != "unchecked" or result.name != item.kind else item.name or result.name
         version = versions.name(result.version) if result.version else "-"
         self.counts.setdefault((version, name), Counter())[result.verdict] += 1
@@ -69,7 +77,10 @@ class RoundTripReport:
 
     @property
     def totals(self) -> dict[str, int]:
-        """The number of frames in total and per verdict. `raw` is not included in `frames`."""
+        """The number of messages in all (`frames`) and per outcome: exact, differs, failed, unchecked.
+
+        `raw` counts the stream segments that were not split into messages, which `frames` does not include.
+        """
         sums: Counter[str] = sum(self.counts.values(), Counter())
         return {"frames": sums.total(), **{verdict: sums[verdict] for verdict in VERDICTS}, "raw": self.raw}
 
@@ -80,7 +91,7 @@ class RoundTripReport:
 
 
 def check_files(paths: Iterable[Path]) -> RoundTripReport:
-    """Round-trip every message in the given recordings."""
+    """Decode and re-encode every Slurm message in the given traffic recordings, and report on it."""
     report = RoundTripReport()
     for path in paths:
         try:

@@ -28,12 +28,16 @@ _SERVICES = {6817: "slurmctld", 6818: "slurmd", 6819: "slurmdbd", 6820: "slurmre
 
 
 class Recorder:
-    """A writer that appends messages to frames.bin and writes meta.json when closed.
+    """A recorder of Slurm messages that appends them to frames.bin and writes meta.json when closed.
 
     The files are private to their owner because they contain credentials and users' environments.
     """
 
     def __init__(self, directory: Path, command: str) -> None:
+        """Start a traffic recording by creating frames.bin, which must not exist, in `directory`.
+
+        `command` is the command line to note in the recording's metadata.
+        """
         directory.mkdir(parents=True, exist_ok=True)
         self._meta = directory / "meta.json"
         self._frames = _create_private_file(directory / "frames.bin")
@@ -65,13 +69,18 @@ class Recorder:
 
 
 def _create_private_file(path: Path) -> BinaryIO:
+    """Create and open a file that only its owner can access. Raises OSError if it already exists."""
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb")
 
 
 class Proxy:
-    """A proxy that relays connections to `target` and calls `log` with one line per message."""
+    """A TCP proxy that relays Slurm traffic to `target` and calls `log` with one line per message."""
 
     def __init__(self, target: tuple[str, int], recorder: Recorder | None, log: Callable[[str], None]) -> None:
+        """Set up a TCP proxy to the (host, port) `target`, without listening yet.
+
+        Each Slurm message is described to `log` in one line, and saved by `recorder` if there is one.
+        """
         self._target, self._recorder, self._log = target, recorder, log
         self._server: asyncio.Server | None = None
         self._connections: set[asyncio.Task[None]] = set()
@@ -96,6 +105,7 @@ class Proxy:
             self._recorder.close()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Relay one client connection to the target, logging and recording the messages in its traffic."""
         task = asyncio.current_task()
         assert task is not None
         self._connections.add(task)
@@ -105,6 +115,7 @@ class Proxy:
         conversation = TrafficParser()
 
         def record_all(messages: list[TrafficSegment]) -> None:
+            """Log and record messages that were parsed from this connection."""
             for message in messages:
                 self._record_message(message, conn_id, client)
 
@@ -122,6 +133,10 @@ class Proxy:
         self, conn_id: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter,
         on_data: Callable[[Direction, bytes], None],
     ) -> None:  # fmt: skip
+        """Connect to the target and copy bytes both ways until both sides have finished.
+
+        `on_data` gets each chunk with its direction. A failure to connect is logged and closes the client's connection.
+        """
         try:
             server_reader, server_writer = await asyncio.open_connection(*self._target)
         except OSError as error:
@@ -138,6 +153,7 @@ class Proxy:
             writer.close()
 
     def _record_message(self, message: TrafficSegment, conn: int, client: str) -> None:
+        """Count and log a relayed message, and save it if recording. `conn` numbers its connection."""
         elapsed_s = asyncio.get_running_loop().time() - self._started_s
         self.messages += 1
         version = "-" if message.version is None else versions.name(message.version)

@@ -39,11 +39,11 @@ _HEX = re.compile(rb"[0-9a-fA-F\s:]+")
 
 
 class RecordingError(Exception):
-    """A recording is missing or malformed as a whole."""
+    """A recording of Slurm protocol traffic is missing or malformed as a whole."""
 
 
 class RecordingItem(msgspec.Struct):
-    """A recorded message with its position, bytes and metadata. `number` starts at 1."""
+    """A recorded Slurm protocol message with its position, bytes and metadata. `number` starts at 1."""
 
     path: str
     number: int
@@ -58,9 +58,9 @@ class RecordingItem(msgspec.Struct):
 
 
 def find_recordings(paths: Iterable[Path]) -> list[Path]:
-    """Return the given frame files, plus every frames*.bin under the given directories.
+    """Return the given traffic recordings, plus every frames*.bin under the given directories.
 
-    Raises RecordingError.
+    A meta.json stands for the frames.bin beside it. Raises RecordingError.
     """
     files: list[Path] = []
     for path in paths:
@@ -75,7 +75,10 @@ def find_recordings(paths: Iterable[Path]) -> list[Path]:
 
 
 def read_messages(path: Path) -> Iterator[RecordingItem]:
-    """Yield a file's messages, using its meta.json if there is one. Raises RecordingError or OSError."""
+    """Yield the Slurm messages in a traffic recording, using the meta.json index if there is one.
+
+    Raises RecordingError or OSError.
+    """
     data = path.read_bytes()
     meta = path.with_name("meta.json")
     if path.name != "frames.bin" or not meta.exists():
@@ -93,9 +96,10 @@ def read_messages(path: Path) -> Iterator[RecordingItem]:
 
 
 def from_bytes(data: bytes, path: str = "-", version: int | None = None) -> Iterator[RecordingItem]:
-    """Yield messages from data without metadata.
+    """Yield the Slurm messages in recorded bytes that have no meta.json index.
 
-    The data holds length-prefixed messages or one unprefixed message, in binary or hexadecimal.
+    The data holds length-prefixed messages or one unprefixed message, in binary or hexadecimal. `version` is assumed
+    for persistent-connection messages until the data reveals one.
     """
     if data and _HEX.fullmatch(data):
         digits = re.sub(rb"[\s:]", b"", data)
@@ -126,11 +130,15 @@ def split_frames(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _is_prefixed(data: bytes) -> bool:
+    """Return whether `data` starts with a 32-bit length that is followed by at least that many bytes."""
     return len(data) >= 4 and 4 + _U32.unpack_from(data)[0] <= len(data)
 
 
 def _metadata_rows(metadata: Any) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield (step name, row as a dict) for every row in either meta.json layout."""
+    """Yield (step name, row as a dict) for each message that a recording's meta.json indexes.
+
+    The rows are under `frames`, either at the top level or in each of the recording's named `steps`.
+    """
     if not isinstance(metadata, dict):
         return
     steps = metadata.get("steps")
@@ -143,6 +151,10 @@ def _metadata_rows(metadata: Any) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def _messages_from_rows(rows: list[tuple[str, dict[str, Any]]], data: bytes, path: str) -> Iterator[RecordingItem]:
+    """Yield the messages that a meta.json's (step name, row) pairs locate in the recorded `data`.
+
+    Raises RecordingError if a row points outside the data.
+    """
     trackers: dict[Any, PersistVersionTracker] = {}
     for number, (step, row) in enumerate(rows, 1):
         offset, length = row.get("off"), row.get("len")
@@ -165,6 +177,7 @@ def _messages_from_rows(rows: list[tuple[str, dict[str, Any]]], data: bytes, pat
 
 
 def _parse_version(value: Any) -> int | None:
+    """Return the protocol version for a number or a release name such as "22.05", or else None."""
     if isinstance(value, int):
         return value
     try:

@@ -53,16 +53,17 @@ _NAMES: dict[str, int] = {
 
 
 class UnknownSchemaError(Exception):
-    """No message or record has this name. `suggestions` lists the closest names."""
+    """No Slurm protocol message or record has this name. `suggestions` lists the closest names."""
 
     def __init__(self, name: str, suggestions: list[str]) -> None:
+        """Build the error for an unknown message or record `name`, offering similar names if any."""
         self.suggestions = suggestions
         hint = f"; did you mean {', '.join(suggestions)}?" if suggestions else ""
         super().__init__(f"unknown message or record type {name!r}{hint}")
 
 
 class SchemaInfo(msgspec.Struct, frozen=True):
-    """A message type and its body, or a standalone record if `number` is None.
+    """A Slurm message type and its body's record class, or a standalone record if `number` is None.
 
     `record` is None if the body is empty or its layout is unknown. `known` distinguishes the two cases.
     """
@@ -79,7 +80,11 @@ class SchemaInfo(msgspec.Struct, frozen=True):
 
 
 class LayoutRow(msgspec.Struct, frozen=True):
-    """A row of a layout table: a field, or a condition (empty `type`) on the deeper rows that follow."""
+    """A row in the description of a record's wire layout: a field, or a condition if `type` is empty.
+
+    A condition applies to the deeper rows that follow. `since` and `until` are the first and last Slurm releases that
+    have the row.
+    """
 
     depth: int
     name: str
@@ -159,16 +164,22 @@ def format_wire_type(wire_type: WireType) -> str:
 
 
 def _message_schema(number: int) -> SchemaInfo:
+    """Return the name and body record class of the Slurm message type with this number."""
     return SchemaInfo(message_name(number), number, BODIES.get(number), number in BODIES)
 
 
 def _all_subclasses(base: type[Record]) -> Iterator[type[Record]]:
+    """Yield the direct and indirect subclasses of `base`."""
     for record in base.__subclasses__():
         yield record
         yield from _all_subclasses(record)
 
 
 def _walk_entries(entries: tuple[Entry, ...], version: int | None, depth: int) -> Iterator[LayoutRow]:
+    """Flatten a record's wire schema into rows for `version`, or for all releases if it is None.
+
+    The fields under a condition are one level deeper than `depth`.
+    """
     for entry in entries:
         since, until = entry.since, entry.until
         if not _exists_in_version(since, until, version):
@@ -191,6 +202,10 @@ def _walk_entries(entries: tuple[Entry, ...], version: int | None, depth: int) -
 
 
 def _exists_in_version(since: str | None, until: str | None, version: Any) -> bool:
+    """Return whether protocol `version` lies within the named Slurm releases, inclusive.
+
+    A bound of None is open, and a `version` of None always matches.
+    """
     if version is None:
         return True
     return (since is None or versions.by_name(since) <= version) and (

@@ -62,7 +62,7 @@ _TYPES = {
 
 
 def render() -> str:
-    """Return the page as Markdown."""
+    """Return the flurm.toml reference page as Markdown."""
     return render_page(PAGE, {name: render_table(_COLUMNS, _rows(name)) for name in SECTIONS})
 
 
@@ -81,7 +81,7 @@ def describe_type(parser: values.Parser) -> str:
 
 
 def _rows(section_name: str) -> Iterator[list[str]]:
-    """Yield the table row of each documented key in a section."""
+    """Yield the reference page's row for each documented key of a flurm.toml table, such as "nodes"."""
     section = SECTIONS[section_name]
     keys = {key.name: key for key in section.keys}
     for name, description in descriptions(section_name).items():
@@ -98,6 +98,7 @@ def _rows(section_name: str) -> Iterator[list[str]]:
 
 
 def _format_default(value: object) -> str:
+    """Format a flurm.toml default as Markdown code, or as "none" if it is unset or empty."""
     return "none" if value in (None, "", (), {}) else f"`{json.dumps(value)}`"
 
 

@@ -11,7 +11,7 @@ _HEADER = "<!-- Generated from flurm/config by `make reference`. Do not edit. --
 
 
 class Description(NamedTuple):
-    """The documentation of a key. `default` and `type` are set only if the code cannot supply them."""
+    """A configuration key's documentation, with `default` and `type` if the code cannot supply them."""
 
     text: str
     default: str = ""
@@ -20,7 +20,7 @@ class Description(NamedTuple):
 
 @functools.cache
 def descriptions(section: str) -> dict[str, Description]:
-    """Return the entries in one section of descriptions.toml, by key name."""
+    """Return the documentation of the configuration keys in one section of descriptions.toml, by name."""
     entries = tomllib.loads(_read_package_file("descriptions.toml"))[section]
     return {
         name: Description(entry) if isinstance(entry, str) else Description(**entry) for name, entry in entries.items()
@@ -36,9 +36,10 @@ def render_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def render_page(page: str, tables: Mapping[str, str]) -> str:
-    """Return the template of a page with its `$name` placeholders replaced by tables."""
+    """Return a configuration reference page: its template with `$name` placeholders replaced by tables."""
     return _HEADER + Template(_read_package_file(f"{page}.in")).substitute(tables)
 
 
 def _read_package_file(name: str) -> str:
+    """Return the text of a template or data file in the `flurm.config.reference` package."""
     return Path(__file__).with_name(name).read_text(encoding="utf-8")

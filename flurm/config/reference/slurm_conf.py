@@ -19,7 +19,7 @@ _PROGRAM_NAMES = ("flurmd", "nss_slurm")
 
 
 def _all_keys(grammar: Grammar) -> tuple[Key, ...]:
-    """Return a grammar's top-level and record keys, without duplicate names."""
+    """Return all keys of a Slurm configuration file, including those on record lines, once per name."""
     keys = [*grammar.keys, *(key for record in grammar.records.values() for key in record.keys)]
     return tuple({key.name: key for key in keys}.values())
 
@@ -32,7 +32,7 @@ TABLES = {
 
 
 def render() -> str:
-    """Return the page as Markdown."""
+    """Return the reference page for slurm.conf and the other files in its directory, as Markdown."""
     tables = {
         name.replace(".", "_"): render_table(
             _COLUMNS, (_key_row(name, key) for key in sorted(keys, key=lambda row: row.name.lower()))
@@ -43,7 +43,11 @@ def render() -> str:
 
 
 def summarize(table: str, key: Key) -> str:
-    """Return the description of a key, or else the first sentence about the flurm.toml key with the same setting."""
+    """Return the description of a Slurm configuration key for the reference page, or "" without one.
+
+    The fallback is the first sentence about the flurm.toml key with the same setting. `table` is the key's file or
+    record type, such as "slurm.conf" or "NodeName".
+    """
     if description := descriptions(table).get(key.name):
         return description.text
     if key.state is Support.SUPPORTED and (section := _TOML_SECTIONS.get(table)):
@@ -54,7 +58,10 @@ def summarize(table: str, key: Key) -> str:
 
 
 def _key_row(table: str, key: Key) -> list[str]:
-    """Return the cells of a key's row in the reference table."""
+    """Return the cells of a key's row on the slurm.conf reference page.
+
+    `table` is the key's file or record type, such as "slurm.conf" or "NodeName".
+    """
     return [
         f"`{key.name}`",
         _describe_key_type(table, key),
@@ -66,7 +73,10 @@ def _key_row(table: str, key: Key) -> list[str]:
 
 
 def _describe_key_type(table: str, key: Key) -> str:
-    """Return the type of a key. Some are read as strings and then validated by the parser of the flurm.toml key."""
+    """Return the text of a key's Type column on the slurm.conf reference page.
+
+    Some keys are read as strings and then validated by the parser of the flurm.toml key, whose type is shown instead.
+    """
     # Node keys are left out: in slurm.conf they can be host lists, and Gres cannot be a table.
     if key.kind is TEXT and table in (SLURM_CONF.file, "PartitionName"):
         for row in SECTIONS[_TOML_SECTIONS[table]].keys:
@@ -76,6 +86,7 @@ def _describe_key_type(table: str, key: Key) -> str:
 
 
 def _render_options_table() -> str:
+    """Return the Markdown table of the options within slurm.conf keys such as SchedulerParameters."""
     rows = (
         [
             option.key,
@@ -106,14 +117,14 @@ def _restart_cell(setting: str) -> str:
 
 
 def _release_note(key: Key) -> str:
-    """Name the tested Slurm releases that do not know the key."""
+    """Return a sentence naming the tested Slurm releases that lack a configuration key, or ""."""
     if key.since:
         return "Not in Slurm 22.05." if key.since <= "24.11" else "Not in Slurm 22.05 or 24.11."
     return "Not in Slurm 24.11 or 26.05." if key.until else ""
 
 
 def _default_cell(key: Key) -> str:
-    """Format a key's default, falling back to the default of the corresponding flurm.toml key."""
+    """Format a slurm.conf key's default for the reference page, falling back to flurm.toml's default."""
     value = (
         getattr(SECTIONS["flurm"].defaults, key.setting)
         if key.default is None and key.setting in CLUSTER_PARSERS
@@ -123,6 +134,7 @@ def _default_cell(key: Key) -> str:
 
 
 def _format_default(default: object) -> str:
+    """Format a slurm.conf default as Markdown, with both values if it changed in a Slurm release."""
     if isinstance(default, Since):
         return f"{_format_default(default.before)}; since {default.release}: {_format_default(default.after) or 'none'}"
     return "" if default in (None, "") else f"`{default}`"

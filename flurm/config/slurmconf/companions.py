@@ -22,7 +22,11 @@ def _check_number(text: str) -> str:
 
 
 def _keys(state: Support, note: str, compatible: tuple[str, ...] = (), **names: str) -> tuple[Key, ...]:
-    """Define keys with the same support status. Each keyword maps a value type to space-separated names."""
+    """Define keys of a Slurm configuration file that share a support status and explanatory note.
+
+    Each keyword maps a value type to space-separated key names. `compatible` lists the values for which FLURM behaves
+    like Slurm.
+    """
     kinds = {"text": TEXT, "number": ValueType("number", _check_number), "u32": U32, "yes_no": YES_NO}
     return tuple(
         Key(name, kinds[kind], state=state, note=note, compatible=compatible)

@@ -13,7 +13,10 @@ from flurm.config.slurmconf.parser import ParsedFile, Setting, parse_file
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """A key or option that FLURM ignores or handles differently, with its first location, count and reason."""
+    """A Slurm configuration key or option that FLURM ignores or handles differently.
+
+    It has the location of the first occurrence, the number of occurrences and the reason.
+    """
 
     location: str
     key: str
@@ -23,6 +26,7 @@ class Finding(msgspec.Struct, frozen=True):
     note: str
 
     def __str__(self) -> str:
+        """Format the finding as a `flurm check-config` line: `file:line: key = value: note`."""
         repeats = f" (and {self.count - 1} more)" if self.count > 1 else ""
         value = f" = {self.value!r}" if self.value else ""
         return f"{self.location}: {self.key}{value}{repeats}: {self.note}"
@@ -53,7 +57,7 @@ def check_file_compatibility(file: ParsedFile, grammar: Grammar) -> list[Finding
 
 
 def _deduplicate(findings: Iterator[Finding]) -> list[Finding]:
-    """Keep the first finding for each key and set its count to the number of occurrences."""
+    """Keep the first compatibility finding per configuration key, with the number of occurrences."""
     by_key: dict[str, list[Finding]] = {}
     for entry in findings:
         by_key.setdefault(entry.key, []).append(entry)
@@ -61,7 +65,10 @@ def _deduplicate(findings: Iterator[Finding]) -> list[Finding]:
 
 
 def _classify_settings(file: ParsedFile, grammar: Grammar) -> Iterator[Finding]:
-    """Yield the support status of each setting and option, except for values known to be compatible."""
+    """Yield FLURM's support status for each setting and option in a Slurm configuration file.
+
+    Values for which FLURM is known to behave like Slurm are skipped.
+    """
     for setting in file.settings:
         key = grammar.key(setting.key)
         if key is not None and setting.value.lower() not in key.compatible:
@@ -75,7 +82,7 @@ def _classify_settings(file: ParsedFile, grammar: Grammar) -> Iterator[Finding]:
 
 
 def _classify_options(setting: Setting) -> Iterator[Finding]:
-    """Yield the support status of each option in a setting that holds an option list."""
+    """Yield FLURM's support status for each option in a slurm.conf list such as SchedulerParameters."""
     for option, row, _ in split_options(setting.key, setting.value) if setting.key in OPTION_LIST_KEYS else ():
         if option.lower() != "none":
             state, note = option_support(setting.key, option, row)
@@ -84,11 +91,12 @@ def _classify_options(setting: Setting) -> Iterator[Finding]:
 
 
 def _make_finding(name: str, setting: Setting, value: str, state: Support, note: str) -> Finding:
+    """Build the `flurm check-config` finding for one use of a key or option, located at `setting`."""
     return Finding(f"{setting.file}:{setting.line}", name, value, 1, state, note)
 
 
 def read_companion_files(path: str) -> dict[Grammar, ParsedFile]:
-    """Parse the companion files that exist next to the slurm.conf at `path`."""
+    """Parse gres.conf, topology.conf and the other known files found next to the slurm.conf at `path`."""
     directory = Path(path).parent
     return {
         grammar: parse_file(str(directory / grammar.file), grammar)

@@ -23,7 +23,7 @@ def is_before(release: str, other: str) -> bool:
 
 
 class Support(Enum):
-    """How FLURM treats a known key: it supports it, accepts it without effect, or differs from Slurm."""
+    """How FLURM treats a Slurm configuration key: supported, accepted without effect, or different."""
 
     SUPPORTED = "acts"
     NO_EFFECT = "accepted"
@@ -46,7 +46,7 @@ class Since(msgspec.Struct, frozen=True):
     after: object
 
     def at(self, release: str) -> object:
-        """Return the default in the given release."""
+        """Return the configuration key's default in the given Slurm release."""
         return self.before if is_before(release, self.release) else self.after
 
 
@@ -115,15 +115,19 @@ class RecordKind:
     """The grammar of a record: a line that starts with a key such as NodeName and has further keys."""
 
     def __init__(self, name: str, keys: tuple[Key, ...], *, has_defaults: bool = False) -> None:
+        """Define a kind of configuration line that starts with the key `name` and may continue with `keys`.
+
+        With `has_defaults`, a line such as NodeName=DEFAULT sets defaults for the later ones.
+        """
         self.name, self.keys, self.has_defaults = name, keys, has_defaults
         self._by_lower = {key.name.lower(): key for key in keys}
 
     def key(self, name: str) -> Key | None:
-        """Look up a key case-insensitively. Return None if it is unknown."""
+        """Look up a key of this kind of configuration line, ignoring case. Return None if it is unknown."""
         return self._by_lower.get(name.lower())
 
     def names(self) -> list[str]:
-        """Return the key names in Slurm's spelling."""
+        """Return the keys allowed on this kind of configuration line, in Slurm's spelling."""
         return [key.name for key in self.keys]
 
 
@@ -136,21 +140,26 @@ class Grammar:
     def __init__(
         self, file: str, keys: tuple[Key, ...], records: tuple[RecordKind, ...] = (), *, leader: str = ""
     ) -> None:
+        """Define the Slurm configuration file named `file` by its top-level keys and record types.
+
+        A record is a line with several keys, such as NodeName. `leader` names the one top-level key that others may
+        follow on the same line.
+        """
         self.file, self.keys, self.leading_key = file, keys, leader
         self.records = {entry.name: entry for entry in records}
         self._by_lower = {entry.name.lower(): entry for entry in keys}
         self._records_by_lower = {entry.name.lower(): entry for entry in records}
 
     def key(self, name: str) -> Key | None:
-        """Look up a top-level key case-insensitively. Return None if it is unknown."""
+        """Look up a configuration file's top-level key, ignoring case. Return None if it is unknown."""
         return self._by_lower.get(name.lower())
 
     def record(self, name: str) -> RecordKind | None:
-        """Return the record type that a line starting with this key defines, or None."""
+        """Return the grammar of lines that start with a record key such as NodeName, or None for others."""
         return self._records_by_lower.get(name.lower())
 
     def names(self) -> list[str]:
-        """Return the names of all keys that can start a line."""
+        """Return the names of all keys that can start a line of the configuration file."""
         return [*(key.name for key in self.keys), *self.records]
 
 

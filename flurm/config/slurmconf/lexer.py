@@ -28,7 +28,10 @@ _WILDCARD = re.compile(r"[*?[]")
 
 
 class LogicalLine(msgspec.Struct, frozen=True):
-    """The text of a logical line, with the file and 1-based line number where it starts."""
+    """A line of a Slurm configuration file, with comments removed and continuations joined.
+
+    `file` and the 1-based `number` say where it starts.
+    """
 
     file: str
     number: int
@@ -36,7 +39,7 @@ class LogicalLine(msgspec.Struct, frozen=True):
 
 
 class FileReader:
-    """The lexer's access to the file system."""
+    """File system access for reading Slurm configuration files, which tests can replace."""
 
     def read(self, path: str) -> str:
         """Return the text of a file. Raises OSError."""
@@ -53,26 +56,33 @@ class FileReader:
 
 
 class Lexer:
-    """A reader of the logical lines in a file and its includes, which collects problems in `errors`."""
+    """A line reader for a Slurm configuration file and its includes that collects problems in `errors`."""
 
     def __init__(self, files: FileReader | None = None) -> None:
+        """Prepare to read Slurm configuration files through `files`, by default from disk."""
         self.files = files or FileReader()
         self.errors: list[ConfigError] = []
         self.included: list[str] = []
         self._cluster_name = ""
 
     def lines(self, path: str) -> Iterator[LogicalLine]:
-        """Yield the logical lines of the file at `path`."""
+        """Yield a Slurm configuration file's lines, with comments, continuations and includes resolved."""
         self._main_dir = str(Path(path).parent)
         yield from self._lex_file(path, (), None)
 
     def lines_from_text(self, text: str, path: str) -> Iterator[LogicalLine]:
-        """Yield the logical lines of `text`, treating it as the contents of `path`."""
+        """Yield the lines of Slurm configuration text, with comments, continuations and includes resolved.
+
+        `text` is treated as the contents of `path`.
+        """
         self._main_dir = str(Path(path).parent)
         yield from self._lex_text(text, path, (path,))
 
     def _lex_file(self, path: str, parents: tuple[str, ...], include_line: LogicalLine | None) -> Iterator[LogicalLine]:
-        """Yield a file's logical lines, or record an error if it is unreadable or included recursively."""
+        """Yield a configuration file's lines, or record an error if it is unreadable or includes itself.
+
+        `parents` is the chain of including files. `include_line` is the Include directive, or None for the main file.
+        """
         if path in parents or len(parents) >= MAX_INCLUDE_DEPTH:
             self._add_error(include_line, path, f"{path} includes itself, or includes are nested too deeply")
             return

@@ -41,12 +41,14 @@ class Parameter(msgspec.Struct, frozen=True):
 
 
 def _parse_lifespan(text: str) -> object:
+    """Parse a token lifespan as a positive number of seconds. Raises ValueError otherwise."""
     if text.isdecimal() and int(text) > 0:
         return int(text)
     raise ValueError("expected a number of seconds")
 
 
 def _parse_percent(text: str) -> object:
+    """Parse a percentage above 0 and up to 100, without a % sign. Raises ValueError otherwise."""
     if re.fullmatch(r"\d+(\.\d*)?", text) and 0 < float(text) <= 100:
         return float(text)
     raise ValueError("expected a number above 0, up to 100")
@@ -75,7 +77,10 @@ def _constant_type(option: str) -> ValueType:
 
 
 def _flags(key: str, names: str, state: Support = Support.SUPPORTED, note: str = "") -> tuple[Parameter, ...]:
-    """Define space-separated flags that have no setting of their own."""
+    """Define flags within the slurm.conf key `key` that set no `Config` attribute of their own.
+
+    `names` is space-separated.
+    """
     return tuple(Parameter(key, name, FLAG, state=state, note=note) for name in names.split())
 
 
@@ -189,14 +194,17 @@ _BY_NAME = {(parameter.key, parameter.name.lower()): parameter for parameter in 
 
 
 def split_options(key: str, text: str) -> Iterator[tuple[str, Parameter | None, str]]:
-    """Yield (option as written, its definition or None, text after "=") for each option in a key's value."""
+    """Split the value of a slurm.conf key such as SchedulerParameters into its options.
+
+    Yield (option as written, its definition or None, text after "=") for each.
+    """
     for option in v.strings(text):
         name, _, value = option.partition("=")
         yield option, _BY_NAME.get((key, name.strip().lower())), value.strip()
 
 
 def parse_option_settings(key: str, text: str, warnings: list[str]) -> dict[str, object]:
-    """Return the settings that the options in a key's value define.
+    """Return the `Config` attributes set by the options in a key such as SchedulerParameters.
 
     An invalid value is added to `warnings` if the option has a fallback, and raises ValueError otherwise.
     """
@@ -222,7 +230,10 @@ _SLURM_ONLY_OPTIONS = frozenset({
 
 
 def option_support(key: str, option: str, row: Parameter | None) -> tuple[Support, str]:
-    """Return FLURM's support status for an option and the note that explains it."""
+    """Return FLURM's support status for an option within a slurm.conf key, and a note that explains it.
+
+    `row` is the option's definition, or None if FLURM does not know the option.
+    """
     if row is not None:
         return row.state, row.note
     name, known = option.partition("=")[0], [entry.name for entry in PARAMETERS if entry.key == key]

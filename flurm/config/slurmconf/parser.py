@@ -22,7 +22,10 @@ _PAIR = re.compile(r"\s*([A-Za-z0-9_.]+)\s*([-+*/]?)=\s*(?:\"([^\"]*)\"(?=\s|$)|
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """One Key=Value with its location. The key has Slurm's spelling and the value is unquoted."""
+    """One Key=Value of a Slurm configuration file, with its location.
+
+    The key has Slurm's spelling and the value is unquoted.
+    """
 
     key: str
     value: str
@@ -43,7 +46,7 @@ class Record(msgspec.Struct, frozen=True):
     settings: dict[str, Setting]
 
     def text(self, key: str) -> str | None:
-        """Return the value of a key, or None if it is not set."""
+        """Return the value of a key on this configuration line or its DEFAULT line, or None if unset."""
         setting = self.settings.get(key)
         return None if setting is None else setting.value
 
@@ -76,18 +79,19 @@ class ParsedFile(msgspec.Struct):
 
 
 def parse_file(path: str, grammar: Grammar, files: FileReader | None = None) -> ParsedFile:
-    """Parse the file at `path` and its includes. Errors are collected in the result, not raised."""
+    """Parse a Slurm configuration file and its includes. Errors are kept in the result, not raised."""
     lexer = Lexer(files)
     return _parse_lines(lexer, lexer.lines(path), path, grammar)
 
 
 def parse_text(text: str, grammar: Grammar, path: str = "slurm.conf", files: FileReader | None = None) -> ParsedFile:
-    """Parse `text` as the contents of `path`. Errors are collected in the result, not raised."""
+    """Parse `text` as the Slurm configuration file `path`. Errors are kept in the result, not raised."""
     lexer = Lexer(files)
     return _parse_lines(lexer, lexer.lines_from_text(text, path), path, grammar)
 
 
 def _parse_lines(lexer: Lexer, lines: Iterable[LogicalLine], path: str, grammar: Grammar) -> ParsedFile:
+    """Parse the `lines` that `lexer` yields for a Slurm configuration file, collecting all errors."""
     result = ParsedFile(
         path, records={kind: [] for kind in grammar.records}, errors=lexer.errors, included=lexer.included
     )
@@ -101,12 +105,13 @@ class _LineParser:
     """A parser that adds lines to a `ParsedFile` one at a time and tracks the active DEFAULT values."""
 
     def __init__(self, grammar: Grammar, result: ParsedFile) -> None:
+        """Prepare to parse Slurm configuration lines into `result`, resetting its DEFAULT values."""
         self.grammar, self.result = grammar, result
         result.defaults = {kind: {} for kind in grammar.records}
         self._seen: dict[str, Setting] = {}
 
     def parse_line(self, line: LogicalLine) -> None:
-        """Add the setting or record on one line to the result, or record its errors."""
+        """Add one Slurm configuration line's setting or record to the parsed file, or record its errors."""
         pairs = list(self._split_pairs(line))
         if not pairs:
             return
@@ -147,7 +152,7 @@ class _LineParser:
         self.result.settings.append(msgspec.structs.replace(setting, value=key.qualify_plugins(setting.value)))
 
     def _add_record(self, kind: RecordKind, name: Setting, pairs: list[tuple[str, str]]) -> None:
-        """Validate and store a record line, or update the defaults if it is named DEFAULT."""
+        """Validate and store a line such as NodeName=..., or update the defaults if it is named DEFAULT."""
         values: dict[str, Setting] = {}
         line = LogicalLine(name.file, name.line, "")
         for key_name, value in pairs:
@@ -176,6 +181,10 @@ class _LineParser:
         return True
 
     def _report_unknown_key(self, name: str, value: str, line: LogicalLine, names: list[str], context: str) -> None:
+        """Record an "unknown key" configuration error that suggests the closest of the valid `names`.
+
+        `context` is appended to the message, as in " in a NodeName line".
+        """
         error = ConfigError(
             f"unknown key{context}",
             file=line.file,

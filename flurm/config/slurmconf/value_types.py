@@ -49,7 +49,7 @@ class ValueType(msgspec.Struct, frozen=True):
 
 
 def _uint_type(bits: int) -> ValueType:
-    """Return the value type of unsigned integers with the given bit width."""
+    """Return the slurm.conf value type for unsigned integers of the given bit width."""
 
     def to_text(value: object) -> str:
         """Format an integer, or UNLIMITED for None."""
@@ -88,7 +88,7 @@ def _parse_mcs_plugin(text: str) -> str | None:
 
 
 def _choice_type(name: str, *choices: str) -> ValueType:
-    """Return a value type that accepts exactly one of `choices`."""
+    """Return a slurm.conf value type that accepts exactly one of `choices`."""
     return ValueType(name, v.one_of(*choices))
 
 
@@ -107,7 +107,7 @@ def _flags_encoder(table: f.FlagCodes) -> Callable[[str], int]:
 
 
 def _choice_encoder(table: f.ChoiceCodes) -> Callable[[str], int]:
-    """Return a function that encodes a choice, given by name or number. Unknown names give 0."""
+    """Return a function that maps a slurm.conf option's name or number to its code, or 0 if unknown."""
     by_lower = {option.lower(): number for option, number in table.codes.items()}
     return lambda text: int(text) if text.isdecimal() else by_lower.get(text.lower(), 0)
 
@@ -136,6 +136,10 @@ def _lenient_flags_type(name: str, table: f.FlagCodes) -> ValueType:
 
 
 def _parse_log_level(text: str) -> int:
+    """Parse a Slurm debug level, by name or number, into 0 (quiet) to 9 (debug5).
+
+    Larger numbers give 9. Raises ValueError for an unknown name.
+    """
     by_lower = dict(f.LEVELS.codes)
     if text.isdecimal():
         return min(int(text), len(by_lower) - 1)
@@ -153,6 +157,7 @@ def port_range(text: str) -> range:
 
 
 def _first_port(text: str) -> int:
+    """Return the first port of `6817` or `6817-6820`. Raises ValueError if the text is invalid."""
     return port_range(text).start
 
 
@@ -164,6 +169,7 @@ def _check_slurmctld_host(text: str) -> str:
 
 
 def _check_debug_flags(text: str) -> str:
+    """Return a DebugFlags value unchanged, or raise ValueError if it has an unknown flag."""
     known = {item.lower() for item in f.DEBUG_FLAGS} | _OTHER_DEBUG_FLAGS
     if unknown := [option for option in v.strings(text) if option.lower() not in known]:
         raise ValueError(f"unknown debug flag {unknown[0]}")
@@ -184,10 +190,12 @@ def _parse_optional(text: str) -> str | None:
 
 
 def _parse_programs(text: str) -> tuple[str, ...]:
+    """Split comma-separated program paths, dropping those that are empty, "none" or "(null)"."""
     return tuple(item for item in map(_parse_optional, text.split(",")) if item)
 
 
 def _require_tls_none(text: str) -> str:
+    """Return a TLSType value if it is tls/none, the only one supported. Otherwise raise ValueError."""
     if text.lower() != "tls/none":
         raise ValueError(
             "expected tls/none: FLURM does not support TLS for the Slurm protocol. Remove TLSType from every "
@@ -197,6 +205,7 @@ def _require_tls_none(text: str) -> str:
 
 
 def _reject_power_action(_: str) -> str:
+    """Raise ValueError for any named power action in slurm.conf, because FLURM supports none."""
     raise ValueError(
         "FLURM does not support named power actions; set ResumeProgram, SuspendProgram and the related keys to "
         "program paths"
@@ -204,6 +213,7 @@ def _reject_power_action(_: str) -> str:
 
 
 def _check_tres_weights(text: str) -> str:
+    """Return TRES weights such as "CPU=1,Mem=0.25G" unchanged, or raise ValueError if they are invalid."""
     parse_weights(text)
     return text
 
@@ -227,10 +237,12 @@ def _duration_encoder(unit_s: int, unlimited: int) -> Callable[[str], int]:
 
 
 def _format_minutes(value: int | None) -> str:
+    """Format a number of minutes for slurm.conf, with None as UNLIMITED."""
     return "UNLIMITED" if value is None else str(value)
 
 
 def _format_minutes_seconds(total_s: int | None) -> str:
+    """Format seconds for slurm.conf as `minutes[:seconds]`, with None as UNLIMITED."""
     if total_s is None:
         return "UNLIMITED"
     return f"{total_s // 60}:{total_s % 60:02}" if total_s % 60 else str(total_s // 60)

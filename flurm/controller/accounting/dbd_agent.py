@@ -93,6 +93,10 @@ class DbdAgent(EmbeddedBackend):
     """`_RestoreMarker.last_old_batch`, from startup after a restore until the marker is written."""
 
     def __init__(self, system: SystemPort[Any]) -> None:
+        """Open the local accounting store and the on-disk queue of events for the accounting daemon.
+
+        The connection is made later. Without a Raft log or a restored backup, events left in the queue are discarded.
+        """
         super().__init__(system)
         self._dbd_outbox = Outbox(self.store.directory / "unsent", self.local_cluster)
         self.outboxes = (self.store.outbox, self._dbd_outbox)
@@ -114,17 +118,25 @@ class DbdAgent(EmbeddedBackend):
             (self.store.directory / _RESTORE_MARKER_FILE).unlink(missing_ok=True)
 
     def queue_events(self, index: int, time_s: int, events: list[AccountingEvent]) -> None:
+        """Queue the events of Raft entry `index`: audit events locally, and the others for the daemon."""
         self.store.outbox.add(index, time_s, [event for event in events if event[0] == FlurmEventType.AUDIT])
         self._dbd_outbox.add(index, time_s, [event for event in events if event[0] != FlurmEventType.AUDIT])
 
     def on_registry_changed(self) -> None:
-        """Request a registry sync and wait briefly, so that a new user is normally known when sacctmgr returns."""
+        """Request a new copy of the daemon's users, accounts and QOS, and wait briefly for it.
+
+        A new user is thus normally known when sacctmgr returns.
+        """
         self._synced.clear()
         self._next_sync_s = 0.0
         self._synced.wait(2)
         self._next_sync_s = 0.0  # slurmdbd shows coordinator changes only after it gets the reply
 
     def report_drained(self, *, leaves: bool) -> None:
+        """Tell the accounting daemon to mark this drained cluster as inactive in its federation.
+
+        If `leaves` is set, the cluster is removed from the federation instead. Raises AccountingUnavailableError.
+        """
         cluster = self.registry().sites[self.local_cluster]
         try:
             with self._connect() as connection:
@@ -137,9 +149,11 @@ class DbdAgent(EmbeddedBackend):
             raise AccountingUnavailableError(f"request to the accounting daemon failed: {error}") from error
 
     def backlog(self) -> int:
+        """Return the number of events that are queued for the accounting daemon."""
         return self._dbd_outbox.backlog
 
     def run_maintenance(self) -> bool:
+        """Maintain the local store and deliver queued events to the daemon. Return whether work remains."""
         try:
             has_more = super().run_maintenance()
         finally:  # a damaged local store must not block delivery to the daemon
@@ -147,7 +161,10 @@ class DbdAgent(EmbeddedBackend):
         return has_more or is_behind
 
     def _try_to_deliver(self) -> bool:
-        """Run `_deliver`. On failure, disconnect and raise `AccountingUnavailableError`."""
+        """Deliver queued events to the accounting daemon, and return whether more remain.
+
+        On failure, disconnect and raise `AccountingUnavailableError`.
+        """
         try:
             return self._deliver()
         except (UnreachableError, PersistentRpcError, OSError, StorageError) as error:
@@ -155,9 +172,9 @@ class DbdAgent(EmbeddedBackend):
             raise AccountingUnavailableError(f"request to the accounting daemon failed: {error}") from error
 
     def _deliver(self) -> bool:
-        """Connect if this controller leads, sync the registry and deliver queued batches.
+        """As the leader, connect to the accounting daemon, copy its associations and send queued events.
 
-        Return True if more remain.
+        A follower only drops the events that the leader has delivered. Return True if more batches remain.
         """
         cluster = self._env.published.cluster
         if (addresses := accounting_addresses(self.config)) != self._addresses:
@@ -190,15 +207,22 @@ class DbdAgent(EmbeddedBackend):
         return self._dbd_outbox.pending_batches > 1
 
     def _fill_gap(self, database: Database, after: int, upto: int) -> None:
-        """Fill a gap in the audit trail. The current state is no substitute for lost audit records."""
+        """Recover the audit records of the Raft entries `(after, upto]` from other controllers.
+
+        The current state is no substitute for lost audit records.
+        """
         self._recovery.fill_gap(database, after, upto, resynchronize=lambda database: None)
 
     def _resync_history(self, database: Database) -> None:
+        """Record a backup restore for the daemon, then align the local history with the cluster state."""
         self._record_restore()  # while the store still records the restore
         super()._resync_history(database)
 
     def _record_restore(self) -> None:
-        """Write the restore marker once after a restore, except for an import, whose jobs the daemon already knows."""
+        """Record once, on disk, that a backup restore must be reported to the accounting daemon.
+
+        An import needs no record, because the daemon already knows its jobs.
+        """
         if (at_s := self._restored_s) is None or self._last_old_batch is None or not self.is_leader:
             return
         cluster = self._env.published.cluster
@@ -207,9 +231,10 @@ class DbdAgent(EmbeddedBackend):
         self._last_old_batch = None
 
     def _write_restore_marker(self, at_s: int, last_old_batch: int) -> _RestoreMarker:
-        """Save and return a restore marker with the current cluster state.
+        """Save and return the record of a backup restore at `at_s`, with the current cluster state.
 
-        It is compressed for the checksum, because a job missing from a damaged marker would be ended.
+        `last_old_batch` numbers the last event batch queued before the restore. The file is compressed for the
+        checksum, because a job missing from a damaged marker would be ended.
         """
         cluster = self._env.published.cluster
         restore = _RestoreMarker(
@@ -220,7 +245,10 @@ class DbdAgent(EmbeddedBackend):
         return restore
 
     def _read_restore_marker(self, file: Path) -> _RestoreMarker:
-        """Read the restore marker. If it is corrupt, write a new one that treats the restore as happening now."""
+        """Read the saved record of a backup restore that is yet to be reported to the accounting daemon.
+
+        If it is corrupt, write a new one that treats the restore as happening now.
+        """
         try:
             return msgspec.msgpack.decode(zlib.decompress(file.read_bytes()), type=_RestoreMarker)
         except (zlib.error, msgspec.DecodeError) as error:
@@ -233,7 +261,7 @@ class DbdAgent(EmbeddedBackend):
             return self._write_restore_marker(int(time.time()), self._dbd_outbox.seal_batch())
 
     def _finish_pending_restore(self) -> bool:
-        """Report a pending restore to the daemon if possible, and return True once none is pending.
+        """Report a backup restore to the accounting daemon if possible. Return True once none is pending.
 
         The restore is skipped if another controller has delivered newer events in the meantime.
         """
@@ -255,7 +283,7 @@ class DbdAgent(EmbeddedBackend):
         return True
 
     def _send_restore_corrections(self, connection: PersistentConnection, restore: _RestoreMarker) -> None:
-        """Send the events queued before the restore, followed by the corrections for it."""
+        """Send the daemon the events queued before a backup restore, then the corrections for the restore."""
         self._drain_old_batches(restore.last_old_batch, lambda events: self._send(connection, events))
         try:
             events = build_restore_corrections(
@@ -270,9 +298,9 @@ class DbdAgent(EmbeddedBackend):
         log.info("sent the accounting daemon corrections for the backup restore", reports=len(events))
 
     def _drain_old_batches(self, last: int, send: Callable[[list[AccountingEvent]], None]) -> None:
-        """Pass the batches up to number `last` to `send` and remove them.
+        """Pass the queued accounting event batches up to number `last` to `send`, and remove them.
 
-        They come from a replaced log, so their indexes mean nothing in the current one.
+        They come from a replaced Raft log, so their indexes mean nothing in the current one.
         """
         while old := {number: item for number, item in self._dbd_outbox.oldest_batches().items() if number <= last}:
             for number, batch in old.items():
@@ -310,9 +338,9 @@ class DbdAgent(EmbeddedBackend):
         self._registered_at = None
 
     def _deliver_missed(self, index: int) -> bool:
-        """Deliver missed events up to `index` from other controllers, and return whether none are left.
+        """Fetch the accounting events missing up to Raft index `index` from peers, and deliver them.
 
-        Only the connected leader delivers them.
+        Only the leader does so, while connected to the daemon. Return whether none are left.
         """
         while (done := max(self._delivered_upto, self._env.published.cluster.reported_index)) < index:
             if self._connection is None:
@@ -324,7 +352,10 @@ class DbdAgent(EmbeddedBackend):
         return True
 
     def _fetch_missed_batch(self, after: int, upto: int) -> EventBatch:
-        """Return the first batch of the gap `(after, upto]`. It is empty if its events were delivered or lost."""
+        """Fetch from peers the first batch of accounting events for the Raft entries `(after, upto]`.
+
+        The batch is empty if its events were delivered or lost.
+        """
         step = self._recovery.find_gap_source(self._dbd_outbox, after, upto)
         if isinstance(step, gaps.LostRange):
             log.info("no controller has accounting records for these log entries", after=after, upto=step.upto)
@@ -339,7 +370,10 @@ class DbdAgent(EmbeddedBackend):
         return msgspec.msgpack.encode([(index, event_types.encode_events(records)) for index, _, records in entries])
 
     def _deliver_batch(self, batch: EventBatch) -> bool:
-        """Send a batch's unreported events if connected, and log the progress. Return whether none are left."""
+        """Send a batch's unreported events to the daemon if connected, and commit the progress to Raft.
+
+        Return whether none are left.
+        """
         reported_index = self._env.published.cluster.reported_index
         new = [event for index, _, events in batch.entries if index > reported_index for event in events]
         if new and self._connection is not None:
@@ -356,7 +390,7 @@ class DbdAgent(EmbeddedBackend):
         )
 
     def _register(self) -> None:
-        """Connect and register with the daemon, then fetch the registry and the indexes of existing job records."""
+        """Connect and register with the accounting daemon, then fetch its associations and job DB indexes."""
         config, self._registered_at = self.config, (self._env.published.cluster_index, int(time.time()))
         connection = self._connection = self._connect()
         self._next_sync_s = 0.0
@@ -387,7 +421,7 @@ class DbdAgent(EmbeddedBackend):
             connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
 
     def _sync_registry(self, connection: PersistentConnection) -> None:
-        """Register new TRES with the daemon, then copy its registry into the replicated state."""
+        """Register new TRES with the daemon, then copy its users, accounts and QOS into the cluster state."""
         self._next_sync_s, cached = time.monotonic() + REGISTRY_SYNC_INTERVAL_S, self.registry()
         tracked = (
             name.partition("/") for name in self._env.published.cluster.accounting.tracked if name not in cached.tres
@@ -418,21 +452,27 @@ class DbdAgent(EmbeddedBackend):
             self._tres_changed_at = self._env.published.cluster_index, max(change_times)
 
     def _disconnect(self) -> None:
+        """Close the connection to the accounting daemon, if there is one."""
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
 
     def close(self) -> None:
+        """Close the local accounting store and the connection to the accounting daemon."""
         super().close()
         self._disconnect()
 
 
 def _is_resize(kind: int, record: Any) -> bool:
+    """Return whether an accounting event is a DBD_JOB_COMPLETE that marks the resize of a job."""
     return kind == Dbd.DBD_JOB_COMPLETE and bool(record.job_state & JobStateFlag.RESIZING)
 
 
 def _send_messages(connection: PersistentConnection, messages: list[NestedMessage]) -> list[int]:
-    """Send and commit `messages`, consuming the list, and return the times of TRES changes that the daemon saw."""
+    """Send `messages` to the accounting daemon and commit them, consuming the list.
+
+    Return the times of the TRES changes that the daemon saw. Raises PersistentRpcError if it rejects a message.
+    """
     change_times = []
     while messages:
         try:
@@ -461,7 +501,10 @@ def _send_messages(connection: PersistentConnection, messages: list[NestedMessag
 
 
 def _is_encodable(message: NestedMessage, version: int) -> bool:
-    """Return whether the message can be encoded. If not, log that it is dropped so that it blocks nothing."""
+    """Return whether a slurmdbd message can be encoded in this protocol version.
+
+    If not, log that it is dropped so that it blocks nothing.
+    """
     try:
         pack_messages([message], version)
     except EncodeError as error:

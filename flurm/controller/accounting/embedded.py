@@ -60,6 +60,10 @@ class EmbeddedBackend(AccountingBackend):
     """After a start from a backup, the last second before startup. No new job can have started by then."""
 
     def __init__(self, system: SystemPort[ControllerEnvironment]) -> None:
+        """Set up the controller's accounting store, with gap recovery and query failover through its peers.
+
+        Also notes whether the controller starts from a restored backup or without a Raft log.
+        """
         self._system, self._env = system, system.env
         self.local_cluster = ascii_lower(self.config.cluster_name)
         super().__init__(AccountingStore(Path(self.config.state_dir), self.config.accounting_url, self.local_cluster))
@@ -78,20 +82,29 @@ class EmbeddedBackend(AccountingBackend):
 
     @property
     def config(self) -> Config:
+        """The controller's active configuration."""
         return self._env.config
 
     @property
     def is_leader(self) -> bool:
+        """Whether this controller is the active Raft leader."""
         return self._env.published.is_active_leader
 
     @property
     def has_replicas(self) -> bool:
+        """Whether other controllers keep their own SQLite copies of the accounting history."""
         return bool(self._peer_names()) and (self.store.url or "sqlite").startswith("sqlite")
 
     def registry(self) -> Registry:
+        """Return the users, accounts, associations and QOS from the replicated cluster state."""
         return self._env.published.cluster.registry
 
     def commit(self, base_version: int, rows: Sequence[Row], events: Sequence[event_types.AccountingEvent]) -> bool:
+        """Commit changed user, account or QOS rows and their events through Raft. Return whether it worked.
+
+        `base_version` is the registry version that the change is based on. Waits briefly for a newer version to become
+        visible locally. Raises AccountingUnavailableError if the outcome is unknown.
+        """
         change = commands.ChangeRegistry(
             base_version, tuple(rows), event_types.encode_events(events), now_s=int(time.time())
         )
@@ -108,9 +121,11 @@ class EmbeddedBackend(AccountingBackend):
             raise AccountingUnavailableError(str(error)) from None
 
     def _requester_uids(self) -> list[int]:
+        """Return the UIDs that have sent RPCs to this controller, according to the sdiag counters."""
         return list(self._env.counters.by_user)
 
     def _peer_names(self) -> list[str]:
+        """Return the sorted names of the other controllers in the Raft membership."""
         return sorted(self._env.published.members.members - {self.config.member_name}) if self._env.peers else []
 
     def on_connection_accepted(self, init_frame: bytes) -> None:
@@ -120,6 +135,7 @@ class EmbeddedBackend(AccountingBackend):
         """
 
         def notify_peer(member: str) -> None:
+            """Tell the controller `member` that a connection's credential was used, ignoring any failure."""
             with contextlib.suppress(PeerError):
                 assert self._env.peers is not None
                 self._env.peers.call(member, MARK_CREDENTIAL_USED, init_frame, TIMEOUT_S)
@@ -136,16 +152,24 @@ class EmbeddedBackend(AccountingBackend):
         return b""
 
     def run_maintenance(self) -> bool:
+        """Run one round of accounting writes, rollups and purges, and return whether work remains.
+
+        Also expires the results of forwarded queries, and reconciles the history after a backup restore.
+        """
         self._failover.expire_results()
         if self.is_leader or (self.has_replicas and self._env.listener.is_open):  # its cluster state is current
             self.store.reconcile_after_restore(self._resync_history)
         return super().run_maintenance()
 
     def _maintain_store(self) -> bool:
-        """Maintain the store in a helper thread, so that a frozen store is reported and delays no other work."""
+        """Maintain the accounting store on a helper thread, and return whether work remains.
+
+        The thread ensures that a frozen store is reported and delays no other work.
+        """
         maintain = super()._maintain_store
 
         def maintain_with_watchdog() -> bool:
+            """Maintain the accounting store, reporting a stall if it hangs. Return whether work remains."""
             with self._env.failures.watch_for_stall(
                 "accounting history", "the accounting database", lambda: self.store.blocking_operation
             ):
@@ -162,6 +186,10 @@ class EmbeddedBackend(AccountingBackend):
         return True
 
     def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
+        """Run the accounting history query `name`, on another controller if the local store cannot.
+
+        `txn` carries the client's identity and collects the events that the query generates.
+        """
         run = self._failover.query if self._peer_names() else self.query_locally
         return run(name, argument, txn)
 
@@ -181,12 +209,17 @@ class EmbeddedBackend(AccountingBackend):
         self.store.request_rebuild()
 
     def _before_write(self) -> None:
-        """Refuse to write diverged state to a shared database, and end the runs that a restore has undone."""
+        """Prepare for a write to the accounting history by ending the job runs that a restore has undone.
+
+        Raises AccountingUnavailableError if the database is shared and this controller's state has diverged from its
+        peers'.
+        """
         if not self.has_replicas:  # a store of its own is rebuilt after the repair, but a shared database is not
             self._check_not_diverged()
         self._end_undone_runs()
 
     def _check_not_diverged(self) -> None:
+        """Raise AccountingUnavailableError if this controller's state differs from the majority's."""
         if self._env.published.is_diverged:
             raise AccountingUnavailableError(
                 "this controller's state has diverged, so its accounting records cannot be trusted"
@@ -238,6 +271,7 @@ class EmbeddedBackend(AccountingBackend):
         }
 
         def run_handler() -> None:
+            """Answer another controller's accounting call, or send it the reason for the failure."""
             try:
                 if kind != MARK_CREDENTIAL_USED:
                     self._check_not_diverged()

@@ -37,6 +37,7 @@ log = structlog.get_logger(__name__)
 
 
 def _append_to_file(location: str, fields: JobCompFields) -> None:
+    """Append a job's jobcomp/filetxt line to the file `location`, or to Slurm's default log."""
     with Path(location or "/var/log/slurm_jobcomp.log").open("a", encoding="utf-8") as file:
         file.write(jobcomp.format_filetxt_line(fields))
 
@@ -83,6 +84,10 @@ class JobCompWriter:
     """A queue of job completion records with a background writer. It survives restarts of the job manager."""
 
     def __init__(self, config: Callable[[], Config], failures: FailureTracker) -> None:
+        """Create an empty queue of job completion records. A writer thread runs only while it has records.
+
+        `config` returns the current configuration, and write errors are reported to `failures`.
+        """
         self._config, self._failures = config, failures
         self._queue: deque[JobCompFields] = deque()
         self._lock = threading.Lock()
@@ -105,6 +110,7 @@ class JobCompWriter:
                 background_thread("writes job completion records", self._drain_queue).start()
 
     def _drain_queue(self) -> None:
+        """Write the queued job completion records in order, retrying failures, until none is left."""
         while True:
             while not self._try_write(self._queue[0]):
                 time.sleep(RETRY_DELAY_S)
@@ -114,7 +120,10 @@ class JobCompWriter:
                     return
 
     def _try_write(self, fields: JobCompFields) -> bool:
-        """Try to write one record. Return True if it was written or dropped, and False if it should be retried."""
+        """Try to write one job completion record to JobCompLoc.
+
+        Return True if it was written or dropped, and False if it should be retried.
+        """
         config = self._config()
         if config.job_comp_type not in _WRITERS:
             log.warning(

@@ -46,7 +46,7 @@ log = structlog.get_logger(__name__)
 
 
 class _Request(msgspec.Struct):
-    """A history query forwarded to another controller, with the client's identity."""
+    """An accounting history query forwarded to another controller, with the client's identity."""
 
     query: str
     argument: bytes
@@ -60,7 +60,7 @@ class _Request(msgspec.Struct):
 
 
 class _Response(msgspec.Struct, omit_defaults=True):
-    """A forwarded query's result and encoded events, or its `(error code, message)`."""
+    """A forwarded accounting query's result and encoded events, or its `(error code, message)`."""
 
     result: msgspec.Raw = msgspec.Raw()
     records: bytes = b""
@@ -68,7 +68,7 @@ class _Response(msgspec.Struct, omit_defaults=True):
 
 
 class _RunningQuery(msgspec.Struct):
-    """A query that runs for another controller, with the time at which its result was last polled."""
+    """An accounting query that runs for another controller, and when its result was last polled."""
 
     uid: int
     response: Future[bytes]
@@ -76,21 +76,26 @@ class _RunningQuery(msgspec.Struct):
 
 
 class QueryFailover:
-    """The client and server sides of forwarded history queries.
+    """Both ends of forwarding accounting queries to another controller when the local store fails.
 
-    Thread-safe. `peer_names` returns the other members' names.
+    Thread-safe. `peer_names` returns the other controllers' names.
     """
 
     def __init__(self, backend: AccountingBackend, env: Any, peer_names: Callable[[], Sequence[str]]) -> None:
+        """Set up the forwarding of `backend`'s accounting queries to and from other controllers.
+
+        `env` is the controller's environment, and `peer_names` returns the other controllers' names.
+        """
         self._backend, self._store, self._env, self._peer_names = backend, backend.store, env, peer_names
         self._running: dict[bytes, _RunningQuery] = {}
         self._lock = threading.Lock()
         self._last_member = ""
 
     def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
-        """Return the result of a query from the local store, or else from any member's.
+        """Run the accounting query `name` on the local store, or else on any other controller's.
 
-        Raises `AccountingUnavailableError` or `PersistentRpcError`.
+        `txn` carries the client's identity and collects the query's events. Raises `AccountingUnavailableError` or
+        `PersistentRpcError`.
         """
         # An abandoned local attempt may finish later, and must not change the client's transaction then.
         scratch = dataclasses.replace(txn, events=[])
@@ -114,7 +119,10 @@ class QueryFailover:
         return result
 
     def _forward(self, name: str, argument: Any, txn: RegistryTransaction) -> _Response | None:
-        """Try the query on each peer, starting with the last that answered. Return None if all fail."""
+        """Try an accounting query on each other controller, starting with the last that answered.
+
+        Return None if all fail.
+        """
         from flurm.accounting.queries import QUERIES
 
         encoded = QUERIES[name].encode_argument(argument, txn.version)
@@ -132,7 +140,7 @@ class QueryFailover:
         return None
 
     def _query_peer(self, member: str, request: bytes) -> _Response:
-        """Start a query on a peer and fetch its result chunk by chunk."""
+        """Start an encoded accounting query on the controller `member`, and fetch its result in chunks."""
         peers, received, is_complete = self._env.peers, bytearray(), False
         query_id = peers.call(member, START, request, CALL_TIMEOUT_S)
         while not is_complete:
@@ -142,7 +150,10 @@ class QueryFailover:
         return msgspec.msgpack.decode(received, type=_Response)
 
     def serve_start(self, payload: bytes) -> bytes:
-        """Start another controller's query and return its id. The limits are those of client sessions."""
+        """Start an accounting query for another controller, and return the ID for fetching its result.
+
+        The limits on concurrent queries are those of client sessions.
+        """
         request, query_id = msgspec.msgpack.decode(payload, type=_Request), secrets.token_bytes(16)
         if fault := self._store.fault:
             raise AccountingUnavailableError(fault)
@@ -159,7 +170,7 @@ class QueryFailover:
         return query_id
 
     def _run(self, request: _Request) -> bytes:
-        """Run a forwarded query once the log has caught up, and return the encoded response."""
+        """Run a forwarded accounting query once the Raft log has caught up. Return the encoded response."""
         from flurm.accounting.queries import QUERIES
 
         if request.query not in QUERIES:
@@ -188,7 +199,11 @@ class QueryFailover:
         return msgspec.msgpack.encode(response)
 
     def serve_fetch(self, payload: bytes) -> bytes:
-        """Return the chunk of a result at an offset and whether it is the last. It is empty while the query runs."""
+        """Answer another controller's poll for the result of an accounting query that it forwarded.
+
+        `payload` encodes the query ID and an offset. The reply encodes the chunk at that offset, which is empty while
+        the query runs, and whether it is the last.
+        """
         query_id, offset = msgspec.msgpack.decode(payload, type=tuple[bytes, int])
         if (running := self._running.get(query_id)) is None:
             raise AccountingUnavailableError("the result of the accounting query has expired")
@@ -204,7 +219,7 @@ class QueryFailover:
         return msgspec.msgpack.encode((running.response.result()[offset:end], is_last))
 
     def expire_results(self) -> None:
-        """Drop finished results that their callers no longer fetch."""
+        """Drop the results of forwarded accounting queries that their callers no longer fetch."""
         with self._lock:
             for query_id, running in list(self._running.items()):
                 if running.response.done() and time.monotonic() - running.polled_s > RESULT_EXPIRY_S:
@@ -212,7 +227,7 @@ class QueryFailover:
 
 
 def _unpack(name: str, response: _Response, txn: RegistryTransaction) -> Any:
-    """Decode a forwarded query's result and add its events to `txn`, or raise its error."""
+    """Decode a forwarded accounting query's result and add its events to `txn`, or raise its error."""
     from flurm.accounting.queries import QUERIES
 
     if response.refusal is not None:

@@ -34,20 +34,22 @@ log = structlog.get_logger(__name__)
 
 
 class HistoryRecovery:
-    """The client and server sides of the peer calls that fill gaps in the history.
+    """Both ends of the calls between controllers that fill gaps in the accounting history.
 
-    `peer_names` returns the other members' names.
+    `peer_names` returns the other controllers' names.
     """
 
     def __init__(
         self, backend: AccountingBackend, env: ControllerEnvironment, peer_names: Callable[[], Sequence[str]]
     ) -> None:
+        """Set up the recovery of `backend`'s accounting history from the controllers `peer_names` returns."""
         self._backend, self._store, self._env, self._peer_names = backend, backend.store, env, peer_names
 
     def fill_gap(self, database: Database, after: int, upto: int, resynchronize: Callable[[Database], None]) -> None:
-        """Write the history of the log entries `(after, upto]`. `resynchronize` substitutes for lost ones.
+        """Write the missing accounting history of the Raft entries `(after, upto]`, fetched from peers.
 
-        Raises `AccountingUnavailableError` if the gap cannot be filled yet.
+        For records that no controller has, `resynchronize` is called instead. Raises `AccountingUnavailableError` if
+        the gap cannot be filled yet.
         """
         from flurm.accounting.history.log_ingest import applied_index
 
@@ -77,9 +79,9 @@ class HistoryRecovery:
             self._store.write_batches([EventBatch(cluster, after, source.upto)])
 
     def _has_current_state(self, min_index: int) -> bool:
-        """Return whether the cluster state is fresh enough to resynchronize from.
+        """Return whether the cluster state is fresh enough to rebuild lost accounting records from.
 
-        A stale one would end running jobs.
+        A follower must have applied the Raft log up to `min_index`. A stale state would end running jobs.
         """
         env, backend = self._env, self._backend
         if env.peers is None or backend.is_leader:
@@ -89,9 +91,10 @@ class HistoryRecovery:
     def find_gap_source(
         self, outbox: Outbox, after: int, upto: int
     ) -> EventBatch | gaps.DeliveredRange | gaps.LostRange:
-        """Ask the members for the first part of a gap in `outbox`, until one can supply it.
+        """Ask the controllers for the first accounting events that `outbox` lacks in `(after, upto]`.
 
-        Raises `AccountingUnavailableError` if the source cannot be determined yet.
+        The bounds are Raft indexes. Return the events, the range that a controller has already delivered, or the range
+        that is lost. Raises `AccountingUnavailableError` if the source cannot be determined yet.
         """
         members = self._peer_names()
         inventories = {self._backend.config.member_name: self._local_inventory(outbox, after, upto)}
@@ -103,7 +106,7 @@ class HistoryRecovery:
         return gaps.choose_gap_source(after, upto, members, inventories)
 
     def has_complete_copy(self, member: str) -> bool:
-        """Return whether a member has an up-to-date store that it is ready to copy."""
+        """Return whether the controller `member` has an up-to-date accounting history ready to be copied."""
         from flurm.accounting.history.pages import PageCursor
 
         try:
@@ -112,11 +115,15 @@ class HistoryRecovery:
             return False
 
     def _call(self, member: str, kind: str, request: object, timeout_s: float) -> bytes:
+        """Send `request` as msgpack to the controller `member`, and return the raw reply. Raises PeerError."""
         assert self._env.peers is not None
         return self._env.peers.call(member, kind, msgspec.msgpack.encode(request), timeout_s)
 
     def _fetch_inventory(self, member: str, queue: str, after: int, upto: int) -> gaps.GapInventory:
-        """Ask a peer which part of the gap `(after, upto]` in the named queue it can supply."""
+        """Ask a controller which accounting events of the Raft entries `(after, upto]` it can supply.
+
+        `queue` names the event queue that lacks them.
+        """
         try:
             reply = self._call(member, INVENTORY, (queue, after, upto), INVENTORY_TIMEOUT_S)
         except PeerRemoteError:
@@ -127,7 +134,10 @@ class HistoryRecovery:
         return gaps.GapInventory(delivered_index, EventBatch.decode(batch) if batch else None, is_final)
 
     def _fetch_legacy_inventory(self, member: str, after: int, upto: int) -> gaps.GapInventory:
-        """Build a peer's inventory from the UNSENT call, for releases that lack INVENTORY."""
+        """Ask a controller of an older release for its queued accounting events in `(after, upto]`.
+
+        It uses the UNSENT peer call, because such releases lack INVENTORY.
+        """
         reply = self._call(member, UNSENT, (after, upto), INVENTORY_TIMEOUT_S)
         if not (entries := msgspec.msgpack.decode(reply, type=list[tuple[int, bytes]])):
             return gaps.GapInventory()
@@ -136,7 +146,11 @@ class HistoryRecovery:
         return gaps.GapInventory(queued=batch)
 
     def _copy(self, database: Database, member: str, kind: str, after: int, upto: int) -> bool:
-        """Copy the rows that changed after an index. Return False if the member cannot supply all of them."""
+        """Copy the accounting rows that changed after Raft index `after` from the controller `member`.
+
+        `kind` is the peer call, COPY or COPY_PARTIAL. Return False if the member cannot supply all rows up to index
+        `upto`.
+        """
         from flurm.accounting.history.pages import Page, PageCursor, initial_cursor, load_page
 
         cursor: PageCursor | None = initial_cursor(database, after, int(time.time()))
@@ -154,7 +168,7 @@ class HistoryRecovery:
         return True
 
     def serve_copy(self, payload: bytes) -> bytes:
-        """Answer COPY with a page of rows, or with nothing if this store has a gap too."""
+        """Send another controller a page of accounting rows, or nothing if this store has a gap too."""
         from flurm.accounting.history.pages import PageCursor, read_page
 
         upto, cursor = msgspec.msgpack.decode(payload, type=tuple[int, PageCursor])
@@ -167,7 +181,11 @@ class HistoryRecovery:
         return msgspec.msgpack.encode(read_page(self._store.flushed_database(), cursor))
 
     def serve_partial_copy(self, payload: bytes) -> bytes:
-        """Answer COPY_PARTIAL from the store as it is, which works while it is full or waits at a later gap."""
+        """Send another controller a page of accounting rows, without writing queued events first.
+
+        This works while the store is full or waits at a later gap. The reply is empty if the store has not reached the
+        requested Raft index.
+        """
         from flurm.accounting.history.pages import PageCursor, read_page
 
         upto, cursor = msgspec.msgpack.decode(payload, type=tuple[int, PageCursor])
@@ -175,7 +193,7 @@ class HistoryRecovery:
         return msgspec.msgpack.encode(read_page(database, cursor)) if self._store.position() >= upto else b""
 
     def serve_inventory(self, payload: bytes) -> bytes:
-        """Answer INVENTORY with the part of a gap that this controller can supply."""
+        """Tell another controller which part of a gap in its accounting events this one can supply."""
         queue, after, upto = msgspec.msgpack.decode(payload, type=tuple[str, int, int])
         outbox = next((candidate for candidate in self._backend.outboxes if candidate.name == queue), None)
         inventory = self._local_inventory(outbox, after, upto) if outbox else gaps.GapInventory()
@@ -183,7 +201,7 @@ class HistoryRecovery:
         return msgspec.msgpack.encode((inventory.delivered_index, batch, inventory.is_final))
 
     def _local_inventory(self, outbox: Outbox, after: int, upto: int) -> gaps.GapInventory:
-        """Return the part of the gap `(after, upto]` that this controller has queued or delivered."""
+        """Return which accounting events of the Raft entries `(after, upto]` are queued or delivered here."""
         applied = self._env.published.cluster_index
         outbox.add(applied, 0, ())  # the last entries may not have been commands
         # Records move from the queue to their destination, so reading in that order cannot miss any.

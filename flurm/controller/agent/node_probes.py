@@ -39,7 +39,10 @@ class ProbeNodes(msgspec.Struct, frozen=True):
 
 
 class ProbeResult(msgspec.Struct, frozen=True):
-    """The nodes that answered `peer`, or None if its release does not know the call."""
+    """The nodes that answered when the controller `peer` pinged them for the leader.
+
+    `reached` is None if the peer's release does not know the call.
+    """
 
     survey: ReachabilitySurvey
     peer: str
@@ -47,7 +50,10 @@ class ProbeResult(msgspec.Struct, frozen=True):
 
 
 def serve_probe(system: SystemPort[BaseEnvironment], payload: bytes, respond: Callable[[bytes], None]) -> None:
-    """Pass a leader's call to the node manager. Raises msgspec.DecodeError, also for too many names."""
+    """Pass the leader's request to ping some nodes to this controller's node manager.
+
+    Raises msgspec.DecodeError, also for too many names.
+    """
     system.cast(NODE_MANAGER, ProbeNodes(_names_decoder.decode(payload), respond))
 
 
@@ -58,6 +64,7 @@ def ping_nodes(request: ProbeNodes, cluster: Cluster, agents: AgentPool) -> None
     countdown = list(range(len(names)))
 
     def record(result: node_rpcs.TaskResult) -> None:
+        """Note whether a node answered its ping, and after the last ping send the leader those that did."""
         if result.reached and result.done:
             reached.append(result.task.node)
         if countdown.pop() == 0:  # pop is atomic, so exactly one of the agents' threads answers
@@ -78,7 +85,10 @@ def other_voters(env: BaseEnvironment) -> list[str]:
 
 
 class PeerCheck(msgspec.Struct):
-    """The leader's state for asking peers to ping unresponsive nodes. At most one survey runs at a time."""
+    """The leader's state for asking other controllers to ping nodes that do not answer it.
+
+    At most one such survey runs at a time.
+    """
 
     survey: ReachabilitySurvey | None = None
     expected_results: int = 0
@@ -87,7 +97,10 @@ class PeerCheck(msgspec.Struct):
     transferring_until_s: float = 0.0
 
     def heartbeat(self, system: SystemPort[BaseEnvironment]) -> None:
-        """Refill the leadership transfer budget once a leader has had ample time to mark dead nodes down."""
+        """Renew the allowance of leadership transfers that unreachable nodes may cause.
+
+        It is renewed once a leader has had ample time to mark dead nodes down.
+        """
         config, status = system.env.config, system.env.published.consensus
         if status is not None:
             detection_s = (config.max_missed_heartbeats + 1) * (
@@ -96,17 +109,24 @@ class PeerCheck(msgspec.Struct):
             self.budget.observe(status.term, system.monotonic_s(), 4 * detection_s)
 
     def is_idle(self, now_s: float) -> bool:
-        """Return whether neither a survey nor a transfer is in progress."""
+        """Return whether no peers are pinging nodes for this leader and no leadership transfer is running."""
         return self.survey is None and now_s >= self.transferring_until_s
 
     def start(self, system: SystemPort[BaseEnvironment], survey: ReachabilitySurvey, peers: Collection[str]) -> None:
-        """Ask the peers in parallel. The node manager receives one ProbeResult for each."""
+        """Ask the controllers `peers`, in parallel, to ping the sample of nodes in `survey`.
+
+        The node manager receives one ProbeResult for each peer.
+        """
         self.survey, self.expected_results, self.reached = survey, len(peers), {}
         for peer in peers:
             system.beside(partial(_request_probe, system, survey, peer), "asks another controller to ping nodes")
 
     def record(self, system: SystemPort[BaseEnvironment], result: ProbeResult, silent: Collection[str]) -> list[str]:
-        """Record a peer's result. After the last one, transfer leadership or return the nodes to mark down."""
+        """Record which nodes another controller reached, and return the nodes to mark down.
+
+        `silent` lists the nodes that still do not answer this leader. The list is empty until the last peer has
+        reported, or if leadership is transferred to a peer that reaches more nodes.
+        """
         if result.survey is not self.survey:
             return []
         self.reached[result.peer] = result.reached
@@ -131,7 +151,7 @@ class PeerCheck(msgspec.Struct):
 
 
 def _request_probe(system: SystemPort[BaseEnvironment], survey: ReachabilitySurvey, peer: str) -> None:
-    """Ask one peer to ping the survey's sample, and send the result to the node manager."""
+    """Ask the controller `peer` to ping a sample of nodes, and send the result to the node manager."""
     config, peers = system.env.config, system.env.peers
     reached: frozenset[str] | None = frozenset()
     try:

@@ -90,7 +90,7 @@ log = structlog.get_logger(__name__)
 
 
 class TaskRun:
-    """One attempt at an agent task, which needs no thread while it waits for a response."""
+    """One attempt at an exchange of RPCs with a node or srun, which needs no thread while it waits."""
 
     def __init__(
         self,
@@ -100,6 +100,10 @@ class TaskRun:
         env: BaseEnvironment,
         tell: Callable[[TaskResult], None],
     ) -> None:
+        """Prepare an attempt at the RPCs of `task`, without sending anything yet.
+
+        `attempt` counts from 0, and `tell` is called with the result when the task finishes.
+        """
         self.task = task
         self.env = env
         self._attempt, self._on_done = attempt, tell
@@ -107,6 +111,7 @@ class TaskRun:
         self._coroutine = self._run_handler(cluster)
 
     def _run_handler(self, cluster: Cluster) -> TaskCoroutine:
+        """Run the generator for this kind of task, yielding its RPCs to a node or srun until its result."""
         if self.task.kind in _SRUN_HANDLERS:
             return (yield from _SRUN_HANDLERS[self.task.kind](self.task, self._attempt, cluster, self.env))
         return (
@@ -118,7 +123,7 @@ class TaskRun:
     def advance(self, response: rpc.RpcResponse | Exception | None = None) -> AgentRpc | None:
         """Resume the task with the last RPC's response or error, and return its next RPC.
 
-        Return None when the task has finished and the `tell` callback has received the result. Never raises.
+        Return None when the task has finished and its completion callback has received the result. Never raises.
         """
         task = self.task
         try:
@@ -157,7 +162,10 @@ class TaskRun:
 def run_task(
     task: AgentTask, attempt: int, cluster: Cluster, env: BaseEnvironment, on_done: Callable[[TaskResult], None]
 ) -> None:
-    """Run an agent task to completion on this thread, sending its RPCs with `env.call_node`."""
+    """Run a task's RPCs to a node or srun on this thread, and pass the result to `on_done`.
+
+    The RPCs are sent with `env.call_node`.
+    """
     task_run = TaskRun(task, attempt, cluster, env, on_done)
     request = task_run.advance()
     while request is not None:
@@ -176,6 +184,7 @@ def _call_blocking(request: AgentRpc, env: BaseEnvironment) -> rpc.RpcResponse:
 
 
 def _now_s(env: BaseEnvironment) -> int:
+    """Return the controller's clock as whole seconds since the Unix epoch."""
     return int(env.clock.time())
 
 
@@ -361,6 +370,7 @@ def _terminate_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, 
 
 
 def _signal_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
+    """Send the task's signal to a job on one node with REQUEST_SIGNAL_TASKS."""
     assert task.signal is not None
     record = control_messages.build_signal(cluster.jobs[task.job_id], task.signal, version=_protocol_version(node))
     yield from _call_node(node, MessageType.REQUEST_SIGNAL_TASKS, record, env)
@@ -370,6 +380,7 @@ def _signal_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
 def _suspend_or_resume_job(
     task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment
 ) -> TaskCoroutine:
+    """Send a node a job's current suspension state. The result records the node's acknowledgement."""
     job = cluster.jobs[task.job_id]
     yield from _call_node(node, MessageType.REQUEST_SUSPEND_INT, control_messages.build_suspend(job), env)
     command = c.SuspendAcked(job.id, node.name, job.suspension.sequence, now_s=_now_s(env))
@@ -377,6 +388,10 @@ def _suspend_or_resume_job(
 
 
 def _launch_step(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
+    """Launch a step's tasks on one node from the controller, with REQUEST_LAUNCH_TASKS.
+
+    A busy node is retried. Otherwise the result records whether the node accepted the step.
+    """
     job, signer = cluster.jobs[task.job_id], env.authority.launch_signer or signers.NULL_SIGNER
     step = cluster.steps[job.id].find(task.step_id or 0)
     assert step is not None
@@ -410,7 +425,7 @@ def _expire_step(task: AgentTask, attempt: int, cluster: Cluster, node: Node, en
 def _forward_step_completion(
     task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment
 ) -> TaskCoroutine:
-    """Report to a slurmd that a step has completed on the subtree of a flurmd below it."""
+    """Tell a slurmd that a step has completed on a flurmd's branch of the step completion tree."""
     assert task.branch is not None
     record = control_messages.build_subtree_complete(
         cluster.jobs[task.job_id], task.branch, version=_protocol_version(node)
@@ -562,6 +577,7 @@ def shut_down_node_daemons(cluster: Cluster, env: BaseEnvironment) -> None:
     """Ask all node daemons to shut down, skipping unreachable ones."""
 
     def send_shutdown(node: Node) -> None:
+        """Send REQUEST_SHUTDOWN to one node's daemon. A failure is only logged."""
         try:
             for request in _call_node(node, MessageType.REQUEST_SHUTDOWN, ShutdownRequest(), env):
                 _call_blocking(request, env)

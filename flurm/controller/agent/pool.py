@@ -43,9 +43,13 @@ ResultCallback = Callable[[TaskResult], None]
 
 
 class AgentPool:
-    """A concurrent runner of agent tasks. The simulator's replacement has the same two public methods."""
+    """A concurrent runner of the controller's RPC tasks for nodes and sruns, like slurmctld's agent.
+
+    The simulator's replacement has the same two public methods.
+    """
 
     def __init__(self, env: BaseEnvironment) -> None:
+        """Create the thread pools that send RPCs to nodes, and the multiplexer that waits for replies."""
         self._env = env
         self._pool = create_thread_pool("sends requests to nodes", AGENT_THREADS)
         self._routine_pool = create_thread_pool("sends periodic pings to nodes", ROUTINE_THREADS)
@@ -58,7 +62,7 @@ class AgentPool:
         self._lock = threading.Lock()
 
     def start(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
-        """Start a task in the background, and call `on_done` with its result."""
+        """Start a task's RPCs to a node or srun in the background, and call `on_done` with the result."""
         job = cluster.jobs.get(task.job_id) if task.kind in CREDENTIAL_KINDS else None
         if job is None or name_service.is_identity_cached(uid := job.spec.user_id):
             self._start_or_queue(task, attempt, cluster, on_done)
@@ -124,7 +128,10 @@ class AgentPool:
         self._start_in_slot(task, attempt, cluster, on_done)
 
     def _start_in_slot(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
-        """Start a task that holds one of its node's slots, and pass the slot on when it finishes."""
+        """Start a task that counts against its node's limit of concurrent launches and terminations.
+
+        When it finishes, the node's next queued task takes its place.
+        """
 
         def on_task_done(result: TaskResult) -> None:
             """Report the result and start the node's next queued task that is still needed."""
@@ -137,7 +144,7 @@ class AgentPool:
         self._submit(self._advance, TaskRun(task, attempt, cluster, self._env, on_task_done), None)
 
     def _pop_or_release_slot(self, node: str) -> tuple[AgentTask, int, ResultCallback] | None:
-        """Pop the oldest task queued for a node, or release a slot and return None if there is none."""
+        """Pop the oldest task queued for a node. With none, lower its in-flight count and return None."""
         with self._lock:
             if queue := self._queued_by_node.get(node):
                 return queue.popleft()

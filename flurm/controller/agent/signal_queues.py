@@ -59,4 +59,5 @@ class SignalQueues(msgspec.Struct):
 
 
 def _key(task: AgentTask) -> QueueKey:
+    """Return the (job ID, restart count, node name) that identifies the signal queue of a task."""
     return task.job_id, task.restarts, task.node

@@ -133,10 +133,12 @@ def notify_srun(task: AgentTask, attempt: int, cluster: Cluster, env: BaseEnviro
 
 
 def _is_client_reachable(job: Job) -> Generator[AgentRpc, rpc.RpcResponse, bool]:
+    """Ping the job's srun or salloc, and return whether it has a port and the ping was delivered."""
     return bool(job.spec.notice_port) and (yield from _try_deliver(_make_ping(job)))
 
 
 def _make_ping(job: Job) -> AgentRpc:
+    """Build the SRUN_PING request for the srun or salloc that holds a job's allocation."""
     client = client_endpoint(job)
     return AgentRpc(
         (client.address, client.port), MessageType.SRUN_PING, None, client.protocol_version, job.spec.user_id
@@ -144,12 +146,12 @@ def _make_ping(job: Job) -> AgentRpc:
 
 
 def _try_deliver(request: AgentRpc) -> Generator[AgentRpc, rpc.RpcResponse, bool]:
-    """Send a message and return whether it was delivered, regardless of the response."""
+    """Send a message to srun or salloc and return whether it was delivered, whatever the response."""
     return not (yield from _deliver(request))
 
 
 def _deliver(request: AgentRpc) -> Generator[AgentRpc, rpc.RpcResponse, str]:
-    """Send a message and return why delivery failed, or an empty string on success."""
+    """Send a message to srun or salloc and return why delivery failed, or an empty string on success."""
     try:
         with contextlib.suppress(rpc.NoResponseError, ProtocolError):
             yield request

@@ -43,7 +43,7 @@ from flurm.net import rpc
 
 
 class TaskKind(enum.Enum):
-    """The operation that an agent task performs."""
+    """The kind of request that the controller sends to a node daemon, an srun or a salloc."""
 
     PROLOG = "prolog"
     LAUNCH = "launch"
@@ -83,7 +83,11 @@ class AgentTask(msgspec.Struct, frozen=True):
 
 
 class TaskResult(msgspec.Struct, frozen=True):
-    """The outcome of one attempt at an agent task."""
+    """The outcome of one attempt to deliver a controller's request to a node or srun.
+
+    `reached` is whether the target counts as having responded, and `done` means that no retry is needed. `commands` are
+    to be proposed to Raft.
+    """
 
     task: AgentTask
     attempt: int
@@ -106,7 +110,7 @@ class TaskResult(msgspec.Struct, frozen=True):
 
 
 def tasks_for_effect(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[AgentTask]:
-    """Split an effect into one agent task per target node or srun.
+    """Split a state machine effect, such as a job launch, into one RPC task per target node or srun.
 
     With `prologs`, a launch is preceded by a prolog task on each node of the job.
     """
@@ -158,7 +162,7 @@ def tasks_for_effect(effect: Effect, cluster: Cluster, *, prologs: bool = False)
 
 
 def is_task_needed(task: AgentTask, cluster: Cluster, *, is_retry: bool = False) -> bool:
-    """Return whether the cluster state still requires a task, or a retry of it if `is_retry` is set."""
+    """Return whether the cluster state still requires an RPC to a node or srun, or a retry of it."""
     if task.kind is TaskKind.NOTIFY_SRUN:
         return True
     node, job = cluster.nodes.get(task.node), cluster.jobs.get(task.job_id)

@@ -37,9 +37,13 @@ log = structlog.get_logger(__name__)
 
 
 class BlobSync:
-    """A thread-safe client and server for copying blobs between controllers."""
+    """A thread-safe client and server for copying job scripts and environments between controllers."""
 
     def __init__(self, member: str, peers: Peers, blobs: BlobStore, published: Published, clock: Any = time) -> None:
+        """Set up the exchange of the job scripts and environments in `blobs` with other controllers.
+
+        `member` is this controller's name, and `clock` stands in for the `time` module.
+        """
         self._member = member
         self._clock = clock
         self._peers = peers
@@ -47,9 +51,9 @@ class BlobSync:
         self._published = published
 
     def fetch_missing(self) -> None:
-        """Fetch all missing blobs that current jobs need, blocking for as long as there is progress.
+        """Fetch the missing scripts and environments of current jobs from the other controllers.
 
-        Raises StorageError if they cannot be made durable.
+        Blocks for as long as there is progress. Raises StorageError if they cannot be made durable.
         """
         transfer = BlobDownload(self._blobs, referenced_blobs(self._published.cluster))
         missing = len(transfer.next_requests(1 << 30))
@@ -70,7 +74,7 @@ class BlobSync:
             log.info("fetched missing job scripts and environments from other controllers", count=missing)
 
     def fetch(self, digests: Set[str]) -> None:
-        """Ask each other controller once for those of the given blobs that are missing locally."""
+        """Ask each other controller once for the missing job scripts and environments with these digests."""
         for peer in self._peers_leader_first():
             transfer = BlobDownload(self._blobs, digests)
             while (
@@ -81,12 +85,13 @@ class BlobSync:
                 pass
 
     def _peers_leader_first(self) -> list[str]:
+        """Return the names of the other controllers, sorted, but with the Raft leader first."""
         leader = self._published.leader
         others = sorted(self._published.members.members - {self._member})
         return sorted(others, key=lambda name: name != leader)
 
     def _fetch_from(self, peer: str, requests: list[BlobRequest], transfer: BlobDownload) -> bool:
-        """Request blob chunks from one peer and store them. Return whether that succeeded."""
+        """Fetch and store chunks of job scripts and environments from `peer`. Return whether that worked."""
         try:
             transfer.receive(
                 _chunk_decoder.decode(self._peers.call(peer, BLOBS_CALL, _encoder.encode(requests), CALL_TIMEOUT_S))
@@ -97,13 +102,16 @@ class BlobSync:
         return True
 
     def serve_in_background(self, payload: bytes, respond: Responder) -> None:
-        """Serve another controller's blob request on a new thread, which may block on the disk."""
+        """Send another controller the job scripts and environments it requests, from a new thread.
+
+        Reading them may block on the disk.
+        """
         background_thread(
             "sends job scripts to another controller", lambda: self.serve_request(payload, respond)
         ).start()
 
     def serve_request(self, payload: bytes, respond: Responder) -> None:
-        """Serve another controller's blob request on the calling thread."""
+        """Send another controller the job scripts and environments it requests, on the calling thread."""
         try:
             respond(_encoder.encode(read_blob_chunks(self._blobs, _request_decoder.decode(payload))))
         except (StorageError, msgspec.DecodeError) as error:
@@ -111,9 +119,9 @@ class BlobSync:
 
 
 def repair_blobs(blobs: BlobStore, digests: Set[str], blob_sync: BlobSync | None) -> None:
-    """Delete those of the given blobs that are corrupt, and refetch them from other controllers.
+    """Delete the corrupt job scripts and environments among `digests`, and refetch them from peers.
 
-    A later submission of the same content also restores a deleted blob.
+    A later submission of the same content also restores a deleted one.
     """
     try:
         blobs.delete_damaged(digests)

@@ -32,16 +32,20 @@ def record_membership(system: SystemPort[BaseEnvironment], members: Configuratio
 
 
 class MembershipBootstrap:
-    """A periodic task by which the leader records the initial membership. Call `tick` from one thread."""
+    """A periodic task by which the leader writes a new cluster's initial members to the Raft log.
+
+    Call `tick` from one thread.
+    """
 
     def __init__(self, system: SystemPort[BaseEnvironment], peers: Peers) -> None:
+        """Set up the recording of the initial Raft members. Nothing happens until `tick` is called."""
         self._system = system
         self._peers = peers
         self._next_attempt_s = 0.0
         self._thread: threading.Thread | None = None
 
     def tick(self) -> None:
-        """Start a background attempt to record the membership, if one is due."""
+        """On the leader, start a background attempt to write the initial members to the Raft log, if due."""
         status, now_s = self._system.env.published.consensus, time.monotonic()
         if status is None or status.role is not Role.LEADER or status.has_stored_members or len(status.voters) < 2:
             return
@@ -54,7 +58,7 @@ class MembershipBootstrap:
             self._thread.start()
 
     def _record_if_agreed(self, members: Configuration) -> None:
-        """Record the membership if every other member reports the same addresses."""
+        """Write `members` to the Raft log if every other controller reports the same addresses."""
         others = sorted(members.members - {self._peers.member})
         try:
             if all(discovery.fetch_membership(self._peers, name).addresses == members.addresses for name in others):

@@ -45,6 +45,7 @@ class ConfigSync:
     """A thread-safe client and server for configuration and key queries between controllers."""
 
     def __init__(self, env: BaseEnvironment) -> None:
+        """Set up configuration and key queries over the connections to other controllers in `env`, if any."""
         self._env = env
         self._member = env.config.member_name
         self._peers = env.peers
@@ -112,12 +113,16 @@ class ConfigSync:
         return Rejected(Refusal.INTERNAL, f"the leader {leader} reported: {message}") if message else Done()
 
     def serve(self, kind: str, respond: Callable[[bytes], None]) -> None:
-        """Handle another controller's call. A reconfigure runs on its own thread."""
+        """Answer another controller's request for a configuration or key fingerprint, or to reconfigure.
+
+        A reconfigure runs on its own thread.
+        """
         if kind != RECONFIGURE_CALL:
             respond(self._key_fingerprint() if kind == KEYS_CALL else self._local_fingerprint().encode())
             return
 
         def reconfigure() -> None:
+            """Reconfigure the cluster, and send the calling controller the error text, or nothing on success."""
             reply = self._env.control.reconfigure()
             respond((reply.text or reply.code.value).encode() if isinstance(reply, Rejected) else b"")
 

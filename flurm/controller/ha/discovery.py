@@ -25,7 +25,7 @@ DISCOVERY_DELAY_S = 0.5
 
 
 class MembershipInfo(msgspec.Struct, frozen=True):
-    """The members and their addresses according to a log that ends at `last_term` and `last_index`."""
+    """The controllers' addresses according to a Raft log that ends at `last_term` and `last_index`."""
 
     last_term: int
     last_index: int
@@ -61,6 +61,10 @@ class PeerDiscovery:
     """
 
     def __init__(self, peers: Peers, published: Published, on_discovered: Callable[[MembershipInfo], None]) -> None:
+        """Set up the queries for the Raft membership that `tick` starts while no leader is known.
+
+        `on_discovered` receives each peer's response on a background thread.
+        """
         self._peers = peers
         self._published = published
         self._on_discovered = on_discovered
@@ -68,7 +72,7 @@ class PeerDiscovery:
         self._thread: threading.Thread | None = None
 
     def tick(self) -> None:
-        """Start querying the peers in the background if there has been no leader for a while."""
+        """Ask the peers for the Raft membership in the background if there has been no leader for a while."""
         now_s = time.monotonic()
         if self._published.leader is not None:
             self._no_leader_since_s = None
@@ -80,6 +84,7 @@ class PeerDiscovery:
             self._thread.start()
 
     def _query_peers(self) -> None:
+        """Ask each connected controller for its Raft membership, and pass each answer to the callback."""
         for name, peer in self._peers.status().items():
             if not peer.lanes["call"].connected:
                 continue

@@ -61,6 +61,7 @@ def serve_log_tail(env: BaseEnvironment, status: Callable[[], Status], respond: 
     """Reply with the tail of this controller's Raft log, from a background thread."""
 
     def send_tail() -> None:
+        """Reply with the Raft log's last index, the checksums of its last entries and the commit index."""
         current = status()
         respond(
             _encoder.encode(LogTail(current.last_index, _read_checksums(env, current.last_index), current.commit_index))
@@ -74,6 +75,7 @@ def relay_log_tail(peers: Peers, payload: bytes, respond: Responder) -> None:
     member, address = _relay_decoder.decode(payload)
 
     def fetch_tail() -> None:
+        """Ask the joining controller for the tail of its Raft log, and relay the answer to the leader."""
         try:
             respond(peers.call_at(member, address, LOG_TAIL_CALL, b"", CALL_TIMEOUT_S))
         except PeerError as error:

@@ -47,6 +47,7 @@ class KeyMismatchMonitor:
     """A periodic check that transfers leadership if this leader's authentication key is in the minority."""
 
     def __init__(self, system: SystemPort[BaseEnvironment]) -> None:
+        """Set up the comparison of the controllers' authentication keys, which `tick` starts."""
         self._system, self._member = system, system.env.config.member_name
         self._keys: dict[str, bytes] = {}
         self._comparing = threading.Lock()
@@ -62,6 +63,10 @@ class KeyMismatchMonitor:
             background_thread("compares the authentication keys of the controllers", self._compare).start()
 
     def _compare(self) -> None:
+        """Compare the voters' authentication keys, and step down if a majority differs from this leader.
+
+        Unreachable voters count with their last known keys. Releases the lock that `tick` acquired.
+        """
         try:
             voters = self._system.env.published.members.voters
             current_keys = ConfigSync(self._system.env).key_fingerprints(voters)
@@ -77,7 +82,11 @@ class KeyMismatchMonitor:
             self._comparing.release()
 
     def _step_down(self, majority: list[str], current_keys: Mapping[str, bytes], *, is_confirmed: bool) -> None:
-        """Transfer leadership to a reachable member of `majority`, rate-limited unless `is_confirmed`."""
+        """Transfer leadership to a reachable one of the controllers that share the majority's key.
+
+        `current_keys` has the key fingerprints of those that just answered. Transfers are rate-limited unless
+        `is_confirmed`, which means that these answers alone show the majority.
+        """
         if not is_confirmed and self._compared_s < self._unconfirmed_transfer_s + UNCONFIRMED_TRANSFER_INTERVAL_S:
             return
         log.error(

@@ -72,6 +72,7 @@ class Membership:
     """A thread-safe interface for inspecting and changing the controllers' membership and leadership."""
 
     def __init__(self, system: SystemPort[BaseEnvironment]) -> None:
+        """Give access to Raft membership and leadership through the running controller `system`."""
         self._system = system
         self._published = system.env.published
         self._member = system.env.config.member_name
@@ -106,7 +107,7 @@ class Membership:
         return None
 
     def add(self, member: str, address: str) -> str:
-        """Add a member, which catches up before it votes, and return its name.
+        """Add a controller to the Raft cluster and return its name. It catches up before it votes.
 
         Raises MembershipChangeError or OtpError.
         """
@@ -114,7 +115,10 @@ class Membership:
         return member
 
     def remove(self, member: str) -> str:
-        """Remove a member and return its name. Raises MembershipChangeError or OtpError."""
+        """Remove a controller from the Raft cluster and return its name.
+
+        Raises MembershipChangeError or OtpError.
+        """
         self._execute(MembershipRequest("remove", member))
         return member
 
@@ -174,6 +178,7 @@ class Membership:
         raise MembershipChangeError(result.error or self._timeout_message())
 
     def _timeout_message(self) -> str:
+        """Return the error text for a membership request that had no leader, or no answer from it."""
         if (leader := self._published.leader) is not None:
             return f"the leader {leader} did not report the result in time; check `flurm cluster status`"
         return "there is no leader: a majority of the controllers must be up and reach each other"
@@ -186,6 +191,7 @@ class Membership:
         return request.member in current.voters if request.action == "add" else request.member not in current.members
 
     def _send_to_leader(self, leader: str, request: MembershipRequest) -> MembershipResult:
+        """Forward a membership or leadership request to the leader. A failed call gives a retry result."""
         assert self._peers is not None
         try:
             return _result_decoder.decode(
@@ -223,6 +229,7 @@ class Membership:
         return MembershipResult()
 
     def _unreachable_message(self, request: MembershipRequest) -> str:
+        """Return the error text, with advice, for a controller that does not answer while being added."""
         members = ", ".join(sorted(self._published.members.voters))
         return (
             f"{request.member} does not answer at {request.address} and was not added. Check that it is running there, "
@@ -288,6 +295,10 @@ class Membership:
         )
 
     def _reject_foreign_log(self, member: str, address: str) -> None:
+        """Raise MembershipChangeError if a joining controller's Raft log belongs to another cluster.
+
+        Raises JoinerUnreachableError if its log cannot be fetched.
+        """
         if foreign_log.has_foreign_log(self._system.env, self.status, member, address):
             raise MembershipChangeError(
                 f"{member} has the state of a different cluster: it was not reset when a backup was restored, or it "

@@ -29,6 +29,10 @@ class ReadinessGate:
     """
 
     def __init__(self, member: str, listener: Listener, peers: Peers, published: Published, clock: Any = time) -> None:
+        """Set up the check that opens and closes the client `listener` of the controller named `member`.
+
+        The listener is untouched until `tick` is called. `clock` stands in for the `time` module.
+        """
         self._member = member
         self._listener = listener
         self._peers = peers
@@ -57,6 +61,7 @@ class ReadinessGate:
                 log.info("accepting client requests")
 
     def _has_caught_up(self) -> bool:
+        """Return whether this controller leads, or has applied what was committed when it found a leader."""
         if self._published.is_active_leader:
             return True
         consensus = self._published.consensus
@@ -74,10 +79,15 @@ class ReadinessGate:
             self._published.is_alone = True  # Set last, or rejected clients would reconnect immediately.
 
     def _refuse_clients(self, reason: str) -> None:
+        """Stop accepting client connections, and log `reason` if they were accepted until now."""
         if self._listener.refuse():
             log.warning(reason)
 
     def _has_quorum(self) -> bool:
+        """Return whether this controller and the peers heard from recently are a majority of Raft voters.
+
+        During a membership change, this must hold for both the old and the new voters.
+        """
         members = self._published.members
         reachable = {self._member}
         for name, peer in self._peers.status().items():

@@ -18,16 +18,21 @@ MAX_CLOCK_SKEW_S = 600
 
 
 class Sampler:
-    """Selects the same log entries on every controller, without any message between them.
+    """Selects the Raft entries after which controllers hash their state in order to compare it.
 
-    An entry is selected if its command is the first whose timestamp lies in a new period.
+    Every controller selects the same entries, without any message between them. An entry is selected if its command is
+    the first whose timestamp lies in a new period.
     """
 
     def __init__(self) -> None:
+        """Start with no command seen, so that the first one is selected for a digest of the cluster state."""
         self._latest_s = 0
 
     def selects(self, timestamp_s: int, job_count: int) -> bool:
-        """Return whether to compute a digest after this command. Call this for every command, in log order."""
+        """Return whether to hash the cluster state after the command with this timestamp.
+
+        Call this for every command, in log order. A larger `job_count` makes digests rarer.
+        """
         # Timestamps come from several clocks, so a small step back is normal. A large one is a corrected clock.
         if self._latest_s - MAX_CLOCK_SKEW_S < timestamp_s <= self._latest_s:
             return False
@@ -49,7 +54,7 @@ class Agreement(enum.Enum):
 
 
 class Comparison(msgspec.Struct, frozen=True):
-    """The result of comparing digests at one log index."""
+    """The result of comparing the digests of the controllers' cluster states at one Raft log index."""
 
     agreement: Agreement = Agreement.UNKNOWN
     index: int = 0
@@ -58,7 +63,7 @@ class Comparison(msgspec.Struct, frozen=True):
 
     @property
     def problem(self) -> str | None:
-        """A description for operators, or None if nothing is wrong."""
+        """A description of how the controllers' states differ, for operators, or None if nothing is wrong."""
         differs = f"this controller's state differs from that of {', '.join(self.others)} at log index {self.index}"
         match self.agreement:
             case Agreement.DIVERGED:
@@ -69,7 +74,7 @@ class Comparison(msgspec.Struct, frozen=True):
 
 
 def compare(member: str, digests: Mapping[str, Mapping[int, bytes]], members: Configuration) -> Comparison:
-    """Compare the digests of `member` with those of the other controllers.
+    """Compare the cluster state digests of the controller `member` with those of the others.
 
     `digests` holds the recent digests of each controller by log index. A controller that reports none, because it is
     unreachable or runs a release without digests, counts neither for nor against any state.

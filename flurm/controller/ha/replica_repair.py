@@ -29,18 +29,25 @@ POLL_INTERVAL_S = 0.02
 
 
 class RepairError(Exception):
-    """This attempt to repair the state cannot succeed. A later one may."""
+    """An attempt to replace a diverged controller's state with a peer's failed. A later one may work."""
 
 
 class ChunkRequest(msgspec.Struct, frozen=True):
-    """Offset 0 starts the transfer of a state at `index` or later. Other offsets continue that of exactly `index`."""
+    """A diverged controller's request for part of a peer's compressed cluster state.
+
+    Offset 0 starts the transfer of a state at Raft index `index` or later. Other offsets continue that of exactly
+    `index`.
+    """
 
     index: int
     offset: int = 0
 
 
 class Chunk(msgspec.Struct, frozen=True):
-    """Part of the compressed state after the log entry (`index`, `term`). `size` is the length of all parts."""
+    """Part of the compressed cluster state that is sent to repair a diverged controller.
+
+    It is the state after the Raft entry (`index`, `term`). `size` is the length of all parts.
+    """
 
     index: int
     term: int
@@ -53,14 +60,15 @@ class StateSender:
     """Serves the state of this controller to diverged peers. It holds at most one encoded state for each peer."""
 
     def __init__(self, env: BaseEnvironment) -> None:
+        """Prepare to send the cluster state in `env` to diverged controllers, with no transfer under way."""
         self._env = env
         self._transfers: dict[str, Chunk] = {}
         self._encoding = threading.Lock()
 
     def serve_chunk(self, peer: str, payload: bytes) -> bytes:
-        """Return the encoded response to a ChunkRequest, which may take seconds.
+        """Return the encoded chunk of the cluster state that a diverged controller requests in `payload`.
 
-        Raises RepairError or msgspec.DecodeError.
+        This may take seconds. Raises RepairError or msgspec.DecodeError.
         """
         request = msgspec.msgpack.decode(payload, type=ChunkRequest)
         if self._env.published.is_diverged:
@@ -76,6 +84,7 @@ class StateSender:
         return msgspec.msgpack.encode(msgspec.structs.replace(full_state, data=full_state.data[request.offset : end]))
 
     def _encode_state(self, min_index: int) -> Chunk:
+        """Wait until Raft index `min_index` is applied, then return the compressed state as one chunk."""
         _wait_until_applied(self._env, min_index)
         with self._encoding:
             applied, compressor = self._env.published.applied, zlib.compressobj(level=1)
@@ -84,9 +93,9 @@ class StateSender:
 
 
 def replace_state(env: BaseEnvironment, peers: Peers, source: str) -> Path:
-    """Make the state of `source` the only snapshot on disk, and return the directory with the replaced files.
+    """Download the cluster state of the controller `source`, and make it the only local snapshot.
 
-    Raises RepairError, PeerError or StorageError.
+    Return the directory with the replaced files. Raises RepairError, PeerError or StorageError.
     """
     try:
         full_state = _fetch_state(peers, source, env.published.applied.index)
@@ -115,6 +124,7 @@ def _fetch_state(peers: Peers, source: str, index: int) -> Chunk:
 
 
 def _wait_until_applied(env: BaseEnvironment, index: int) -> None:
+    """Block until this controller has applied Raft index `index`. Raises RepairError on a timeout."""
     deadline_s = env.clock.monotonic() + CATCH_UP_TIMEOUT_S
     while env.published.applied.index < index:
         if env.clock.monotonic() > deadline_s:

@@ -61,6 +61,10 @@ class ReplicaVerifier:
     """
 
     def __init__(self, system: SystemPort[Any], peers: Peers, step_down: Callable[[float], object]) -> None:
+        """Set up the comparison of this controller's state with its peers', which `run_round` performs.
+
+        `step_down` transfers leadership if this controller is the leader. Its argument is a timeout in seconds.
+        """
         self._system, self._peers, self._step_down = system, peers, step_down
         self._env: BaseEnvironment = system.env
         self._sender = replica_repair.StateSender(self._env)
@@ -79,7 +83,7 @@ class ReplicaVerifier:
         """How often the state was replaced since the controller started."""
 
     def observe(self, index: int, timestamp_s: int, cluster: Cluster) -> None:
-        """Save the state after an applied command if it is sampled.
+        """Keep the cluster state after Raft entry `index` if the controllers compare theirs at that entry.
 
         This runs in the state manager, so it never hashes.
         """
@@ -87,9 +91,10 @@ class ReplicaVerifier:
             self._sample = index, cluster
 
     def serve(self, peer: str, kind: str, payload: bytes, respond: Responder) -> None:
-        """Answer one of the `CALLS` of another controller without blocking."""
+        """Answer another controller's request for state digests or a chunk of state, without blocking."""
 
         def send_state() -> None:
+            """Send a diverged controller the chunk of the cluster state that it requested, or the error."""
             try:
                 respond(self._sender.serve_chunk(peer, payload))
             except (replica_repair.RepairError, msgspec.DecodeError) as error:
@@ -102,7 +107,10 @@ class ReplicaVerifier:
             background_thread("sends the state to a diverged controller", send_state).start()
 
     def run_round(self) -> None:
-        """Compute the digests that are due, compare them, and attempt a repair if one is due. This call blocks."""
+        """Hash the cluster state, compare the digests with the other controllers', and repair if needed.
+
+        A diverged leader steps down, and repairs are spaced out. This call blocks.
+        """
         with self._round_lock:
             member, members = self._env.config.member_name, self._env.published.members
             sample, self._sample = self._sample, None
@@ -117,6 +125,10 @@ class ReplicaVerifier:
                     self._repair()
 
     def _compute_digests(self, sample: tuple[int, Cluster] | None) -> None:
+        """Hash the cluster state in `sample`, and also the latest state if the Raft log is idle.
+
+        `sample` is a (log index, state) pair saved for comparison. Digests of an idle log are rate-limited.
+        """
         applied, clock = self._env.published.applied, self._env.clock
         is_idle, self._previous_index = applied.index == self._previous_index, applied.index
         if sample is not None:
@@ -126,10 +138,16 @@ class ReplicaVerifier:
             self._next_idle_digest_s = start_s + min(IDLE_REST_FACTOR * (clock.monotonic() - start_s), MAX_IDLE_REST_S)
 
     def _add_digest(self, index: int, cluster: Cluster) -> None:
+        """Hash the cluster state at Raft index `index`, keeping only the newest MAX_DIGESTS digests."""
         # Other threads read the dictionary, so it is replaced and never changed.
         self._digests = dict(sorted((self._digests | {index: self._digester.digest(cluster)}).items())[-MAX_DIGESTS:])
 
     def _fetch_digests(self, peer: str) -> dict[int, bytes]:
+        """Return the controller `peer`'s recent digests of the cluster state, by Raft log index.
+
+        The result is empty if the call fails. A peer that rejects it, as an older release does, is not asked again for
+        a while.
+        """
         now_s = self._env.clock.monotonic()
         if now_s < self._skip_until_s.get(peer, now_s):
             return {}
@@ -142,6 +160,11 @@ class ReplicaVerifier:
         return msgspec.msgpack.decode(response, type=dict[int, bytes])
 
     def _update_status(self, new: Comparison) -> None:
+        """Publish and log the outcome of comparing this controller's state with that of its peers.
+
+        The state manager is notified when divergence begins or ends. An inconclusive outcome does not clear a
+        divergence that awaits repair.
+        """
         old = self._env.published.comparison
         if new.agreement is Agreement.UNKNOWN and old.agreement is not Agreement.DISPUTED:
             return
@@ -165,6 +188,10 @@ class ReplicaVerifier:
             self._system.cast(STATE_MANAGER, m.DivergenceChanged())
 
     def _repair(self) -> None:
+        """Replace this controller's diverged state with a copy from one of the majority, and reload it.
+
+        Failures are logged and reported. The delay before another repair doubles each time, up to a limit.
+        """
         for source in self._env.published.comparison.others:
             try:
                 archive_dir = replica_repair.replace_state(self._env, self._peers, source)

@@ -27,6 +27,10 @@ class StalenessTracker:
     """
 
     def __init__(self, published: Published, clock: Any = time) -> None:
+        """Mark the local cluster state in `published` as fresh for an initial MAX_STALENESS_S.
+
+        `clock` stands in for the `time` module.
+        """
         self._published = published
         self._clock = clock
         self._last_tick_s = self._trusted_from_s = clock.monotonic()

@@ -64,10 +64,15 @@ def check_submit_plugins(config: Config) -> None:
 
 
 def _load_plugins(config: Config) -> tuple[SubmitPlugin, ...]:
+    """Create the plugins listed in JobSubmitPlugins, in order. Raises ConfigError."""
     return tuple(_load_plugin(name, config) for name in config.job_submit_plugins)
 
 
 def _load_plugin(name: str, config: Config) -> SubmitPlugin:
+    """Create the job submit plugin `name`, loading any script from the directory of slurm.conf.
+
+    Raises ConfigError if the script cannot be loaded.
+    """
     directory = Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").parent
     try:
         match name:
@@ -98,6 +103,10 @@ class SubmitPluginChain:
     def __init__(
         self, limit_s: float = PLUGIN_TIMEOUT_S, in_line_s: float = QUEUE_TIMEOUT_S, places: int = MAX_QUEUED
     ) -> None:
+        """Set the limits for the job submit plugins, which are loaded on the first request.
+
+        `limit_s` bounds the run time per request, and `in_line_s` its wait in the queue, which holds `places` requests.
+        """
         self._limit_s, self._queue_timeout_s = limit_s, in_line_s
         self._admission = AdmissionControl(places)
         self._lock = threading.Lock()
@@ -147,7 +156,10 @@ class SubmitPluginChain:
         )
 
     def _get_worker(self, config: Config) -> _Worker | None:
-        """Return a live worker for this configuration, or None if too many abandoned ones are still running."""
+        """Return the thread that runs the job submit plugins, replacing it if it is dead or outdated.
+
+        Return None if too many earlier threads are still stuck in a script. Raises ConfigError.
+        """
         with self._lock:
             self._abandoned = [abandoned for abandoned in self._abandoned if abandoned.is_alive]
             if len(self._abandoned) >= MAX_ABANDONED_WORKERS:
@@ -165,6 +177,7 @@ class SubmitPluginChain:
             return worker
 
     def _abandon(self, worker: _Worker) -> None:
+        """Give up on a thread that is stuck in a job submit script, so the next request gets a new one."""
         with self._lock:
             if self._worker is worker:
                 self._worker = None
@@ -173,15 +186,16 @@ class SubmitPluginChain:
 
 
 class _WorkItem:
-    """A request queued for the plugin worker, and its return code."""
+    """A job submission or update that is queued for the job submit plugins, and its return code."""
 
     def __init__(self, request: SubmitRequest) -> None:
+        """Wrap a request for the job submit plugins. Its return code is an error until they have run."""
         self.request, self.code, self.done = request, ERROR, threading.Event()
         self.claimed_s = 0.0
         self._lock = threading.Lock()
 
     def claim(self) -> bool:
-        """Claim the item in order to run or cancel it. Return False if it was already claimed."""
+        """Claim this job submit request in order to run or cancel it. Return False if already claimed."""
         with self._lock:
             is_first = not self.claimed_s
             self.claimed_s = self.claimed_s or time.monotonic()
@@ -189,9 +203,13 @@ class _WorkItem:
 
 
 class _Worker:
-    """A thread with its own plugin instances. A timer interrupts Python hooks that run too long."""
+    """A thread with its own job submit plugins. A timer interrupts Python hooks that run too long."""
 
     def __init__(self, config: Config, limit_s: float) -> None:
+        """Load the job submit plugins and start the thread that runs them for up to `limit_s` per request.
+
+        Raises ConfigError if a script cannot be loaded.
+        """
         self.names, self.source = config.job_submit_plugins, config.slurm_conf
         self._plugins = _load_plugins(config)
         self._limit_s = limit_s
@@ -201,20 +219,21 @@ class _Worker:
 
     @property
     def is_alive(self) -> bool:
-        """Whether the worker's thread is still running."""
+        """Whether the thread for the job submit plugins is still running."""
         return self._thread.is_alive()
 
     def submit(self, request: SubmitRequest) -> _WorkItem:
-        """Queue a request and return its work item."""
+        """Queue a request for the job submit plugins, and return the item on which to await the result."""
         item = _WorkItem(request)
         self._queue.put(item)
         return item
 
     def stop(self) -> None:
-        """Make the thread exit after the queued requests."""
+        """Make the job submit plugin thread exit after the queued requests."""
         self._queue.put(None)
 
     def _run(self) -> None:
+        """Run the job submit plugins on each queued request until stopped. An exception rejects a request."""
         while (item := self._queue.get()) is not None:
             if not item.claim():
                 continue
@@ -234,10 +253,11 @@ class _Worker:
                 item.done.set()
 
     def _has_python(self) -> bool:
+        """Return whether JobSubmitPlugins includes the `python` plugin."""
         return "python" in self.names
 
     def _run_plugins(self, request: SubmitRequest) -> int:
-        """Run the plugins in order, and return the first nonzero error code or 0."""
+        """Run the job submit plugins in order, and return the first nonzero error code or 0."""
         deadline_s = time.monotonic() + self._limit_s
         for plugin in self._plugins:
             if isinstance(plugin, ScriptPlugin):

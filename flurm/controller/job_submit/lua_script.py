@@ -92,6 +92,10 @@ class LuaScript:
     """A loaded job_submit.lua. Raises ValueError if Slurm would reject it, or ImportError without lupa."""
 
     def __init__(self, path: Path, config: Config) -> None:
+        """Load and execute the job_submit.lua at `path` in the first Lua version that accepts it.
+
+        Raises ValueError if Slurm would reject the script, or ImportError without lupa.
+        """
         self._path, self._slurm_conf = path, config.slurm_conf
         self._constants = {**CONSTANTS, "CLUSTER_NAME": config.cluster_name}
         self._request: SubmitRequest | None = None
@@ -143,19 +147,23 @@ class LuaScript:
         view = request.view
 
         def get_field(name: Any) -> Any:
+            """Return a `job_desc` field to job_submit.lua, with nil for an empty list or table."""
             value = view.get(_text(name))
             return None if value in ([], {}) else self._to_lua(value)
 
         def set_field(name: Any, value: Any) -> None:
+            """Set a `job_desc` field for job_submit.lua. An empty string unsets it, and errors are only logged."""
             try:
                 view.set(_text(name), None if value == b"" else _from_lua(value))
             except (KeyError, TypeError, ValueError) as error:
                 log.error("job_submit/lua: unrecognized field or value", field=_text(name), reason=str(error))
 
         def get_env(name: Any) -> Any:
+            """Return a variable of the job's environment to job_submit.lua, or nil if it is unset."""
             return self._to_lua(view.get("environment").get(_text(name)))
 
         def set_env(name: Any, value: Any) -> None:
+            """Set a variable of the job's environment for job_submit.lua."""
             view.set_environment(_text(name), _from_lua(value))
 
         accessors = self._lua.table(get_field, set_field, get_env, set_env)
@@ -172,6 +180,7 @@ class LuaScript:
         return int(result)
 
     def _has_expired(self) -> bool:
+        """Return whether job_submit.lua has exceeded its time limit for the current request."""
         return self._expired()
 
     def _log(self, level: bytes, text: bytes) -> None:
@@ -196,20 +205,25 @@ class LuaScript:
         return self._table(lua_records.job_rec(self._request.context, job))
 
     def _job_ids(self) -> Any:
+        """Return a Lua table of the cluster's sorted job IDs, which is empty before the first request."""
         return self._lua.table_from(sorted(self._request.context.cluster.jobs) if self._request else [])
 
     def _script(self, job_id: int) -> bytes | None:
+        """Return an existing job's batch script to job_submit.lua, or None if it is unavailable."""
         if self._request is None or (job := self._request.context.cluster.jobs.get(job_id)) is None:
             return None
         return lua_records.read_job_script(self._request.context, job)
 
     def _reservations(self) -> Any:
+        """Return the cluster's reservations as a Lua table for job_submit.lua."""
         return self._table(lua_records.reservations(self._request.context) if self._request else {})
 
     def _qos_priority(self, name: Any) -> int | None:
+        """Return the priority of the named QOS to job_submit.lua, or None if it is unknown."""
         return lua_records.qos_priority(self._request.context, _text(name)) if self._request else None
 
     def _table(self, fields: Mapping[Any, Any]) -> Any:
+        """Convert a Python mapping, with its keys and values, to a Lua table."""
         return self._lua.table_from({self._to_lua(name): self._to_lua(value) for name, value in fields.items()})
 
     def _to_lua(self, value: Any) -> Any:
@@ -231,4 +245,5 @@ def _from_lua(value: Any) -> Any:
 
 
 def _text(value: Any) -> str:
+    """Convert a Lua value to a string, preserving bytes that are not valid UTF-8."""
     return value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else str(value)

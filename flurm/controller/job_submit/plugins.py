@@ -21,7 +21,10 @@ log = structlog.get_logger(__name__)
 
 
 class SubmitRequest(msgspec.Struct):
-    """A submission or update as a plugin sees it. `job` is the job being updated, or None for a new one."""
+    """A job submission or update as a job submit plugin sees it.
+
+    `view` gives access to the requested fields. `job` is the job being updated, or None for a new one.
+    """
 
     view: JobView
     context: Context

@@ -32,6 +32,10 @@ class PythonHook:
     """
 
     def __init__(self, path: Path) -> None:
+        """Execute the site's job_submit.py at `path`, with `slurm` and `Refused` predefined.
+
+        Errors from the file propagate. Raises ValueError if it defines neither job_submit nor job_modify.
+        """
         self._request: SubmitRequest | None = None
         slurm = SimpleNamespace(**CONSTANTS, log_user=self._log_user, log_info=log.info, log_error=log.error)
         self._namespace: dict[str, Any] = {

@@ -28,6 +28,10 @@ class ScriptPlugin:
     """A job submit plugin that reloads the script at `path` on change. Errors of the first load propagate."""
 
     def __init__(self, path: Path, load: Callable[[Path], LoadedScript]) -> None:
+        """Check the permissions of the job submit script at `path`, and load it. Errors propagate.
+
+        `load` is called again whenever the file changes.
+        """
         self._path, self._load = path, load
         self._stamp = self._file_stamp()
         check_script_permissions(path)
@@ -35,11 +39,12 @@ class ScriptPlugin:
         self.expired: Callable[[], bool] = lambda: False
 
     def run(self, request: SubmitRequest) -> int:
-        """Run the latest version of the script that loaded successfully."""
+        """Run the latest loadable version of the job submit script. Return 0 to accept, or an error code."""
         self._reload_if_changed()
         return self._loaded.run(request, self.expired)
 
     def _reload_if_changed(self) -> None:
+        """Reload the job submit script if its file has changed. On failure, log and keep the old version."""
         stamp = self._file_stamp()
         if stamp == self._stamp:
             return

@@ -23,15 +23,15 @@ RETRY_DELAY_S = 1.0
 
 
 class JoinError(Exception):
-    """No controller returned the key. The message includes each controller's error."""
+    """No controller gave a joining node the MUNGE key. The message includes each controller's error."""
 
 
 class JoinCancelledError(Exception):
-    """The caller cancelled the join before the key was obtained."""
+    """The caller cancelled a node's joining of the cluster before the MUNGE key was obtained."""
 
 
 class _JoinRejectedError(Exception):
-    """A permanent rejection that every other controller would repeat."""
+    """A permanent rejection of a node's join request, which every other controller would repeat."""
 
 
 def fetch_key(
@@ -69,6 +69,10 @@ def fetch_key(
 
 
 def _request_key(address: str, claims: JoinClaims, request: JoinRequest) -> bytes:
+    """Present a join token over TLS to the controller at "host:port", and return the MUNGE key.
+
+    Raises OSError if another attempt may succeed, or _JoinRejectedError for a permanent rejection.
+    """
     host, _, port = address.rpartition(":")
     deadline_s = time.monotonic() + CALL_TIMEOUT_S
     sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CALL_TIMEOUT_S)

@@ -20,7 +20,10 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The MUNGE key or an error. With `retry`, another controller or a later attempt may succeed."""
+    """A controller's answer to a joining node: the MUNGE key or an error.
+
+    With `retry`, another controller or a later attempt may succeed.
+    """
 
     munge_key: bytes = b""
     error: str = ""
@@ -28,7 +31,7 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class MessageTooLongError(Exception):
-    """The peer sent a line that exceeds the length limit."""
+    """A message between a joining node and a controller exceeds the length limit."""
 
 
 def send(connection: ssl.SSLSocket, message: JoinRequest | JoinResponse) -> None:

@@ -67,6 +67,7 @@ def ensure_join_certificate(config: Config) -> TlsFiles:
 
 
 def _has_valid_certificate(directory: Path, cluster: str) -> bool:
+    """Return whether `directory` has the join server's TLS files for `cluster`, not close to expiry."""
     if not all((directory / name).exists() for name in (CA, CERTIFICATE, KEY)):
         return False
     info = tls.describe(directory / CERTIFICATE)
@@ -74,12 +75,17 @@ def _has_valid_certificate(directory: Path, cluster: str) -> bool:
 
 
 class JoinServer:
-    """The TLS server on `join_port`, which outlives all supervised processes.
+    """The TLS server on `join_port` that gives the MUNGE key to nodes with a valid join token.
 
-    The constructor raises OSError or CertificateError.
+    It outlives all supervised processes. The constructor raises OSError or CertificateError.
     """
 
     def __init__(self, config: Config, system: Any, files: TlsFiles, munge_key: bytes) -> None:
+        """Listen on `join_port` and start handing out `munge_key` to nodes with a valid join token.
+
+        `system` is the controller's actor system, which commits each use of a token. Raises OSError or
+        CertificateError.
+        """
         self.files = files
         self.key = tokens.derive_signing_key(munge_key)
         self._munge_key = munge_key
@@ -101,6 +107,7 @@ class JoinServer:
             sock.close()
 
     def _accept(self, listening: socket.socket) -> None:
+        """Accept connections from joining nodes until the server closes, serving each on its own thread."""
         while not self._closed:
             try:
                 sock, peer = listening.accept()
@@ -113,6 +120,7 @@ class JoinServer:
             background_thread("handles a node's join request", partial(self._serve, sock, peer[0])).start()
 
     def _serve(self, sock: socket.socket, peer: str) -> None:
+        """Perform the TLS handshake with a joining node, answer its one request, and close the connection."""
         deadline_s = time.monotonic() + TIMEOUT_S
         try:
             sock.settimeout(TIMEOUT_S)
@@ -136,14 +144,17 @@ class JoinServer:
         return self._tls_context
 
     def _load_context(self) -> ssl.SSLContext:
-        """Build the peer server's TLS context, but for any controller name and without client certificates."""
+        """Load the TLS server context for joining nodes.
+
+        It is the one used between controllers, but for any controller name and without client certificates.
+        """
         name = tls.describe(Path(self.files.certificate)).name
         context = TlsIdentity(self.files, self._cluster, name).contexts().server
         context.verify_mode = ssl.CERT_NONE
         return context
 
     def _handle_request(self, line: bytes, sock: socket.socket, peer: str) -> JoinResponse:
-        """Verify a join request, and return a response with the key or an error."""
+        """Verify a node's JSON join request, and return a response with the MUNGE key or an error."""
         try:
             request = msgspec.json.decode(line, type=JoinRequest)
             if not NODE_NAME.fullmatch(request.node) or not ATTEMPT_ID.fullmatch(request.attempt):
@@ -165,7 +176,10 @@ class JoinServer:
         return response
 
     def _redeem_token(self, token: str, request: JoinRequest) -> JoinResponse:
-        """Commit one use of a token and return the response. Retries of the same attempt count once."""
+        """Commit one use of the join token with ID `token`, and return the MUNGE key or an error.
+
+        Retries of the same attempt count once.
+        """
         command = UseJoinToken(
             now_s=int(time.time()), request_id=f"join/{token}/{request.attempt}", id=token, node=request.node
         )

@@ -21,6 +21,7 @@ class ConnectionSlots:
     """A thread-safe limit on concurrent connections that favors authenticated ones."""
 
     def __init__(self, max_connections: int, grace_s: float = GRACE_S) -> None:
+        """Allow `max_connections` at once. An unauthenticated one may be evicted after `grace_s`."""
         self._max_connections = max_connections
         self._grace_s = grace_s
         self._unauthenticated: dict[socket.socket, tuple[str, float]] = {}

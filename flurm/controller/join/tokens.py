@@ -26,7 +26,7 @@ class InvalidJoinTokenError(Exception):
 
 
 class JoinClaims(msgspec.Struct, frozen=True):
-    """The contents of a join token."""
+    """The contents of a join token, with which a new node fetches the MUNGE key from a controller."""
 
     cluster: str
     id: str
@@ -104,6 +104,10 @@ def decode_unverified(text: str) -> JoinClaims:
 
 
 def _parse_claims(payload: Any) -> JoinClaims:
+    """Convert a decoded JWT payload to the claims of a join token.
+
+    Raises InvalidJoinTokenError if it is malformed or was issued for another purpose.
+    """
     try:
         wire = msgspec.convert(payload, _JwtClaims)
         authorities = tuple(base64.b64decode(certificate, validate=True) for certificate in wire.ca)

@@ -19,28 +19,30 @@ class PeerError(Exception):
     """A call to another controller failed. `sent` is False if the peer certainly did not receive it."""
 
     def __init__(self, reason: str, *, sent: bool) -> None:
+        """Record why a call to another controller failed. `sent` is False if it certainly never arrived."""
         super().__init__(reason)
         self.reason, self.sent = reason, sent
 
 
 class PeerUnreachableError(PeerError):
-    """There is no connection to the peer, or it closed before the response arrived."""
+    """There is no connection to the other controller, or it closed before the response arrived."""
 
 
 class PeerTimeoutError(PeerError):
-    """The peer did not respond in time."""
+    """Another controller did not respond to a call in time."""
 
 
 class PeerRemoteError(PeerError):
-    """The peer reported that the call failed. Only the reason can show whether it had any effect."""
+    """Another controller reported that a call failed. Only the reason shows whether it had an effect."""
 
 
 class _PendingCall:
-    """One call in flight, protected by the lock of its `CallTracker`."""
+    """One call to another controller that awaits its response, protected by its tracker's lock."""
 
     __slots__ = ("done", "error", "response", "sent")
 
     def __init__(self) -> None:
+        """Create the record of a call to another controller that is neither sent nor answered yet."""
         self.done = threading.Event()
         self.sent = False
         self.response = b""
@@ -51,6 +53,7 @@ class CallTracker:
     """The calls to one controller that await a response. It outlives individual connections."""
 
     def __init__(self, to: str, outbox: Outbox, flush: Callable[[], None]) -> None:
+        """Track calls to the controller named `to`, which are queued in `outbox` and written by `flush`."""
         self._to = to
         self._outbox = outbox
         self._flush = flush
@@ -60,10 +63,15 @@ class CallTracker:
         self._lock = threading.Lock()
 
     def __len__(self) -> int:
+        """Return the number of calls that await a response."""
         return len(self._pending)
 
     def call(self, kind: str, payload: bytes, timeout_s: float, extend_timeout: TimeoutExtender | None = None) -> bytes:
-        """Send a request and wait for its response. Raises PeerError, or FrameError if the payload is too large."""
+        """Send a request to the other controller and wait for its response.
+
+        On each timeout, `extend_timeout` may return more seconds to wait. Raises PeerError, or FrameError if the
+        payload is too large.
+        """
         call_id, pending = next(self._ids), _PendingCall()
         queued = QueuedFrame(encode(CallRequest(call_id, kind, payload)), lambda: self._mark_sent(pending))
         with self._lock:
@@ -131,6 +139,7 @@ class Responder:
     """A one-shot, thread-safe handle for responding to a peer's call. Call it with the payload, or use `fail`."""
 
     def __init__(self, number: int, connection: PeerConnection) -> None:
+        """Prepare to answer another controller's call with ID `number` on `connection`."""
         self._number = number
         self._connection = connection
         self._responded = threading.Lock()
@@ -145,10 +154,11 @@ class Responder:
         self._send_once(data)
 
     def fail(self, reason: str) -> None:
-        """Send an error response."""
+        """Tell the calling controller that its call failed, unless it has already been answered."""
         self._send_once(encode(CallFailure(self._number, reason[:1000])))
 
     def _send_once(self, data: bytes) -> None:
+        """Send an encoded response frame to the calling controller, unless one was already sent."""
         if self._responded.acquire(blocking=False):
             self._connection.send_or_close(QueuedFrame(data))
 

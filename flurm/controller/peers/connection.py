@@ -34,7 +34,10 @@ log = structlog.get_logger(__name__)
 
 
 class LaneCounters(msgspec.Struct):
-    """Traffic counters for one lane to one controller, protected only by the GIL."""
+    """Counters of one class of traffic (Raft, snapshots or calls) with one other controller.
+
+    They are protected only by the GIL.
+    """
 
     sent: int = 0
     received: int = 0
@@ -64,6 +67,10 @@ class PeerConnection:
         keepalive: KeepaliveSettings,
         reader: FrameDecoder,
     ) -> None:
+        """Take over an authenticated TLS socket to another controller, and make it non-blocking.
+
+        Frames are sent from `outbox` and decoded by `reader`. Nothing is read until `run` is called.
+        """
         self.outbox = outbox
         self.counters = counters
         self._socket = tls
@@ -131,6 +138,7 @@ class PeerConnection:
         return False
 
     def _has_unsent(self) -> bool:
+        """Return whether any queued or partly written data has yet to be written to the socket."""
         return bool(self._chunk or self._unsent or self.outbox)
 
     def _write(self, max_bytes: int) -> bool:
@@ -159,6 +167,7 @@ class PeerConnection:
         return bool(self._chunk)
 
     def _serve(self, receive: Callable[[Frame], None]) -> None:
+        """Read frames into `receive`, and write queued frames and keepalives, until the connection closes."""
         poll = select.poll()
         fd = self._socket.fileno()
         poll.register(self._wakeup_fd, select.POLLIN)
@@ -185,6 +194,7 @@ class PeerConnection:
         return max(due_s - time.monotonic(), 0.0) + 0.001
 
     def _clear_wakeup(self) -> None:
+        """Reset the eventfd with which other threads interrupt this connection's poll."""
         with contextlib.suppress(BlockingIOError):
             os.eventfd_read(self._wakeup_fd)
 
@@ -206,6 +216,7 @@ class PeerConnection:
                 return
 
     def _dispatch_frames(self, data: bytes, receive: Callable[[Frame], None]) -> None:
+        """Decode received bytes, and count and pass each complete frame except keepalives to `receive`."""
         for frame in self._reader.feed(data):
             if not isinstance(frame, Keepalive):
                 self.counters.received += 1

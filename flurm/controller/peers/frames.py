@@ -29,7 +29,10 @@ MAX_HANDSHAKE_BYTES = 4096
 
 
 class Lane(enum.Enum):
-    """A class of peer traffic. Each has its own connection, so that bulk data never delays urgent messages."""
+    """A class of traffic between controllers: Raft messages, snapshots or calls.
+
+    Each has its own connection, so that bulk data never delays urgent messages.
+    """
 
     RAFT = "raft"
     BULK = "bulk"
@@ -37,7 +40,11 @@ class Lane(enum.Enum):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The connecting side's first frame: its protocol versions, its identity, the intended peer and the lane."""
+    """The first frame that a controller sends after connecting to another.
+
+    It has the sender's protocol versions and identity, the intended receiver, and the connection's class of traffic
+    (`lane`).
+    """
 
     oldest: int
     newest: int
@@ -48,7 +55,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The reply to `Hello`, with the negotiated protocol version and the responder's name."""
+    """A controller's reply to a peer's `Hello`, with the negotiated protocol version and its own name."""
 
     version: int
     member: str
@@ -65,7 +72,7 @@ class RaftFrame(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class CallRequest(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """A request to a peer. Its `id` is unique on the connection."""
+    """A request from one controller to another. Its `id` is unique on the connection."""
 
     id: int
     kind: str
@@ -73,14 +80,14 @@ class CallRequest(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class CallResponse(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The response to request `id`."""
+    """A controller's response to another controller's request `id`."""
 
     id: int
     payload: bytes
 
 
 class CallFailure(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The error response to request `id`, with a human-readable reason."""
+    """A controller's error response to another's request `id`, with a human-readable reason."""
 
     id: int
     reason: str
@@ -90,7 +97,7 @@ Frame: TypeAlias = Hello | Welcome | Keepalive | RaftFrame | CallRequest | CallR
 
 
 class FrameError(Exception):
-    """A frame is malformed, too large or unexpected."""
+    """A frame on a connection between controllers is malformed, too large or unexpected."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -98,7 +105,7 @@ _DECODER = msgspec.msgpack.Decoder(Frame)
 
 
 def encode(frame: Frame) -> bytes:
-    """Encode a frame with its length prefix. Raises FrameError if it is too long."""
+    """Encode a frame for another controller as length-prefixed msgpack. Raises FrameError if too long."""
     body = _ENCODER.encode(frame)
     if len(body) > MAX_FRAME_BYTES:
         raise FrameError(
@@ -108,9 +115,13 @@ def encode(frame: Frame) -> bytes:
 
 
 class FrameDecoder:
-    """An incremental decoder that buffers at most one frame and the bytes that arrived with it."""
+    """An incremental decoder of the length-prefixed frames that controllers exchange.
+
+    It buffers at most one frame and the bytes that arrived with it.
+    """
 
     def __init__(self, max_bytes: int = MAX_FRAME_BYTES) -> None:
+        """Start with an empty buffer. Frames longer than `max_bytes` will be rejected."""
         self.max_bytes = max_bytes
         self._buffer = bytearray()
 
@@ -137,6 +148,7 @@ class FrameDecoder:
         return frames
 
     def _decode(self, offset: int, length: int) -> Frame:
+        """Decode the msgpack frame body of `length` bytes at `offset` in the buffer. Raises FrameError."""
         try:
             with memoryview(self._buffer) as view, view[offset : offset + length] as body:
                 return _DECODER.decode(body)

@@ -38,6 +38,10 @@ class TlsIdentity:
     """A controller's TLS credentials, reloaded when their files change. Thread-safe."""
 
     def __init__(self, files: TlsFiles, cluster: str, member: str) -> None:
+        """Load the TLS files, which must identify the controller `member` of `cluster`.
+
+        Raises CertificateError if they do not, or cannot be read.
+        """
         self.files, self.cluster, self.member = files, cluster, member
         self._lock = threading.Lock()
         self._loaded_stamp = self._stamp()
@@ -87,6 +91,7 @@ class TlsIdentity:
         return info
 
     def _make_context(self, side: int) -> ssl.SSLContext:
+        """Create a mutual TLS 1.3 context. `side` is PROTOCOL_TLS_SERVER or PROTOCOL_TLS_CLIENT."""
         context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # Certificates hold member names, not DNS names. See `identify_peer`.

@@ -56,6 +56,10 @@ class Link:
     """A thread that maintains one outbound connection to a controller. `send` and `call` are thread-safe."""
 
     def __init__(self, context: PeerContext, name: str, address: str, lane: Lane, counters: LaneCounters) -> None:
+        """Prepare an outbound connection to the controller `name` at "host:port", which `start` opens.
+
+        `lane` is its class of traffic (Raft, snapshots or calls), which determines the queue limits.
+        """
         self.name, self.address, self.lane, self.counters = name, address, lane, counters
         self.last_error = ""
         self.certificate_expires_s = 0
@@ -77,7 +81,7 @@ class Link:
         self._thread.start()
 
     def close(self) -> None:
-        """Close the link without waiting for its thread. Use `join` to wait."""
+        """Close the connection to the other controller for good. Use `join` to wait for its thread."""
         self._closed = True
         self._retry_now.set()
         if (connection := self._connection) is not None:
@@ -99,12 +103,15 @@ class Link:
         return "" if self.is_connected else self._certificate_error
 
     def send(self, data: bytes) -> None:
-        """Send a frame on a best-effort basis, without blocking."""
+        """Send an encoded frame to the other controller on a best-effort basis, without blocking."""
         self.outbox.put(QueuedFrame(data))
         self.flush()
 
     def call(self, kind: str, payload: bytes, timeout_s: float, extend_timeout: TimeoutExtender | None = None) -> bytes:
-        """Send a request and wait for its response. Raises PeerError or FrameError."""
+        """Send a request to the other controller and wait for its response.
+
+        On each timeout, `extend_timeout` may return more seconds to wait. Raises PeerError or FrameError.
+        """
         if self._in_backoff and time.monotonic() - self._failed_s < EAGER_RETRY_S:
             raise PeerUnreachableError(f"{self.name}: {self.last_error}", sent=False)
         return self.calls.call(kind, payload, timeout_s, extend_timeout)
@@ -127,9 +134,11 @@ class Link:
 
     @property
     def _offline_queue_limit(self) -> int:
+        """The number of frames that may be queued while the other controller is disconnected."""
         return self._limits.max_frames if self.lane is Lane.CALL else MAX_QUEUED_OFFLINE
 
     def _run(self) -> None:
+        """Keep a connection to the other controller open, reconnecting with backoff until closed."""
         while not self._closed:
             try:
                 tls = self._connect()
@@ -143,6 +152,7 @@ class Link:
         self.calls.close("the other controller is no longer a member of the cluster")
 
     def _serve(self, tls: ssl.SSLSocket) -> None:
+        """Run an established connection to the other controller until it ends, and record the reason."""
         start_s = time.monotonic()
         self.counters.connects += 1
         connection = PeerConnection(tls, self.outbox, self.counters, self._limits.keepalive, FrameDecoder())
@@ -178,13 +188,17 @@ class Link:
             )
 
     def _back_off(self) -> None:
+        """Wait before reconnecting, with exponential backoff and jitter, unless an early retry is requested."""
         delay_s = min(MIN_BACKOFF_S * 2 ** min(self._failures - 1, 10), MAX_BACKOFF_S)
         self._retry_now.wait(delay_s * random.uniform(0.5, 1.0))  # noqa: S311  # Jitter spreads the retries.
         self._retry_now.clear()
         self._in_backoff = False
 
     def _connect(self) -> ssl.SSLSocket:
-        """Connect and complete the handshake. Raises OSError, FrameError or UntrustedPeerError."""
+        """Connect to the other controller and authenticate it.
+
+        Raises OSError, FrameError or UntrustedPeerError.
+        """
         host, _, port = self.address.rpartition(":")
         sock = socket.create_connection((host.strip("[]"), int(port)), timeout=wire.CONNECT_TIMEOUT_S)
         deadline_s = time.monotonic() + wire.HANDSHAKE_TIMEOUT_S  # Starts now, because DNS alone may have taken longer.
@@ -222,6 +236,7 @@ class Link:
             raise FrameError(f"the peer chose protocol version {welcome.version}, which was not offered")
 
     def _receive(self, frame: Frame) -> None:
+        """Pass the other controller's response to its pending call. Raises FrameError for any other frame."""
         if self.lane is not Lane.CALL or not isinstance(frame, CallResponse | CallFailure):
             raise FrameError(f"unexpected {type(frame).__name__} frame on this controller connection")
         self.calls.on_response(frame)

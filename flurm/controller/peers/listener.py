@@ -44,10 +44,10 @@ class PeerListener:
         *,
         in_each_family: bool = False,
     ) -> None:
-        """Bind the sockets. Raises OSError.
+        """Bind the sockets on which other controllers connect. Raises OSError.
 
-        `admit` is called for each authenticated connection on that connection's thread. While `members` returns None,
-        connections are closed without a reply.
+        `admit` is called for each authenticated connection on that connection's thread. `members` returns the names
+        that may connect. While it returns None, connections are closed without a reply.
         """
         self._context = context
         self._members = members
@@ -81,6 +81,7 @@ class PeerListener:
                 _shutdown_socket(sock)
 
     def _run(self, listening: socket.socket) -> None:
+        """Accept connections from other controllers until closed, and give each its own thread."""
         while not self._closed:
             try:
                 sock, (host, *_) = listening.accept()
@@ -100,6 +101,7 @@ class PeerListener:
             self._start_connection_thread(sock, host)
 
     def _start_connection_thread(self, sock: socket.socket, host: str) -> None:
+        """Authenticate and serve a controller's connection on a new thread. Close it if none can start."""
         try:
             background_thread(
                 "receives messages from another controller", lambda: self._handle_connection(sock, host)
@@ -136,13 +138,14 @@ class PeerListener:
             self._untrack(sock)
 
     def _untrack(self, sock: socket.socket) -> None:
+        """Stop counting a socket among the connections that have yet to authenticate."""
         with self._lock:
             self._unauthenticated.pop(sock, None)
 
     def _handshake(self, sock: socket.socket, deadline_s: float) -> tuple[ssl.SSLSocket, str, Lane]:
-        """Perform the TLS and Hello handshakes, and return (connection, peer name, lane).
+        """Authenticate a connecting controller, and return (connection, its name, class of traffic).
 
-        Raises OSError, FrameError or UntrustedPeerError.
+        This performs the TLS and Hello handshakes. Raises OSError, FrameError or UntrustedPeerError.
         """
         sock.settimeout(wire.remaining_s(deadline_s))
         # Wrap a duplicate, so that another thread can shut down `sock` without touching the TLS state.
@@ -193,5 +196,6 @@ class PeerListener:
 
 
 def _shutdown_socket(sock: socket.socket) -> None:
+    """Shut down both directions of a socket without closing it, ignoring errors."""
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)

@@ -14,7 +14,7 @@ import msgspec
 
 
 class QueuedFrame(msgspec.Struct):
-    """An encoded frame in an outbox. It is skipped if `before_send` returns False."""
+    """An encoded frame queued for another controller. It is skipped if `before_send` returns False."""
 
     data: bytes
     before_send: Callable[[], bool] | None = None
@@ -24,6 +24,7 @@ class Outbox:
     """A thread-safe, bounded queue of outgoing frames. `max_frames` may be changed at any time."""
 
     def __init__(self, max_frames: int, max_bytes: int, *, drop_oldest: bool) -> None:
+        """Create an empty send queue. When full, it drops old frames if `drop_oldest`, else rejects new ones."""
         self.max_frames = max_frames
         self.dropped = 0
         self._max_bytes = max_bytes
@@ -33,6 +34,7 @@ class Outbox:
         self._lock = threading.Lock()
 
     def __len__(self) -> int:
+        """Return the number of queued frames."""
         return len(self._frames)
 
     @property
@@ -77,9 +79,11 @@ class Outbox:
             self._bytes = 0
 
     def _exceeds_limits(self, extra_frames: int, extra_bytes: int) -> bool:
+        """Return whether the send queue would be over its frame or byte limit with these additions."""
         return len(self._frames) + extra_frames > self.max_frames or self._bytes + extra_bytes > self._max_bytes
 
     def _pop(self) -> QueuedFrame:
+        """Remove and return the oldest queued frame. The caller must hold the lock."""
         frame = self._frames.popleft()
         self._bytes -= len(frame.data)
         return frame

@@ -32,7 +32,10 @@ log = structlog.get_logger(__name__)
 
 
 class LaneStatus(msgspec.Struct, frozen=True):
-    """Statistics of one lane to a peer. `connects` counts connections made, and `waiting` queued frames."""
+    """Statistics of one class of traffic (Raft, snapshots or calls) with another controller.
+
+    `connects` counts connections made, and `waiting` queued frames.
+    """
 
     connected: bool
     sent: int
@@ -60,7 +63,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
 
 
 class _Peer(msgspec.Struct, frozen=True, eq=False):
-    """The outbound links and inbound connections of one member, by lane."""
+    """The outbound and inbound connections with one other controller, by class of traffic."""
 
     address: str
     links: dict[Lane, Link]
@@ -87,7 +90,11 @@ class Peers:
         serve: CallHandler,
         in_each_family: bool = False,
     ) -> None:
-        """Load the certificate and bind the port. Raises CertificateError or OSError."""
+        """Load the certificate of the controller `member`, and bind its port for other controllers.
+
+        After `start`, `deliver` receives each Raft message and `serve` each request. Neither may block. Raises
+        CertificateError or OSError.
+        """
         self.member, self.cluster = member, cluster
         self.deliver, self.serve = deliver, serve
         self._context = PeerContext(TlsIdentity(tls, cluster, member), RateLimitedLog())
@@ -102,6 +109,7 @@ class Peers:
         self.address = self._listener.address
 
     def _members(self) -> frozenset[str] | None:
+        """Return the names of the controllers that may connect, or None while the membership is unknown."""
         return frozenset(self._peers) if self.knows_members() else None
 
     def start(self) -> None:
@@ -199,6 +207,7 @@ class Peers:
         }
 
     def _make_peer(self, name: str, address: str) -> _Peer:
+        """Create the counters and the unstarted outbound connections for another controller."""
         counters = {lane: LaneCounters() for lane in Lane}
         links = {lane: Link(self._context, name, address, lane, counters[lane]) for lane in Lane}
         return _Peer(address, links, counters, {})
@@ -254,6 +263,7 @@ class Peers:
             )
 
     def _handle_call(self, name: str, kind: str, payload: bytes, respond: Responder) -> None:
+        """Pass a request from the controller `name` to the handler. An exception fails only that call."""
         try:
             self.serve(name, kind, payload, respond)
         except Exception as error:
@@ -262,11 +272,13 @@ class Peers:
 
 
 def _start_links(peer: _Peer) -> None:
+    """Start the threads that maintain the outbound connections to another controller."""
     for link in peer.links.values():
         link.start()
 
 
 def _disconnect(peer: _Peer) -> None:
+    """Close all outbound and inbound connections with another controller, without waiting."""
     for link in peer.links.values():
         link.close()
     for connection in list(peer.incoming.values()):
@@ -274,6 +286,7 @@ def _disconnect(peer: _Peer) -> None:
 
 
 def _peer_status(name: str, peer: _Peer) -> PeerStatus:
+    """Summarize the last contact, certificate expiry and traffic of the controller `name`."""
     received_s = [
         counters.last_received_s for counters in peer.counters.values() if counters.last_received_s is not None
     ]
@@ -284,6 +297,7 @@ def _peer_status(name: str, peer: _Peer) -> PeerStatus:
 
 
 def _lane_status(link: Link, counters: LaneCounters) -> LaneStatus:
+    """Return the connection state and statistics of one class of traffic with another controller."""
     return LaneStatus(
         link.is_connected, counters.sent, counters.received, counters.dropped + link.outbox.dropped, counters.connects,
         counters.bytes_sent, counters.bytes_received, len(link.outbox), "" if link.is_connected else link.last_error,

@@ -22,6 +22,7 @@ class RateLimitedLog:
     """A thread-safe logger that suppresses repeated warnings."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        """Start with no warnings logged. `clock` returns the seconds by which repeats are timed."""
         self._clock = clock
         self._history: dict[tuple[str, ...], tuple[float, int]] = {}  # (time last logged, repeats since)
         self._lock = threading.Lock()

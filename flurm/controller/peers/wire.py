@@ -30,7 +30,10 @@ _IPTOS_LOWDELAY, _IPTOS_THROUGHPUT = 0x10, 0x08
 
 
 class LaneLimits(msgspec.Struct, frozen=True):
-    """A lane's queue limits and keepalive settings. With `is_urgent`, senders write to the socket directly."""
+    """The queue limits and keepalive settings of one class of traffic between controllers.
+
+    With `is_urgent`, senders write to the socket directly.
+    """
 
     max_frames: int
     max_bytes: int
@@ -46,7 +49,10 @@ LIMITS = {
 
 
 def configure_socket(sock: socket.socket, lane: Lane) -> None:
-    """Set a lane's socket options: no delay, a TCP user timeout, type of service, and pacing for snapshots."""
+    """Set the options of a socket between controllers for its class of traffic, `lane`.
+
+    They are no delay, a TCP user timeout, the type of service, and pacing for snapshots.
+    """
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     timeout_ms = int(LIMITS[lane].keepalive.timeout_s * 1000)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
@@ -67,7 +73,7 @@ def remaining_s(deadline_s: float) -> float:
 
 
 def write_frame(tls: ssl.SSLSocket, frame: Frame, deadline_s: float) -> None:
-    """Send one frame. Raises OSError."""
+    """Send one handshake frame to another controller by a monotonic deadline. Raises OSError."""
     tls.settimeout(remaining_s(deadline_s))
     tls.sendall(encode(frame))
 
@@ -82,6 +88,10 @@ def read_frame(tls: ssl.SSLSocket, deadline_s: float) -> Frame:
 
 
 def _read_exactly(tls: ssl.SSLSocket, size: int, deadline_s: float) -> bytes:
+    """Read `size` bytes of a controller's handshake by a monotonic deadline.
+
+    Raises FrameError if the connection closes first, or OSError.
+    """
     data = b""
     while len(data) < size:
         tls.settimeout(remaining_s(deadline_s))

@@ -29,6 +29,7 @@ class IdleHandlers:
     """A stack of connection handlers that wait for a request."""
 
     def __init__(self) -> None:
+        """Start with no connection handlers waiting for a request."""
         self._handlers: dict[ProcessPort, bool] = {}
 
     def add(self, handler: ProcessPort) -> None:
@@ -55,9 +56,16 @@ class IdleHandlers:
 
 
 class Acceptor(Listener):
-    """A listener for handlers that run on the dispatcher. They call `take` instead of `next`."""
+    """The controller's Slurm RPC listener, which does its I/O on the thread that runs the actors.
+
+    Connection handlers call the non-blocking `take` instead of `next`.
+    """
 
     def __init__(self, dispatcher: RunQueue, host: str, port: int, **kwargs: Any) -> None:
+        """Set up a Slurm RPC listener whose sockets are polled by `dispatcher`, the actors' run queue.
+
+        `kwargs` are passed on to `Listener`.
+        """
         self._dispatcher = dispatcher
         self._handlers = IdleHandlers()
         self._is_accepting = False
@@ -100,6 +108,7 @@ class Acceptor(Listener):
         self.enqueue(IncomingRequest(connection, request.peer, request.data, account, request))
 
     def _update_accepting(self) -> None:
+        """Pause or resume accepting connections, according to the listener's state and its request queue."""
         with self._lock:
             self._watch_sockets(self._may_accept())
             # A handler freed a slot in the meantime without noticing the pause.
@@ -107,9 +116,11 @@ class Acceptor(Listener):
                 self._watch_sockets(True)
 
     def _may_accept(self) -> bool:
+        """Return whether the listener is open, is not shutting down, and has room for another request."""
         return self.is_open and not (self._draining or self._closed) and len(self._ready) < MAX_READY_REQUESTS
 
     def _watch_sockets(self, accepting: bool) -> None:
+        """Start or stop polling the listening sockets for new connections."""
         if accepting == self._is_accepting:
             return
         self._is_accepting = accepting
@@ -120,22 +131,30 @@ class Acceptor(Listener):
                 self._dispatcher.unwatch(fd)
 
     def _on_connection(self, listening: Any) -> None:
+        """Accept a connection, and queue its request for a handler if it has arrived in full."""
         if (incoming := self._accept(listening)) is not None:
             self.enqueue(incoming)
 
     def _make_watcher(self, max_connections: int, idle_s: float) -> PartialRequestWatcher:
+        """Create the watcher that reads incomplete requests on the thread that runs the actors."""
         return _DispatcherWatcher(self._dispatcher, self, max_connections, idle_s)
 
 
 class _DispatcherWatcher(PartialRequestWatcher):
-    """A partial request watcher that reads on the dispatcher. Its own thread only enforces timeouts."""
+    """A reader of incomplete client requests that does its I/O on the thread that runs the actors.
+
+    Its own thread only enforces timeouts.
+    """
 
     def __init__(self, dispatcher: RunQueue, *args: Any) -> None:
+        """Read incomplete requests through the actors' run queue. `args` go to `PartialRequestWatcher`."""
         self._dispatcher = dispatcher
         super().__init__(*args)
 
     def _watch(self, fd: int, partial: PartialRequest, rearm: bool) -> None:
+        """Read more of an incomplete request once `fd` is readable. `rearm` means it was watched before."""
         self._dispatcher.watch_once(fd, bound(self._read, partial), rearm=rearm)
 
     def _unwatch(self, fd: int) -> None:
+        """Stop polling the connection `fd` for the rest of its request."""
         self._dispatcher.unwatch(fd)

@@ -28,6 +28,7 @@ class AdmissionControl:
     """A thread-safe limit on the number of requests that wait for a manager concurrently."""
 
     def __init__(self, limit: int, clock: Callable[[], float] = time.monotonic) -> None:
+        """Allow `limit` requests to wait for an actor at once. `clock` times them to detect a stall."""
         self.limit = limit
         self._clock = clock
         self._admitted_s: dict[object, float] = {}  # Admission time by ticket, oldest first.
@@ -35,6 +36,7 @@ class AdmissionControl:
         self._slots = UserPool(limit)
 
     def __len__(self) -> int:
+        """Return the number of requests that are currently admitted."""
         return len(self._admitted_s)
 
     @property
@@ -66,12 +68,13 @@ class AdmissionControl:
         return ticket
 
     def release(self, ticket: _Ticket) -> None:
-        """Release a ticket's slot."""
+        """Free the slot of an admitted request that has finished."""
         with self._lock:
             del self._admitted_s[ticket]
         self._slots.release(ticket.uid)
 
     def _overloaded_error(self, manager: str) -> Overloaded:
+        """Return the error for a request that was refused because too many wait for the actor `manager`."""
         return Overloaded(f"the request queue of {manager}", len(self))
 
 
@@ -81,10 +84,12 @@ class _Ticket:
     __slots__ = ("admission", "uid")
 
     def __init__(self, admission: AdmissionControl, uid: int) -> None:
+        """Represent a slot that the user `uid` has already acquired from `admission`."""
         self.admission, self.uid = admission, uid
 
     def __enter__(self) -> None:
-        pass
+        """Do nothing, because the request's admission slot is already held."""
 
     def __exit__(self, *_error: object) -> None:
+        """Release the request's admission slot, without suppressing an exception."""
         self.admission.release(self)

@@ -52,11 +52,15 @@ class BurstBufferScript:
     """A concurrency-limited caller of burst_buffer.lua, shared by all connection handlers."""
 
     def __init__(self) -> None:
+        """Create separate concurrency limits for burst_buffer.lua's job validation and status calls."""
         self._submit_slots = UserPool(MAX_SUBMIT_CALLS)
         self._status_slots = UserPool(MAX_STATUS_CALLS)
 
     def intercept(self, record: object, call: object, context: Context) -> RpcResponse | Rejected | None:
-        """Run the script for a request and return a status response or a rejection, or None to proceed."""
+        """Run burst_buffer.lua for a status request, or to validate the job submissions in `call`.
+
+        `record` is the decoded RPC. Return a status response or a rejection, or None to proceed.
+        """
         is_status = isinstance(record, BurstBufferStatusRequest)
         slots = self._status_slots if is_status else self._submit_slots
         if not slots.acquire(context.uid):
@@ -77,7 +81,7 @@ class BurstBufferScript:
 
 
 def _get_status(request: BurstBufferStatusRequest, context: Context) -> RpcResponse:
-    """Run the script's status function and build the response to `scontrol show bbstat`."""
+    """Run burst_buffer.lua's status function and build the response to `scontrol show bbstat`."""
     script_call = ScriptCall(
         BufferFunction.GET_STATUS, (str(context.uid), str(context.gid), *(arg or "" for arg in request.argv))
     )
@@ -87,10 +91,10 @@ def _get_status(request: BurstBufferStatusRequest, context: Context) -> RpcRespo
 
 
 def _validate_job(command: SubmitJob, blobs: dict[str, bytes], context: Context) -> Rejected | None:
-    """Run the script's validation function on a submission, and return a rejection or None.
+    """Run burst_buffer.lua's validation function on a submission, and return a rejection or None.
 
     The script sees the job as it would be created, with the next job ID. Errors in the script itself are not shown to
-    the user.
+    the user. `blobs` holds the submitted scripts and environments by digest.
     """
     cluster = context.cluster
     if (refusal := validation.check_basic_rules(cluster, command)) is not None:
@@ -109,7 +113,7 @@ def _validate_job(command: SubmitJob, blobs: dict[str, bytes], context: Context)
 
 
 def _call_script(script_call: ScriptCall, limit_s: int, context: Context) -> tuple[ScriptResult, bool]:
-    """Call a script function, waiting at most MessageTimeout.
+    """Call a function of burst_buffer.lua, for at most `limit_s` and MessageTimeout.
 
     Return its response and whether the function returned normally.
     """

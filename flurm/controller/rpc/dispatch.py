@@ -94,6 +94,7 @@ class NotLeaderError(Exception):
     """Another controller must serve the request. `maybe_executed` is set if this one had started on it."""
 
     def __init__(self, maybe_executed: bool = False) -> None:
+        """Record whether this controller had started on the request, so that it may have taken effect."""
         super().__init__()
         self.maybe_executed = maybe_executed
 
@@ -102,6 +103,7 @@ class LeadershipLostError(Exception):
     """Leadership changed during a request, so its command may or may not have been committed."""
 
     def __init__(self, unavailable: m.Unavailable) -> None:
+        """Wrap the reply that says why Raft did not confirm the request's command."""
         super().__init__(unavailable.reason.value)
         self.unavailable = unavailable
 
@@ -110,6 +112,11 @@ class RpcService:
     """The request-processing logic and state shared by all of the controller's connection handlers."""
 
     def __init__(self, env: BaseEnvironment, *, handlers: int = 8, handlers_max: int = 64) -> None:
+        """Set up the controller's request limits, reply encoding, job submit plugins and forwarding.
+
+        `handlers` is the number of permanent connection handlers, and `handlers_max` the number that users' requests
+        share. No handler is started here.
+        """
         self.env = env
         self.published = env.published
         self._clock = env.clock
@@ -162,6 +169,10 @@ class RpcService:
         return rpc_request
 
     def _authenticate(self, frame: Frame, peer: tuple[str, int]) -> Identity:
+        """Verify a request's credential and return the sender's identity.
+
+        Raises RequestRefusedError with an authentication or access error as the reply.
+        """
         try:
             return self._authority.identify(frame, self._clock.time(), peer[0])
         except CredentialError as error:
@@ -171,9 +182,9 @@ class RpcService:
             raise RequestRefusedError(type(error).__name__, str(error), reply) from error
 
     def admit(self, incoming: IncomingRequest, rpc_request: RpcRequest) -> bool:
-        """Apply the sender's rate limit and shares, and return False if the request was queued.
+        """Apply the sender's rate limit and quota of connection handlers and request memory.
 
-        Raises RequestRefusedError.
+        Return False if the request was queued to wait for a handler. Raises RequestRefusedError.
         """
         frame, uid = rpc_request.frame, rpc_request.identity.uid
         if self._is_exempt(uid):
@@ -195,7 +206,7 @@ class RpcService:
         return self._rate_limiter.take(uid, config, self._clock.monotonic(), request, peer)
 
     def _is_exempt(self, uid: int) -> bool:
-        """Return whether a user is a superuser, and so exempt from rate limits and shares."""
+        """Return whether a user is a superuser, and so exempt from RPC rate limits and per-user quotas."""
         cluster = self.published.known_cluster
         return uid == 0 if cluster is None else is_super_user(cluster, uid)
 
@@ -237,12 +248,14 @@ class RpcService:
         )
 
     def _route(self, rpc_request: RpcRequest) -> ServedBy:
+        """Return which kind of controller must serve a request, given how fresh the local state is."""
         cluster = self.published.cluster
         return routing.route_for(
             rpc_request.frame.msg_type, rpc_request.record, cluster, is_stale=self._is_replica_stale()
         )
 
     def _is_replica_stale(self) -> bool:
+        """Return whether this controller's copy of the cluster state may be too old to serve reads."""
         return self._clock.monotonic() >= self.published.recent_until_s
 
     def may_be_outdated(self, rpc_request: RpcRequest) -> bool:
@@ -371,7 +384,10 @@ class RpcService:
     def _execute_command(
         self, call: ManagerCall, rpc_request: RpcRequest, context: Context, system: SystemPort[object]
     ) -> ManagerCoroutine[ReplyFrame | None]:
-        """Send a command to its manager and encode the outcome as the client's reply."""
+        """Have a manager actor commit a client's command, and encode the outcome as the client's reply.
+
+        Return None if the message gets no reply. Raises LeadershipLostError or `Overloaded`.
+        """
         frame, spec, command = rpc_request.frame, lookup_rpc(rpc_request.frame.msg_type), call.command
         if rpc_request.request_id:
             command = msgspec.structs.replace(command, request_id=rpc_request.request_id)
@@ -411,6 +427,10 @@ class RpcService:
         return self._encode_reply(reply, rpc_request, context)
 
     def _encode_reply(self, reply: Any, rpc_request: RpcRequest, context: Context) -> ReplyFrame:
+        """Encode a command's result or rejection as the Slurm reply that the request's type expects.
+
+        The reply to a job update includes any message from the job submit plugins.
+        """
         frame = rpc_request.frame
         response = replies.to_wire(lookup_rpc(frame.msg_type).form, reply, context, rpc_request.record)
         if rpc_request.message and frame.msg_type == MessageType.REQUEST_UPDATE_JOB:
@@ -506,6 +526,7 @@ class RpcService:
         self.refused[kind] = self.refused.get(kind, 0) + 1
 
     def _request_context(self, rpc_request: RpcRequest) -> Context:
+        """Build a request's handler context from the latest cluster state, with the client's JWT if any."""
         context = self.make_context(rpc_request.identity, rpc_request.frame.version, rpc_request.peer)
         if (auth := rpc_request.frame.auth) is not None and auth.plugin_id == AUTH_PLUGIN_JWT:
             context.token = auth.token
@@ -538,6 +559,7 @@ class RpcService:
         )
 
     def _accounting_backlog(self) -> int:
+        """Return the number of accounting events queued for an external daemon or database."""
         return self.env.accounts.backlog() if self.env.accounts else 0
 
 
@@ -547,4 +569,5 @@ def _retry_errno(version: int) -> int:
 
 
 def _errno_of(unavailable: m.Unavailable) -> int:
+    """Return the error number that tells a Slurm client why its command could not be committed."""
     return errno_of_unavailable(unavailable.reason.name)

@@ -32,6 +32,10 @@ class RequestRefusedError(Exception):
     """A request that is not served. `reply` is sent to the client, or is None to just close the connection."""
 
     def __init__(self, kind: str, detail: str, reply: ReplyFrame | None = None) -> None:
+        """Describe a refused RPC by a `kind` for the statistics and a `detail` for the log.
+
+        `reply` is sent to the client, or is None to just close the connection.
+        """
         super().__init__(f"{kind}: {detail}")
         self.kind = kind
         self.detail = detail
@@ -77,9 +81,10 @@ class RpcRequest(msgspec.Struct):
 
 
 class ReplyFramer:
-    """An encoder of reply frames, each in the protocol version of its request."""
+    """An encoder of Slurm RPC replies, each in the protocol version of its request."""
 
     def __init__(self, authority: Authenticator, clock: Clock) -> None:
+        """Encode Slurm replies whose credentials, if any, are signed by `authority` and dated by `clock`."""
         self._authority = authority
         self._clock = clock
 

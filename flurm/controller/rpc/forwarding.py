@@ -52,6 +52,7 @@ class NoLeaderError(Exception):
     """No controller accepted the request in time. `maybe_executed` is set if one had started on it."""
 
     def __init__(self, message: str, maybe_executed: bool = False) -> None:
+        """Record that no leader accepted a request. `maybe_executed` is set if one had started on it."""
         super().__init__(message)
         self.maybe_executed = maybe_executed
 
@@ -99,6 +100,7 @@ class RequestIdGenerator:
     """A source of cluster-wide unique request IDs: member name, random process token and counter."""
 
     def __init__(self, member: str) -> None:
+        """Start a sequence of request IDs prefixed with the controller name `member` and a random token."""
         self._prefix = f"{member}/{os.urandom(6).hex()}/"
         self._counter = itertools.count()
 
@@ -108,7 +110,7 @@ class RequestIdGenerator:
 
 
 class Forwarder:
-    """A thread-safe client that finds the active leader and forwards requests to it.
+    """A thread-safe client with which a follower forwards Slurm requests to the leading controller.
 
     `timeout_s` returns the current client timeout. `clock` stands in for the `time` module.
     """
@@ -116,6 +118,10 @@ class Forwarder:
     def __init__(
         self, member: str, peers: Peers, published: Published, timeout_s: Callable[[], float], clock: Any = time
     ) -> None:
+        """Set up the forwarding of client requests from the controller named `member` to the Raft leader.
+
+        `timeout_s` returns the current client timeout. `clock` stands in for the `time` module.
+        """
         self._member = member
         self._peers = peers
         self._published = published
@@ -157,12 +163,15 @@ class Forwarder:
         raise NoLeaderError(request.request_id, maybe_executed)
 
     def _unresponsive_members(self) -> set[str]:
-        """Return the members that recently timed out on a request."""
+        """Return the names of the controllers that recently timed out on a forwarded request."""
         now_s = self._clock.monotonic()
         return {name for name, until_s in self._backoff_until_s.copy().items() if until_s > now_s}
 
     def _choose_relay(self, leader: str | None, waited_s: float) -> str | None:
-        """Return a member to relay through, preferring the last one that worked, or None to keep waiting."""
+        """Return a follower through which to relay a request to the leader, or None to keep waiting.
+
+        The last one that worked is preferred.
+        """
         others = self._published.members.members - {self._member, leader} - self._unresponsive_members()
         if self._last_relay in others:
             return self._last_relay
@@ -178,10 +187,11 @@ class Forwarder:
         """
 
         def next_wait_s() -> float:
+            """Return the seconds to wait for a forwarded request until the next liveness check or the deadline."""
             return min(deadline_s - self._clock.monotonic(), LIVENESS_INTERVAL_S)
 
         def extend_timeout_s() -> float:
-            """Return how much longer to wait, or 0 if the member fails the liveness check."""
+            """Return how much longer to wait for a forwarded request, or 0 if its controller seems dead."""
             return next_wait_s() if self._is_alive(peer) else 0
 
         try:
@@ -199,7 +209,7 @@ class Forwarder:
             raise RequestTooLargeError from error
 
     def _is_alive(self, peer: str) -> bool:
-        """Return whether a member responds and knows a leader."""
+        """Return whether the controller `peer` responds and knows a Raft leader."""
         try:
             return bool(self._peers.call(peer, LIVENESS_CALL, b"", LIVENESS_TIMEOUT_S))
         except PeerError:
@@ -216,6 +226,10 @@ class ForwardedConnection:
     """A stand-in for the client's socket that sends the handler's reply to the forwarding controller."""
 
     def __init__(self, request: ForwardedRequest, respond: Callable[[bytes], None], published: Published) -> None:
+        """Stand in for the client socket of a forwarded `request`. `respond` takes the encoded response.
+
+        `published` supplies the applied Raft index that accompanies the reply.
+        """
         self.request = request
         self._respond = respond
         self._published = published
@@ -235,6 +249,7 @@ class ForwardedConnection:
         self._respond_once(ForwardedResponse(True, None, self._published.cluster_index))
 
     def _respond_once(self, response: ForwardedResponse) -> None:
+        """Send a response to the controller that forwarded the request, unless one was already sent."""
         with self._lock:
             if self._responded:
                 return
@@ -253,5 +268,5 @@ def decode_request(payload: bytes) -> ForwardedRequest:
 
 
 def decode_response(payload: bytes) -> ForwardedResponse:
-    """Decode the response that a `ForwardedConnection` produced."""
+    """Decode a controller's msgpack response to a forwarded client request."""
     return _response_decoder.decode(payload)

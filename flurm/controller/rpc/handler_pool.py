@@ -22,6 +22,10 @@ class HandlerPool:
     """Thread-safe bookkeeping for `min_size` permanent connection handlers and temporary spares."""
 
     def __init__(self, min_size: int, max_size: int) -> None:
+        """Track `min_size` permanent connection handlers, and spares up to `max_size` in all.
+
+        No handler is started here.
+        """
         self.min_size = min_size
         self.max_size = max_size
         self.blocked = 0
@@ -45,6 +49,7 @@ class HandlerPool:
             self.blocked -= 1
 
     def _needs_spare(self) -> bool:
+        """Return whether at most one connection handler is not blocked, so another should be started."""
         return self.blocked >= self.min_size + len(self.spares) - 1
 
     def reserve_spare(self, system: SystemPort[object]) -> bool:
@@ -66,6 +71,10 @@ class HandlerPool:
         system.beside(lambda: self._start_child(system), "starts an additional connection handler")
 
     def _start_child(self, system: SystemPort[object]) -> None:
+        """Have the supervisor start an extra connection handler, then release its reservation.
+
+        A failure is only logged.
+        """
         try:
             system.start_child(POOL, {"spare": True})
         except OtpError as error:

@@ -36,9 +36,10 @@ ManagerCoroutine: TypeAlias = Generator[ManagerCall, Any, T]
 def call_manager(
     manager: str, request: m.Request | m.ConfirmLeadership, system: SystemPort[object], clock: Clock
 ) -> ManagerCoroutine[Any]:
-    """Call a manager, retrying while it restarts. An undelivered request is safe to retry.
+    """Call the actor named `manager` from a request generator, retrying while that actor restarts.
 
-    Raises OtpError. If the manager dies while it has the request, the outcome is unknown.
+    An undelivered request is safe to retry. Raises OtpError. If the actor dies while it has the request, the outcome is
+    unknown.
     """
     deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
     while True:
@@ -51,7 +52,7 @@ def call_manager(
 
 
 def await_process(name: str, system: SystemPort[object], clock: Clock) -> None:
-    """Wait up to `RESTART_TIMEOUT_S` for the supervisors to restart a missing process."""
+    """Wait up to `RESTART_TIMEOUT_S` for the supervisors to restart the actor `name`, if it is missing."""
     deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
     while system.whereis(name) is None and clock.monotonic() < deadline_s:
         cooperative_sleep(clock, RESTART_POLL_S)

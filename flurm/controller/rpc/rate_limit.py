@@ -48,6 +48,8 @@ def backoff_code(msg_type: int, version: int) -> int | None:
 
 @dataclass(slots=True)
 class _Bucket:
+    """One user's token bucket for RPC rate limiting, with the times of its last refill and log message."""
+
     tokens: int
     refilled_s: float
     logged_s: float = float("-inf")
@@ -57,6 +59,7 @@ class RateLimiter:
     """Thread-safe per-user token buckets. Each call passes the configuration, so a reconfigure applies at once."""
 
     def __init__(self) -> None:
+        """Start without token buckets. Each user gets a full one on their first request."""
         self._buckets: OrderedDict[int, _Bucket] = OrderedDict()
         self._lock = threading.Lock()
 
@@ -74,6 +77,10 @@ class RateLimiter:
         return False
 
     def _refilled_bucket(self, uid: int, config: Config, now_s: float) -> _Bucket:
+        """Return a user's token bucket, created if needed and refilled for the periods that have passed.
+
+        The least recently used buckets are dropped beyond rl_table_size. The caller must hold the lock.
+        """
         bucket = self._buckets.setdefault(uid, _Bucket(config.rl_bucket_size, now_s))
         self._buckets.move_to_end(uid)
         while len(self._buckets) > config.rl_table_size:

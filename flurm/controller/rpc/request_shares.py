@@ -24,6 +24,10 @@ class RequestShares:
     """Thread-safe admission of ordinary users' requests to the connection handlers."""
 
     def __init__(self, handlers: int, max_connections: int, max_memory_bytes: int) -> None:
+        """Create the pools of connection handlers, queued requests and request memory that users share.
+
+        The latter two get three quarters of the connection limit and of `max_memory_bytes`.
+        """
         self.handlers = UserPool(handlers)
         # With their reserves, these two pools stay below the limits, which also cover unauthenticated connections.
         self.queued = UserPool(allowed_connections(max_connections) * 3 // 4)
@@ -53,7 +57,10 @@ class RequestShares:
             return False
 
     def leave(self, rpc_request: RpcRequest) -> IncomingRequest | None:
-        """Release the share of a finished request, and return the queued request that gets its handler, if any."""
+        """Release the connection handler and memory charged to a finished request's user.
+
+        Return the queued request that gets the handler, if any.
+        """
         with self._lock:
             self.memory.release(rpc_request.identity.uid, self._charged_bytes(rpc_request))
             self.handlers.release(rpc_request.identity.uid)
@@ -69,5 +76,8 @@ class RequestShares:
             return incoming._replace(rpc_request=granted)
 
     def _charged_bytes(self, rpc_request: RpcRequest) -> int:
-        """Return a request's size, but nothing for a small one and never more than an empty pool can grant."""
+        """Return the bytes of a request that count against its user's memory quota.
+
+        A small request is free, and none is charged more than the whole pool.
+        """
         return 0 if len(rpc_request.data) <= SMALL_REQUEST_BYTES else min(len(rpc_request.data), self.memory.capacity)

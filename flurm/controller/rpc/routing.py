@@ -35,6 +35,7 @@ def can_serve_on_follower(msg_type: int, route: ServedBy, cluster: Cluster) -> b
 
 
 def _refers_to_unknown_job(record: Record | None, cluster: Cluster) -> bool:
+    """Return whether the request asks about a job or array ID that the cluster state does not have."""
     if not isinstance(record, JobIdRequest | AllocationInfoRequest):
         return False
     job_id = record.job_id or record.step_id.job_id

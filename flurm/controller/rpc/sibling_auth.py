@@ -56,9 +56,9 @@ def is_sibling_handshake(data: bytes) -> bool:
 
 
 def accept_sibling(incoming: IncomingRequest, system: SystemPort[ControllerEnvironment]) -> None:
-    """Reply to a sibling's handshake and, if it is accepted, start an inbound actor that replaces the last one.
+    """Reply to a federation sibling's handshake and, if accepted, start an actor for its connection.
 
-    Raises OSError or DecodeError.
+    The connection replaces any earlier one from that sibling. Raises OSError or DecodeError.
     """
     env, server = system.env, PersistServer(PersistTarget.CONTROLLER, limit=MAX_REQUEST_BYTES)
     handshake = server.receive_init(decode_frame(incoming.data))
@@ -87,7 +87,10 @@ def accept_sibling(incoming: IncomingRequest, system: SystemPort[ControllerEnvir
 
 
 def _authenticate(handshake: InitReceived, name: str, address: str, env: ControllerEnvironment) -> tuple[Identity, int]:
-    """Validate a sibling's handshake and return its identity and sibling ID. Raises PersistentRpcError."""
+    """Validate the handshake of the federation sibling `name`, and return its identity and sibling ID.
+
+    Raises PersistentRpcError.
+    """
     if handshake.version is None:
         raise PersistentRpcError(Errno.SLURM_PROTOCOL_VERSION_ERROR)
     try:

@@ -10,9 +10,10 @@ __all__ = ["UserPool"]
 
 
 class UserPool:
-    """Thread-safe record of how much each user holds of a pool."""
+    """A thread-safe record of how much of a shared resource, such as handlers or bytes, each user holds."""
 
     def __init__(self, capacity: int) -> None:
+        """Create an unused pool of `capacity` units, beyond which only a reserve for light users remains."""
         self.capacity = capacity
         self.total = 0
         self._usage: dict[int, int] = {}
@@ -49,9 +50,17 @@ class UserPool:
                 self._released.notify(amount if self.total < self.capacity else self._waiters)
 
     def _admits(self, uid: int, amount: int) -> bool:
+        """Return whether `amount` more units fit in the pool or in the reserve open to this user.
+
+        The caller must hold the lock.
+        """
         return self.total + amount <= self.capacity or pools.admits(self.capacity, self._usage, uid, amount)
 
     def _wait(self, uid: int, amount: int, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` until a user could acquire `amount`, and return whether that happened.
+
+        The caller must hold the lock.
+        """
         self._waiters += 1
         try:
             return self._released.wait_for(lambda: self._admits(uid, amount), timeout_s)

@@ -39,6 +39,10 @@ class Script:
     """The site's loaded burst_buffer.lua. The constructor raises ScriptError or OSError."""
 
     def __init__(self, call: dict[str, Any], writer: ResultWriter) -> None:
+        """Load and execute the burst_buffer.lua that `call` names, and check its required functions.
+
+        `call` also supplies the `slurm` table, whose log functions write to `writer`. Raises ScriptError or OSError.
+        """
         runtimes = import_module("lua_runtime")
         text, failure = runtimes.source(Path(call["script"])), None
         for version in runtimes.VERSIONS:
@@ -81,7 +85,7 @@ class Script:
 
     @property
     def uses_22_05_api(self) -> bool:
-        """Whether the script uses only the functions and parameters of Slurm 22.05."""
+        """Whether burst_buffer.lua uses only the functions and parameters of Slurm 22.05."""
         arities = {name: self._parameter_count(self.get_function(f"slurm_bb_{name}")) for name in ARITY_IN_22_05}
         return self.get_function("slurm_bb_test_data_in") is None and all(
             arities[name] <= ARITY_IN_22_05[name] for name in arities
@@ -98,9 +102,13 @@ class Script:
 
 
 class ResultWriter:
-    """The result file that the controller reads after this process exits. It is unbuffered, to survive a kill."""
+    """The file that passes a burst_buffer.lua call's log messages and result to the controller.
+
+    The controller reads it after this process exits. It is unbuffered, to survive a kill.
+    """
 
     def __init__(self, path: str) -> None:
+        """Open the existing file at `path` for the log messages and result of a burst_buffer.lua call."""
         self._fd = os.open(path, os.O_WRONLY)
         self._logged_bytes = 0
 
@@ -119,7 +127,10 @@ class ResultWriter:
 
 
 def run_call(call: dict[str, Any], files: dict[str, str], writer: ResultWriter) -> dict[str, object]:
-    """Load the script, call the requested function and return its result. Raises ScriptError or OSError."""
+    """Load burst_buffer.lua, call the function that `call` describes, and return its result.
+
+    `files` maps the names of file arguments to their paths. Raises ScriptError or OSError.
+    """
     script, arguments = Script(call, writer), call["arguments"]
     function = script.get_function(call["function"])
     if function is None:  # The test_data functions were added in 24.05.
@@ -151,11 +162,12 @@ def run_call(call: dict[str, Any], files: dict[str, str], writer: ResultWriter) 
 
 
 def _text(value: object) -> str:
+    """Convert a Lua value to a string, replacing bytes that are not valid UTF-8."""
     return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
 def main() -> None:
-    """Run the call that the environment describes, and write its result."""
+    """Run the burst_buffer.lua call described in the file $CALL, and write its result to $ANSWER."""
     writer = ResultWriter(os.environ.pop("ANSWER"))
     call = json.loads(Path(os.environ.pop("CALL")).read_bytes())
     files = {name: os.environ.pop(name) for name in call["files"]}

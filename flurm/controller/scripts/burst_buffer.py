@@ -87,7 +87,11 @@ def _lupa_site_directory() -> str:
 def parse_call_result(
     function: str, job_id: int | None, result_text: str, status: int, error: str | None
 ) -> tuple[ScriptResult, bool]:
-    """Parse a call's result file and log its messages. Return (result, whether the function returned)."""
+    """Parse the result file of a burst_buffer.lua call, and log its messages.
+
+    `status` is the process's wait status, and `error` the script runner's error, if any. Return (result, whether the
+    function returned).
+    """
     last: dict[str, Any] = {}
     for line in result_text.splitlines():
         with suppress(ValueError):  # The line was truncated.

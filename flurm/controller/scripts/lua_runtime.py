@@ -96,6 +96,7 @@ def source(path: Path) -> bytes:
 
 
 def _import_lupa(version: str) -> Any:
+    """Import and return lupa's module for a Lua version such as "5.1". Raises ImportError."""
     return import_module(f"lupa.lua{version.replace('.', '')}")
 
 

@@ -28,16 +28,23 @@ log = structlog.get_logger(__name__)
 
 
 class PrimaryPrograms:
-    """A runner of the primary on/off programs. It outlives the state manager, whose restart must not run them."""
+    """A runner of SlurmctldPrimaryOnProg and SlurmctldPrimaryOffProg.
+
+    It outlives the state manager, whose restart must not run them.
+    """
 
     def __init__(self, config: Callable[[], Config], failures: FailureTracker) -> None:
+        """Prepare to run SlurmctldPrimaryOnProg and SlurmctldPrimaryOffProg, with the role still unknown.
+
+        `config` returns the current configuration, and failed runs are reported to `failures`.
+        """
         self._config, self._failures = config, failures
         self._changed = threading.Condition()
         self._is_leader: bool | None = None
         self._is_running = self._is_closed = False
 
     def set_role(self, *, is_leader: bool) -> None:
-        """Run the program for the given role in the background, unless the role is unchanged."""
+        """Run SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg in the background if the role has changed."""
         with self._changed:
             if self._is_closed or is_leader == self._is_leader:
                 return
@@ -62,11 +69,12 @@ class PrimaryPrograms:
                 )
 
     def _program(self, *, is_leader: bool) -> str | None:
+        """Return SlurmctldPrimaryOnProg for a leader, otherwise SlurmctldPrimaryOffProg, or None if unset."""
         config = self._config()
         return config.primary_on_prog if is_leader else config.primary_off_prog
 
     def _run_until_settled(self, *, is_leader: bool) -> None:
-        """Run the on and off programs in turn until the last one matches the current role."""
+        """Alternate SlurmctldPrimaryOnProg and OffProg until the last one matches this controller's role."""
         while True:
             if program := self._program(is_leader=is_leader):
                 self._run(program)
@@ -78,6 +86,7 @@ class PrimaryPrograms:
             is_leader = not is_leader
 
     def _run(self, program: str) -> None:
+        """Run SlurmctldPrimaryOnProg or OffProg to its end or time limit, and log and report a failure."""
         environment = dict(os.environ)
         if slurm_conf := self._config().slurm_conf:
             environment["SLURM_CONF"] = slurm_conf

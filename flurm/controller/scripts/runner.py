@@ -49,7 +49,10 @@ log = structlog.get_logger(__name__)
 
 
 class ProgramResult(msgspec.Struct, frozen=True):
-    """The result of a program that exited or failed to start. `answer` is the content of its result file."""
+    """The result of a site program that the controller ran or failed to start.
+
+    `run` is the ID of the run, and `answer` the content of the program's result file.
+    """
 
     run: int
     status: int = 0
@@ -65,7 +68,10 @@ class ProgramResult(msgspec.Struct, frozen=True):
 
 
 class ScriptdExited(msgspec.Struct, frozen=True):
-    """The script runner process of this generation has exited, and its programs with it."""
+    """The process that runs the controller's site programs has exited, and its programs with it.
+
+    `generation` distinguishes it from earlier and later such processes.
+    """
 
     generation: int
 
@@ -77,9 +83,17 @@ CompletionCommand = ProgramDone | BufferCallDone
 
 
 class ScriptdClient:
-    """A script runner process with its reader and writer threads. The simulator's stand-in has the same methods."""
+    """A handle to the process that runs the controller's site programs, like slurmscriptd.
+
+    It has a reader and a writer thread. The simulator's stand-in has the same methods.
+    """
 
     def __init__(self, generation: int, on_event: EventCallback) -> None:
+        """Start the process that runs site programs, and the threads that communicate with it.
+
+        `on_event` receives each program's result on the reader thread, and finally a ScriptdExited tagged with
+        `generation`.
+        """
         self._generation, self._on_event = generation, on_event
         self._requests: SimpleQueue[dict[str, Any] | None] = SimpleQueue()
         self._process = subprocess.Popen(
@@ -102,6 +116,7 @@ class ScriptdClient:
         self._requests.put(None)
 
     def _write(self) -> None:
+        """Write queued requests to the script runner's stdin as JSON lines, and close it when asked to stop."""
         assert self._process.stdin is not None
         try:
             while (request := self._requests.get()) is not None:
@@ -112,6 +127,7 @@ class ScriptdClient:
             log.debug("cannot write to the script runner process", reason=str(error))
 
     def _read(self) -> None:
+        """Pass each result from the script runner's stdout to the callback, and finally report its exit."""
         assert self._process.stdout is not None
         for line in self._process.stdout:
             self._on_event(msgspec.json.decode(line, type=ProgramResult))
@@ -121,9 +137,10 @@ class ScriptdClient:
 
 
 class ProgramRunner:
-    """A runner that keeps the controller's running programs in line with `Cluster.programs`.
+    """Runs the site programs that the cluster state lists as due, such as MailProg or trigger programs.
 
-    `config` returns the current configuration, and `read_blob` a job's script.
+    It keeps the running programs in line with `Cluster.programs`. `config` returns the current configuration, and
+    `read_blob` a job's script.
     """
 
     def __init__(
@@ -133,6 +150,11 @@ class ProgramRunner:
         make_scriptd: Callable[[int, EventCallback], ScriptdClient],
         read_blob: Callable[[str], bytes],
     ) -> None:
+        """Prepare to run the controller's site programs. `make_scriptd` starts their parent on first use.
+
+        `config` returns the current configuration, and `read_blob` a job's script by digest. `on_event` receives the
+        programs' results and the exit of that parent process.
+        """
         self._config, self._on_event, self._make_scriptd, self._read_blob = config, on_event, make_scriptd, read_blob
         self._scriptd: ScriptdClient | None = None
         self._generation = 0
@@ -161,6 +183,7 @@ class ProgramRunner:
         self._start_queued(cluster)
 
     def _start_queued(self, cluster: Cluster) -> None:
+        """Start as many waiting site programs as the per-kind and per-user limits allow, in queue order."""
         if not any(self._waiting.values()) or not self._ensure_scriptd():
             return
         for key, queue in list(self._waiting.items()):
@@ -174,6 +197,7 @@ class ProgramRunner:
                 del self._waiting[key]
 
     def _has_capacity(self, kind: str, user: int | None) -> bool:
+        """Return whether another site program of this kind may start for the UID `user`, if there is one."""
         running = self._running_counts[kind]
         if kind in _BURST_BUFFER_KINDS:
             return running.total() < MAX_RUNNING_PER_KIND and (
@@ -247,6 +271,7 @@ class ProgramRunner:
         return is_configured and result.failed_to_start
 
     def _remove_running(self, run_id: int) -> None:
+        """Forget a running site program, and stop counting it against its kind's and user's limits."""
         run, _ = self._running.pop(run_id)
         self._running_counts[run.kind] -= Counter([_queue_key(run)[1] or 0])
 
@@ -292,12 +317,17 @@ class ProgramRunner:
 
 
 def _queue_key(run: ProgramRun) -> QueueKey:
+    """Return the (kind, UID) of the queue in which a site program waits to start.
+
+    The UID is None unless the run is a mail, a trigger or a job's burst buffer call.
+    """
     if run.kind in (MAIL, TRIGGER):
         return run.kind, owner_of(run)
     return run.kind, run.job.spec.user_id if run.job is not None and run.kind in _BURST_BUFFER_KINDS else None
 
 
 def _log_result(run: ProgramRun, position: int, result: ProgramResult) -> None:
+    """Log the outcome of the site program at index `position` of `run`, as an error if it failed."""
     fields = {
         "program": run.programs[position], "kind": run.kind, "job": run.job.id if run.job is not None else None,
         "status": result.status,

@@ -56,6 +56,10 @@ class RunningProgram:
     """A forked program with its pipes, temporary files and deadline."""
 
     def __init__(self, request: dict[str, Any], resources: ExitStack) -> None:
+        """Create the temporary files and pipes for a site program's start `request`, and fork the program.
+
+        Their cleanup is registered on `resources`, and moves to `self.resources` once the fork succeeds.
+        """
         self.run_id: int = request["run"]
         self.deadline_s = time.monotonic() + request["limit_s"] if request["limit_s"] else float("inf")
         self.output = b""
@@ -88,9 +92,10 @@ class RunningProgram:
 
 
 class ScriptDaemon:
-    """The event loop that starts, monitors and kills programs."""
+    """The event loop that starts, monitors and kills site programs for the controller."""
 
     def __init__(self) -> None:
+        """Set up polling for requests on stdin and for SIGCHLD, for which a handler is installed."""
         self._selector = selectors.DefaultSelector()
         self._running: dict[int, RunningProgram] = {}
         self._input = b""
@@ -120,6 +125,7 @@ class ScriptDaemon:
                 program.resources.close()
 
     def _reap_children(self) -> None:
+        """After a signal, reap all exited children and report the results of the programs still tracked."""
         os.read(self._signal_fd, 1 << 16)
         with suppress(ChildProcessError):
             while (reaped := os.waitpid(-1, os.WNOHANG))[0]:
@@ -132,6 +138,7 @@ class ScriptDaemon:
         return None if soonest_s == float("inf") else max(0.0, soonest_s - time.monotonic())
 
     def _kill_timed_out(self) -> None:
+        """Kill programs that are past their time limit, and report those that have survived the kill."""
         now_s = time.monotonic()
         for program in [child for child in self._running.values() if child.deadline_s <= now_s]:
             if program.error is None:
@@ -154,6 +161,7 @@ class ScriptDaemon:
         return bool(data)
 
     def _start(self, request: dict[str, Any]) -> None:
+        """Fork the program that a controller's request describes, or report why it cannot start."""
         try:
             with ExitStack() as resources:
                 program = RunningProgram(request, resources)
@@ -164,6 +172,7 @@ class ScriptDaemon:
         self._selector.register(program.output_fd, selectors.EVENT_READ, program)
 
     def _cancel(self, run_id: int) -> None:
+        """Kill and forget a running program without reporting a result. An unknown ID is ignored."""
         program = self._running.get(run_id)
         if program is not None:
             program.kill()
@@ -194,6 +203,7 @@ class ScriptDaemon:
         _report_result(program.run_id, status, program.error, program.output, result)
 
     def _drop(self, program: RunningProgram) -> None:
+        """Stop tracking a program, close its pipes and delete its temporary files, without killing it."""
         del self._running[program.run_id]
         if program.output_fd in self._selector.get_map():
             self._selector.unregister(program.output_fd)
@@ -210,6 +220,10 @@ def _pipe(readers: ExitStack, writers: ExitStack) -> tuple[int, int]:
 
 
 def _should_switch_user(request: dict[str, Any]) -> bool:
+    """Return whether a site program must switch to the UID in its start request.
+
+    That UID must differ from this process's. Without root, it is ignored unless the request has `login` set.
+    """
     return request["uid"] not in (None, os.geteuid()) and (os.geteuid() == 0 or request["login"])
 
 
@@ -241,6 +255,7 @@ def _exec_child(
 
 
 def _start_error_message(request: dict[str, Any], error: Exception) -> str:
+    """Return the "cannot run" message by which the controller recognizes a program that did not start."""
     return f"cannot run {request['argv'][0]}: {error}"
 
 
@@ -267,6 +282,7 @@ def _write_temp_file(text: str, uid: int, resources: ExitStack) -> str:
 
 
 def _remove(path: str) -> None:
+    """Delete a temporary file, ignoring errors."""
     with suppress(OSError):  # The program may have removed it.
         Path(path).unlink()
 
@@ -286,6 +302,10 @@ def _lookup_name(kind: str, numeric_id: int) -> str:
 
 
 def _report_result(run_id: int, status: int, error: str | None, output: bytes, result: bytes = b"") -> None:
+    """Send a program's outcome to the controller as a JSON line on stdout.
+
+    `status` is its wait status, and `result` the content of its result file.
+    """
     message = {"run": run_id, "status": status, "error": error, "output": output.decode(errors="replace")}
     message |= {"answer": result.decode(errors="replace")} if result else {}
     sys.stdout.write(json.dumps(message) + "\n")

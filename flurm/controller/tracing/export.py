@@ -32,16 +32,20 @@ log = structlog.get_logger(__name__)
 
 
 class SpansRejectedError(Exception):
-    """The collector will never accept these spans, so a retry is pointless."""
+    """The OpenTelemetry collector will never accept these spans, so a retry is pointless."""
 
 
 class SpanExporter:
-    """A background exporter of spans that outlives the tracer.
+    """A background exporter of trace spans to an OpenTelemetry collector. It outlives the tracer actor.
 
     `send` raises OSError for a transient failure, and SpansRejectedError for a permanent one.
     """
 
     def __init__(self, env: BaseEnvironment, send: Callable[[Sequence[TracedSpan]], None]) -> None:
+        """Create the span queues and start the thread that passes batches of trace spans to `send`.
+
+        `send` raises OSError for a transient failure, and SpansRejectedError for a permanent one.
+        """
         self._env, self._send = env, send
         self._job_tracker, self._command_count = JobStageTracker(env.config.cluster_name), 0
         self._job_spans: deque[TracedSpan] = deque(maxlen=MAX_JOB_SPANS)
@@ -63,7 +67,10 @@ class SpanExporter:
             self._enqueue(TracedSpan(span, job_trace_id(name, job) if job is not None else None))
 
     def on_change(self, change: ChangeSet) -> None:
-        """Track the job stages that a committed command changed. Only the active leader exports their spans."""
+        """Turn the job state changes of a committed command into trace spans, such as "pending".
+
+        Every controller tracks them, but only the active leader exports the spans.
+        """
         try:
             for traced in self._job_tracker.spans(change, self._env.clock.time()):
                 if self._env.published.is_active_leader:
@@ -81,12 +88,14 @@ class SpanExporter:
         self._thread.join(0 if self._is_collector_down else CLOSE_TIMEOUT_S)
 
     def _enqueue(self, traced: TracedSpan) -> None:
+        """Queue a span for export, dropping the oldest if the queue is full. Job spans have their own queue."""
         queue = self._other_spans if traced.trace_id is None else self._job_spans
         with self._lock:
             self.dropped += len(queue) == queue.maxlen
             queue.append(traced)
 
     def _run(self) -> None:
+        """Send queued spans to the collector in batches, retrying transient failures, until closed."""
         while True:
             is_closing = self._closed.is_set()
             batch = self._take_batch()
@@ -98,6 +107,7 @@ class SpanExporter:
             self._closed.wait(INTERVAL_S if len(batch) < BATCH_SIZE else BATCH_PAUSE_S)
 
     def _take_batch(self) -> list[TracedSpan]:
+        """Dequeue up to BATCH_SIZE spans for export, taking those of job traces first."""
         batch: list[TracedSpan] = []
         with self._lock:
             for queue in (self._job_spans, self._other_spans):

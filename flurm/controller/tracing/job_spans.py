@@ -30,7 +30,7 @@ class TracedSpan(NamedTuple):
 
 
 class JobTimes(NamedTuple):
-    """The times at which a job was submitted and entered its current stage."""
+    """When a job was submitted and when it entered its current stage, such as pending or running."""
 
     submitted_s: float
     stage_start_s: float
@@ -42,13 +42,14 @@ def job_trace_id(cluster_name: str, job: Job) -> bytes:
 
 
 class JobStageTracker:
-    """A tracker of job stage transitions that produces tracing spans.
+    """A tracker that produces a trace span for each stage of a job, such as pending or running.
 
     Job records hold whole seconds, so precise times are kept here. Jobs that predate the tracker use the times in their
     records.
     """
 
     def __init__(self, cluster_name: str) -> None:
+        """Start with no jobs tracked. `cluster_name` goes into the jobs' trace IDs."""
         self._cluster_name = cluster_name
         self._times: dict[int, JobTimes] = {}
 
@@ -95,6 +96,7 @@ def _previous_record(job: Job, before: Cluster) -> Job | None:
 
 
 def _stage(job: Job | None) -> str:
+    """Return a job's state as a span name, such as "completing", or "" if it is finished or gone."""
     if job is None:
         return FINISHED
     if job.is_completing:
@@ -103,11 +105,13 @@ def _stage(job: Job | None) -> str:
 
 
 def _times_from_record(job: Job) -> JobTimes:
+    """Return a job's submit time and the start of its current state, in its record's whole seconds."""
     since_s = {"pending": job.queued_s, "completing": job.end_s}.get(_stage(job), job.suspension.since_s or job.start_s)
     return JobTimes(job.submit_s, since_s or job.submit_s)
 
 
 def _make_span(name: str, start_s: float, end_s: float, attributes: dict[str, str | int]) -> Span:
+    """Build a trace span, dropping empty string attributes and truncating long ones."""
     trimmed = {
         key: value[:MAX_ATTRIBUTE_LENGTH] if isinstance(value, str) else value
         for key, value in attributes.items()
@@ -117,10 +121,12 @@ def _make_span(name: str, start_s: float, end_s: float, attributes: dict[str, st
 
 
 def _stage_attributes(job_id: int, job: Job) -> dict[str, str | int]:
+    """Return the attributes of the span for one job state: the job ID and, unless pending, its nodes."""
     return {"job": job_id} | ({} if job.is_pending else {"nodes": fold(job.node_names)})
 
 
 def _job_attributes(job: Job) -> dict[str, str | int]:
+    """Return the attributes of a finished job's root trace span, such as owner, nodes and exit code."""
     attributes: dict[str, str | int] = {
         "job": job.id,
         "name": job.script.name,

@@ -28,9 +28,13 @@ HEADERS_VARIABLE = "OTEL_EXPORTER_OTLP_HEADERS"
 
 
 class OtlpClient:
-    """An HTTP client for the collector at `otlp_endpoint`."""
+    """An HTTP client that sends trace spans to the OpenTelemetry collector at `otlp_endpoint`."""
 
     def __init__(self, config: Config) -> None:
+        """Prepare the collector's URL and this controller's service attributes, without connecting.
+
+        Additional HTTP headers are read from OTEL_EXPORTER_OTLP_HEADERS.
+        """
         self._url = urlsplit(config.otlp_endpoint or "")
         self._path = self._url.path.rstrip("/").removesuffix(PATH) + PATH
         pairs = (header.partition("=") for header in os.environ.get(HEADERS_VARIABLE, "").split(",") if header.strip())
@@ -89,10 +93,12 @@ def _to_otlp_span(traced: TracedSpan) -> Span:
 
 
 def _to_otlp_attributes(prefix: str, attributes: Mapping[str, str | int]) -> list[KeyValue]:
+    """Convert attributes to OTLP key-value messages, prepending `prefix` to each key."""
     return [KeyValue(key=prefix + name, value=_to_otlp_value(value)) for name, value in attributes.items()]
 
 
 def _to_otlp_value(value: str | int) -> AnyValue:
+    """Wrap a string or integer as an OTLP value, replacing characters that UTF-8 cannot encode."""
     if isinstance(value, str):
         return AnyValue(string_value=value.encode(errors="replace").decode())
     return AnyValue(int_value=value)

@@ -25,7 +25,7 @@ def add_usage(pools: BufferPools, name: str | None, size: int) -> BufferPools:
 
 
 def merge_reported(cluster: Cluster, reported: tuple[BufferPool, ...]) -> BufferPools:
-    """Return the pools that the script reported, with their usage recomputed from current buffers.
+    """Return the pools that burst_buffer.lua reported, with usage recomputed from current buffers.
 
     A pool that is no longer reported remains, with no capacity, while buffers use it.
     """
@@ -56,6 +56,7 @@ class StageInAdmission:
     """The burst buffer space tentatively granted to jobs, in request order, during one scheduling cycle."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Start a scheduling cycle from the current burst buffer pool usage, with no job admitted yet."""
         self._cluster, self._pools = cluster, cluster.pools
         self._admitted: set[int] = set()
 

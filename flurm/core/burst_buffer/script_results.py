@@ -33,11 +33,12 @@ MAX_RECORDED_FAILURES = 8
 
 
 def is_tick_due(cluster: Cluster, now_s: int) -> bool:
-    """Return whether `BurstBufferTick` has work to do."""
+    """Return whether a periodic or retried burst_buffer.lua call is due."""
     return _is_pool_poll_due(cluster, now_s) or bool(_jobs_due_for_retry(cluster, now_s))
 
 
 def _is_pool_poll_due(cluster: Cluster, now_s: int) -> bool:
+    """Return whether to ask burst_buffer.lua for its pools: periodically and after a reconfigure."""
     pool_state = cluster.pools
     if cluster.settings.buffers is None or pool_state.run in cluster.programs:
         return False
@@ -83,7 +84,7 @@ def handle_call_done(cluster: Cluster, command: BufferCallDone) -> Outcome:
 
 
 def _handle_pools_result(cluster: Cluster, command: BufferCallDone) -> Outcome:
-    """Update the pools from the script's result. On failure, keep them and record a trigger event."""
+    """Update the pools from a slurm_bb_pools result. On failure, keep them and record a trigger event."""
     if command.failure is not None:
         return Outcome(record_trigger_event(cluster, TriggerKind.BURST_BUFFER))
     updated = pools.merge_reported(cluster, command.pools)

@@ -79,7 +79,7 @@ def discard_buffer(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 
 
 def start_stage_ins(cluster: Cluster, pending_updates: Iterable[PendingUpdate], now_s: int) -> Cluster:
-    """Start stage-in for the jobs that the scheduler admitted, if their pools still have space."""
+    """Start burst buffer stage-in for the jobs that the scheduler admitted, if space is still free."""
     for job_id in (update.job_id for update in pending_updates if update.reason is Reason.BURST_BUFFER_STAGE_IN):
         job = cluster.jobs.get(job_id)
         if job is None or job.spec.buffer_bytes is None or job.id in cluster.buffers:
@@ -90,7 +90,10 @@ def start_stage_ins(cluster: Cluster, pending_updates: Iterable[PendingUpdate], 
 
 
 def _start_stage_in(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """Create a job's buffer and call its setup function. Each array task gets its own buffer and record."""
+    """Create a job's burst buffer and call slurm_bb_setup.
+
+    Each array task gets its own buffer and job record.
+    """
     tasks: Iterable[int | None] = bit_indexes(job.array.waiting) if job.array and job.array.task_id is None else (None,)
     for task_id in tasks:
         current = cluster.jobs[job.id]
@@ -108,7 +111,7 @@ def _start_stage_in(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 
 
 def enter_pre_run(job: Job) -> Job:
-    """Move a newly allocated job's buffer to pre-run, and mark the job CONFIGURING until that finishes."""
+    """Move a newly allocated job's burst buffer to pre-run, and mark the job CONFIGURING meanwhile."""
     job = with_buffer(job, stage=BufferStage.PRE_RUN)
     return job.with_(flags=job.flags | JobFlag.CONFIGURING, launch="prolog")
 

@@ -29,7 +29,7 @@ def supports_granted_priority(cluster: Cluster) -> bool:
 
 
 def supports_steps(cluster: Cluster) -> bool:
-    """Return whether jobs can have steps."""
+    """Return whether the active state machine version supports job steps."""
     return cluster.machine_version >= 2
 
 
@@ -39,7 +39,7 @@ def supports_hetjobs(cluster: Cluster) -> bool:
 
 
 def supports_logins(cluster: Cluster) -> bool:
-    """Return whether jobs can record the login that submitted them, and logins can be revoked."""
+    """Return whether jobs can record the web login that submitted them, and logins can be revoked."""
     return cluster.machine_version >= 2
 
 
@@ -94,12 +94,15 @@ def supports_pending_signals(cluster: Cluster) -> bool:
 
 
 def supports_definition_digests(cluster: Cluster) -> bool:
-    """Return whether every possible leader understands a fingerprint that includes a digest of the definitions."""
+    """Return whether every possible leader understands the extended configuration fingerprint.
+
+    It includes a digest of the configuration's definitions.
+    """
     return cluster.machine_version >= 3
 
 
 def supports_holds_in_plans(cluster: Cluster) -> bool:
-    """Return whether a plan can hold a job that exceeds the scheduling budget."""
+    """Return whether the scheduler's plan can hold a job that exceeds the scheduling budget."""
     return cluster.machine_version >= 3
 
 

@@ -26,10 +26,11 @@ _TABLES_MODULE = "flurm.core.compat.old_rules"
 
 
 def versioned(rule: VersionedRule[_Params, _Result]) -> VersionedRule[_Params, _Result]:
-    """Mark a module-level function as a rule that older machine versions implement differently."""
+    """Make a module-level rule run its old implementation under an older state machine version."""
 
     @wraps(rule)
     def dispatch(cluster: Cluster, /, *args: _Params.args, **kwargs: _Params.kwargs) -> _Result:
+        """Call the implementation that the rule has in the cluster's active state machine version."""
         if cluster.machine_version >= NEWEST_VERSION:
             return rule(cluster, *args, **kwargs)
         return as_of(cluster.machine_version, rule)(cluster, *args, **kwargs)
@@ -53,14 +54,18 @@ def as_of(version: int, rule: VersionedRule[_Params, _Result]) -> VersionedRule[
 def replace(
     rule: VersionedRule[_Params, _Result], old: VersionedRule[_Params, _Result]
 ) -> tuple[RuleName, Callable[..., Any]]:
-    """Return the row of a rule table that replaces `rule` with `old`, which must have the same signature."""
+    """Return the (rule name, `old`) entry that replaces `rule` in an older state machine version.
+
+    `old` must have the same signature.
+    """
     return _name_of(rule), old
 
 
 def rule_table(*rows: tuple[RuleName, Callable[..., Any]]) -> dict[RuleName, Callable[..., Any]]:
-    """Return one version's old implementations by rule name."""
+    """Build the table of an old state machine version's rule implementations, by rule name."""
     return dict(rows)
 
 
 def _name_of(rule: Callable[..., object]) -> RuleName:
+    """Return the (module, function name) that identifies a rule across hot code loads."""
     return rule.__module__, rule.__name__

@@ -12,14 +12,18 @@ from flurm.core.records.jobs import Job, ProgramRun
 
 
 def handle_spank_rejection(cluster: Cluster, job: Job, command: BatchEnded) -> Outcome:
-    """Always requeue a job that a SPANK plugin rejected, regardless of --no-requeue and MaxBatchRequeue."""
+    """Always requeue a job that a SPANK plugin rejected, regardless of --no-requeue and MaxBatchRequeue.
+
+    This is the old rule of state machine versions 1 and 2.
+    """
     return lifecycle.requeue(cluster, job, command.now_s)
 
 
 def reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[int], *, by_operator: bool) -> Cluster:
     """Let `scontrol top` move priority among all jobs of the first job's user and partition.
 
-    Accounts, QOS and priorities that an operator has set make no difference.
+    Accounts, QOS and priorities that an operator has set make no difference. This is the old rule of state machine
+    versions 1 and 2.
     """
     owner = promoted[0].spec.user_id
     peers = [cluster.jobs[i] for i in cluster.pending if cluster.jobs[i].spec.user_id == owner]
@@ -28,27 +32,42 @@ def reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[in
 
 
 def share_cost(cluster: Cluster, shifts: list[int]) -> list[int]:
-    """Let `scontrol top` raise priorities at no cost if it names all jobs of the queue."""
+    """Return the priority shifts unchanged: `scontrol top` on all of a user's jobs costs nothing.
+
+    This is the old rule of state machine versions 1 and 2.
+    """
     return shifts
 
 
 def admits_job(cluster: Cluster, capacity: int, usage_by_job: Mapping[int, int], uid: int | None, amount: int) -> bool:
-    """Keep no reserve for other users in the pools of long texts and dependencies."""
+    """Return False: the limits on long job texts and dependencies keep no reserve for other users.
+
+    This is the old rule of state machine versions 1 and 2.
+    """
     return False
 
 
 def fits_program_reserve(cluster: Cluster, run: ProgramRun) -> bool:
-    """Keep no reserve for other users in the pool of queued programs."""
+    """Return False: the limit on queued external programs keeps no reserve for other users.
+
+    This is the old rule of state machine versions 1 and 2.
+    """
     return False
 
 
 def fits_trigger_reserve(cluster: Cluster, uid: int) -> bool:
-    """Keep no reserve for other users in the pool of triggers."""
+    """Return False: the limit on triggers keeps no reserve for other users.
+
+    This is the old rule of state machine versions 1 and 2.
+    """
     return False
 
 
 def template_of(cluster: Cluster, text: rejection_texts.RejectionText) -> str:
-    """Use the earlier wording of these rejections."""
+    """Return the format template of a rejection message in its earlier wording.
+
+    This is the old rule of state machine versions 1 and 2.
+    """
     templates = {
         rejection_texts.CLUSTER_RENAMED: "this is {old}: to name it {new} takes a restart",
         rejection_texts.EMPTY_CONFIGURATION: (

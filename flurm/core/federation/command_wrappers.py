@@ -41,7 +41,10 @@ _REMOTE_UPDATABLE_FIELDS = frozenset(
 
 
 def submit(rule: Rule, cluster: Cluster, command: c.SubmitJob) -> Outcome:
-    """Submit a job and record its viable clusters. Heterogeneous jobs are not federated."""
+    """Submit a job through the ordinary `rule` and record which federation clusters may run it.
+
+    Heterogeneous jobs are not federated.
+    """
     federation, spec = federation_of(cluster), command.spec
     if not federation.local_member.accepts_jobs:
         return rejected(cluster, Refusal.SUBMISSIONS_DISABLED)
@@ -71,7 +74,10 @@ def can_start_locally(cluster: Cluster, job: Job) -> bool:
 
 
 def apply_plan(rule: Rule, cluster: Cluster, command: c.ApplyPlan) -> Outcome:
-    """Start the planned jobs whose lock is held here, and request the locks of planned sibling jobs."""
+    """Start the planned jobs whose federation lock is held here, and request those of sibling jobs.
+
+    `rule` is the ordinary rule for a scheduling plan.
+    """
     federation, jobs = federation_of(cluster), cluster.jobs
     planned = [start for start in command.starts if start.job_id in jobs and federation.local_member.starts_jobs]
     starts = tuple(start for start in planned if can_start_locally(cluster, jobs[start.job_id]))
@@ -86,7 +92,7 @@ def apply_plan(rule: Rule, cluster: Cluster, command: c.ApplyPlan) -> Outcome:
 
 
 def kill(rule: Rule, cluster: Cluster, command: c.KillJob) -> Outcome:
-    """Cancel or signal a job, forwarding the request if a sibling holds its lock.
+    """Cancel or signal a job by `rule`, or forward the request to the federation sibling with its lock.
 
     In that case the origin's record ends only when the sibling reports the end.
     """
@@ -110,6 +116,7 @@ def kill(rule: Rule, cluster: Cluster, command: c.KillJob) -> Outcome:
 
 
 def _reject_not_federated(cluster: Cluster, command: c.KillJob) -> Outcome:
+    """Reject `scancel --sibling` for a job that is not federated or does not exist."""
     is_known = command.target.job_id in cluster.jobs
     return rejected(cluster, Refusal.JOB_NOT_FEDERATED if is_known else Refusal.INVALID_JOB_ID)
 
@@ -146,7 +153,7 @@ def _cancel_sibling_job(cluster: Cluster, job: Job, name: str) -> Outcome:
 
 
 def kill_many(rule: Rule, cluster: Cluster, command: c.KillJobs) -> Outcome:
-    """Cancel or signal several jobs, forwarding federated ones as `kill` does."""
+    """Cancel or signal several jobs, forwarding to any federation sibling that holds a job's lock."""
     effects: list[Effect] = []
     results: list[TargetResult] = []
     for target in command.targets:
@@ -165,7 +172,10 @@ def kill_many(rule: Rule, cluster: Cluster, command: c.KillJobs) -> Outcome:
 
 
 def requeue(rule: Rule, cluster: Cluster, command: c.RequeueJob) -> Outcome:
-    """Requeue a job. If it runs on a sibling, end it there and requeue it when the sibling reports back."""
+    """Requeue a job in a federation, by the ordinary `rule` unless a sibling holds its lock.
+
+    If it runs on a sibling, end it there and requeue it when the sibling reports back.
+    """
     job = _find_federated_job(cluster, command)
     if job is not None and federation_of(cluster).is_foreign(job.id) and not command.launch_failed:
         return _reject_not_origin(cluster, job)
@@ -185,7 +195,7 @@ def requeue(rule: Rule, cluster: Cluster, command: c.RequeueJob) -> Outcome:
 
 
 def update(rule: Rule, cluster: Cluster, command: c.UpdateJob) -> Outcome:
-    """Update a job on its origin and forward the change to the siblings that have a copy."""
+    """Update a federated job on its origin by `rule` and forward the change to siblings with a copy."""
     job = _find_federated_job(cluster, command)
     if job is None or not can_modify_job(cluster, job, command.user_id) or job.state.is_finished:
         return rule(cluster, command)
@@ -269,6 +279,7 @@ def _find_federated_job(cluster: Cluster, command: c.KillJob | c.RequeueJob | c.
 
 
 def _queue_full(cluster: Cluster) -> Rejected:
+    """Return the rejection for too many messages queued for an unreachable federation sibling."""
     return Rejected(Refusal.MAX_JOBS, rejection_texts.SIBLING_QUEUE_FULL.render(cluster))
 
 

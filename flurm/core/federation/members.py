@@ -23,7 +23,7 @@ from flurm.core.records.tables import put_job
 
 
 def membership_from_registry(cluster: Cluster) -> Membership | None:
-    """Return the cluster's federation membership according to the registry, or None if it has none."""
+    """Return the cluster's federation membership as defined with sacctmgr, or None if it has none."""
     name = ascii_lower(cluster.settings.cluster_name)
     sites = {site.name: site for site in cluster.registry.federation_of(name) if site.fed_id}
     if name not in sites:
@@ -60,7 +60,7 @@ def _retained_members(before: Membership | None, after: Membership | None) -> se
 
 
 def _remove_sibling(cluster: Cluster, sibling: int, now_s: int) -> Outcome:
-    """Detach all jobs, dependencies, watches and queued messages from a departing sibling."""
+    """Detach all jobs, remote dependencies and messages from a sibling that leaves the federation."""
     local_id, effects = federation_of(cluster).own, list[Effect]()
     for job in live_jobs(cluster):
         if origin_of(job.id) == local_id:

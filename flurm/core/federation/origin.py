@@ -22,7 +22,10 @@ from flurm.core.records.wait_status import split_wait_status
 
 
 def on_job_changed(cluster: Cluster, previous: Job | None, job: Job, now_s: int) -> Cluster:
-    """Send offers and revocations so that exactly the right clusters have the job, and update REVOKED."""
+    """On a federated job's origin, offer or revoke copies so that exactly the right clusters have it.
+
+    Also update the job's REVOKED flag.
+    """
     fed_state, local_bit = _with_current_phase(cluster, job), cluster_bit(federation_of(cluster).own)
     if fed_state.is_on_sibling and job.state.is_finished and not (previous and previous.state.is_finished):
         cluster = outbox.send(cluster, fed_state.holder, SiblingSignal(job.id))
@@ -34,7 +37,7 @@ def on_job_changed(cluster: Cluster, previous: Job | None, job: Job, now_s: int)
             cluster, desired = outbox.update_channel(cluster, sibling, is_behind=True), desired & ~cluster_bit(sibling)
         else:
             cluster, fed_state = outbox.send(cluster, sibling, OfferJob(job.id)), fed_state.with_(since_s=now_s)
-    # or no cluster would list it
+    # A job that no cluster has a copy of stays visible here, or no cluster would list it.
     is_shown = (
         desired & local_bit or job.state.is_finished or (fed_state.phase is FederationPhase.OFFERED and not desired)
     )
@@ -69,7 +72,7 @@ def _with_current_phase(cluster: Cluster, job: Job) -> JobFederationState:
 
 
 def _desired_clusters(fed_state: JobFederationState, job: Job, local_bit: int) -> int:
-    """Return the mask of the clusters that should have the job in its current phase."""
+    """Return the mask of the federation clusters that should now have a copy of the job."""
     if fed_state.phase is FederationPhase.HERE:
         return local_bit
     if fed_state.phase in (FederationPhase.AWAY, FederationPhase.OVER):
@@ -99,7 +102,7 @@ def _send_revoke(
 
 
 def revoke_for_reoffer(cluster: Cluster, job: Job, sibling: int) -> Cluster:
-    """Revoke a sibling's copy of a pending job. `on_job_changed` offers a new one if appropriate."""
+    """Revoke a federation sibling's copy of a pending job, so that it can be offered a fresh one."""
     cluster, fed_state = _send_revoke(cluster, job.id, fed_state_of(job), sibling)
     return put_job(cluster, job.with_(federation=fed_state))
 
@@ -129,7 +132,7 @@ def handle_lock_request(cluster: Cluster, job: Job, sibling: int, now_s: int) ->
 
 
 def handle_unlock(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Outcome:
-    """Take back an unused lock, and end the job if it was cancelled in the meantime."""
+    """Take back a federated job's unused lock, and end the job if it was cancelled in the meantime."""
     fed_state = fed_state_of(job)
     if fed_state.phase is not FederationPhase.LENT or fed_state.holder != sibling:
         return Outcome(cluster)
@@ -140,7 +143,7 @@ def handle_unlock(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Outco
 
 
 def handle_declined(cluster: Cluster, job: Job, sibling: int) -> Cluster:
-    """Record that a sibling declined the job and has no copy."""
+    """Record that a federation sibling declined the job and has no copy."""
     fed_state, sibling_bit = fed_state_of(job), cluster_bit(sibling)
     if fed_state.holder == sibling or not fed_state.active & sibling_bit:
         return cluster
@@ -155,7 +158,7 @@ def handle_declined(cluster: Cluster, job: Job, sibling: int) -> Cluster:
 
 
 def handle_started(cluster: Cluster, job: Job, sibling: int, start_s: int) -> Cluster:
-    """Record that a sibling started the job."""
+    """Record on the origin cluster that a federation sibling started the job."""
     fed_state = fed_state_of(job)
     if fed_state.phase is FederationPhase.AWAY or not _is_valid_run_report(job, sibling, start_s):
         return cluster
@@ -218,4 +221,5 @@ def _requeue_mode_for_exit(cluster: Cluster, job: Job) -> str | None:
 
 
 def _clear_pending_fields(job: Job) -> Job:
+    """Return the job without its pending reason, planned nodes and dependencies."""
     return job.with_(reason=Reason.NONE, reason_text=None, planned_nodes=0, dependencies=())

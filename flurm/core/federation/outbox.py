@@ -39,12 +39,15 @@ def update_channel(cluster: Cluster, sibling: int, **changes: object) -> Cluster
 
 
 def advance_sequence(cluster: Cluster, now_s: int) -> Cluster:
-    """Raise the message sequence number to at least the value derived from the current time."""
+    """Raise the federation message sequence number to at least a value derived from the time.
+
+    The numbers then increase even after a restore or a loss of state.
+    """
     return cluster.with_(last_sibling_message=max(cluster.last_sibling_message, now_s << _TIME_SHIFT_BITS))
 
 
 def send(cluster: Cluster, sibling: int, message: VerbatimMessage | OfferJob | UpdateCopy) -> Cluster:
-    """Queue a message for a sibling under the next sequence number. Non-members are ignored."""
+    """Queue a message for a federation sibling under the next sequence number. Ignore non-members."""
     if sibling not in federation_of(cluster).members:
         return cluster
     position, sequence = get_channel(cluster, sibling).end, cluster.last_sibling_message + 1
@@ -55,7 +58,7 @@ def send(cluster: Cluster, sibling: int, message: VerbatimMessage | OfferJob | U
 
 
 def is_full(cluster: Cluster, sibling: int) -> bool:
-    """Return whether a sibling's outbox has reached `MAX_QUEUED_MESSAGES`."""
+    """Return whether so many messages await a federation sibling that it gets only essential ones."""
     channel = get_channel(cluster, sibling)
     return channel.end - channel.first >= MAX_QUEUED_MESSAGES
 
@@ -75,7 +78,7 @@ def has_unacked_up_to(cluster: Cluster, sibling: int, sequence: int) -> bool:
 
 
 def acknowledge(cluster: Cluster, sibling: int, sequence: int) -> Cluster:
-    """Drop a sibling's queued messages up to a sequence number, and clear its late flag."""
+    """Drop the messages that a federation sibling confirmed up to `sequence`, and mark it as on time."""
     channel, messages = get_channel(cluster, sibling), cluster.sibling_outbox.mutate()
     first = channel.first
     while first < channel.end and messages[_message_key(sibling, first)].number <= sequence:
@@ -91,5 +94,5 @@ def remove_channel(cluster: Cluster, sibling: int) -> Cluster:
 
 
 def _message_key(sibling: int, position: int) -> int:
-    """Pack a queue position and a sibling id into one table key."""
+    """Pack a queue position and a sibling's id into a key of the outgoing federation message table."""
     return position << 6 | sibling

@@ -46,6 +46,7 @@ def fail_for_sibling(cluster: Cluster, sibling: int) -> Cluster:
     """
 
     def fail_if_on_sibling(dependency: Dependency) -> Dependency:
+        """Return the dependency as failed if it still waits for a job of the departing sibling."""
         return (
             dependency.with_(state=FAILED)
             if dependency.state == UNFULFILLED and origin_of(dependency.job_id) == sibling
@@ -110,13 +111,14 @@ def handle_results(cluster: Cluster, job: Job, sibling: int, message: Dependency
 
 
 def _dependency_key(dependency: Dependency) -> tuple[object, ...]:
+    """Return what identifies a dependency regardless of state: (kind, job id, task id, delay)."""
     return dependency.kind, dependency.job_id, dependency.task_id, dependency.delay_min
 
 
 def add_watch(cluster: Cluster, message: RemoteDependencies, now_s: int) -> Cluster:
-    """Watch the local dependencies of a sibling's job, replacing any earlier watch, and report known results.
+    """Start tracking a federation sibling's job dependencies on local jobs, and report known results.
 
-    At most MaxJobCount jobs are watched.
+    This replaces any earlier request for the same job. At most MaxJobCount jobs are tracked.
     """
     local_id, watches = federation_of(cluster).own, cluster.remote_dependencies
     local = tuple(
@@ -133,7 +135,7 @@ def add_watch(cluster: Cluster, message: RemoteDependencies, now_s: int) -> Clus
 
 
 def has_updates(cluster: Cluster, now_s: int) -> bool:
-    """Return whether a watched dependency has a new state to report."""
+    """Return whether a dependency tracked for a federation sibling has a new state to report."""
     evaluator = DependencyEvaluator(cluster, now_s)
     return any(
         _evaluate_watch(watched, evaluator) != watched.dependencies for watched in cluster.remote_dependencies.values()
@@ -141,7 +143,7 @@ def has_updates(cluster: Cluster, now_s: int) -> bool:
 
 
 def report_updates(cluster: Cluster, now_s: int) -> Cluster:
-    """Report to siblings the watched dependencies that have been satisfied or have failed."""
+    """Tell federation siblings which of their dependencies on local jobs are satisfied or failed."""
     evaluator = DependencyEvaluator(cluster, now_s)
     for _, watched in sorted(cluster.remote_dependencies.items()):
         cluster = _report_if_changed(cluster, watched, _evaluate_watch(watched, evaluator))
@@ -149,13 +151,13 @@ def report_updates(cluster: Cluster, now_s: int) -> Cluster:
 
 
 def _evaluate_watch(watched: RemoteDependencies, evaluator: DependencyEvaluator) -> tuple[Dependency, ...]:
-    """Return the dependencies of a watch with their current states."""
+    """Return a remote federated job's dependencies on local jobs, with their current states."""
     placeholder = Job(watched.job_id, JobSpec(watched.user_id), Script(watched.name))
     return tuple(evaluator.evaluate(placeholder, dependency) for dependency in watched.dependencies)
 
 
 def _report_if_changed(cluster: Cluster, watched: RemoteDependencies, results: tuple[Dependency, ...]) -> Cluster:
-    """Send changed dependency states to the job's origin, and drop the watch once all are resolved."""
+    """Send changed dependency states to a remote job's origin, and stop tracking once all resolve."""
     if results == watched.dependencies:
         return cluster
     job_id, watches = watched.job_id, cluster.remote_dependencies

@@ -25,9 +25,10 @@ _LOCK_DENIED = Rejected(Refusal.FED_JOB_LOCK)
 def apply_federated(
     rule: Rule, cluster: Cluster, command: c.AnyCommand, propagate: Callable[[Outcome, int], Outcome]
 ) -> Outcome:
-    """Apply a command on a cluster that is in or may join a federation, and notify siblings of job changes.
+    """Apply a command on a cluster that is in or may join a federation, and notify its siblings.
 
-    `propagate` is the step that `apply` runs after every rule.
+    `rule` is the command's ordinary rule. `propagate` carries job changes over to hetjob components, burst buffers and
+    dependent jobs.
     """
     before, now_s = cluster, command.now_s
     if cluster.federation is None:
@@ -204,12 +205,12 @@ def handle_ack(cluster: Cluster, command: c.SiblingAcked) -> Outcome:
 
 
 def is_tick_due(cluster: Cluster, now_s: int) -> bool:
-    """Return whether `FederationTick` has work to do."""
+    """Return whether a federation lock request timed out or a sibling is due a dependency update."""
     return bool(sibling_jobs.overdue_claims(cluster, now_s)) or remote_dependencies.has_updates(cluster, now_s)
 
 
 def tick(cluster: Cluster, command: c.FederationTick) -> Outcome:
-    """Expire overdue lock claims and report changes to watched dependencies."""
+    """Expire overdue federation lock requests, and report changed dependency states to siblings."""
     if cluster.federation is None:
         return Outcome(cluster)
     return Outcome(
@@ -227,7 +228,10 @@ FEDERATION_RULES: dict[type[c.Command], Rule] = {
 
 
 def is_lock_unavailable(cluster: Cluster, job: Job) -> bool:
-    """Return whether a pending job's lock cannot be obtained now, so no resources should be kept for it."""
+    """Return whether a pending job's federation lock cannot be obtained now.
+
+    The scheduler should then keep no resources for the job.
+    """
     if not federation_of(cluster).is_foreign(job.id) or command_wrappers.can_start_locally(cluster, job):
         return not command_wrappers.can_start_locally(cluster, job)
     claim = cluster.lock_requests.get(job.id)

@@ -50,7 +50,10 @@ def on_job_changed(cluster: Cluster, job: Job) -> Cluster:
 
 
 def send_final_message(cluster: Cluster, job: Job, message: SiblingJobEnded | OfferDeclined | SiblingSignal) -> Cluster:
-    """Send the origin the last message about a sibling job, drop its claim and mark it OVER."""
+    """Send a federated job's origin the last message about the local copy, and mark the copy as ended.
+
+    Any request for the job's lock is dropped.
+    """
     cluster = outbox.send(_remove_claim(cluster, job.id), origin_of(job.id), message)
     return put_job(cluster, job.with_(federation=fed_state_of(job).with_(phase=FederationPhase.OVER)))
 
@@ -85,7 +88,7 @@ def handle_lock_reply(cluster: Cluster, job_id: int, sequence: int, is_granted: 
 
 
 def release_lock(cluster: Cluster, job_id: int) -> Cluster:
-    """Drop a job's lock claim, and send an unlock message unless the lock was denied."""
+    """Drop the request for a federated job's lock, and unlock it at the origin unless it was denied."""
     existing = cluster.lock_requests.get(job_id)
     if existing is not None and existing.is_granted is not False:
         cluster = outbox.send(cluster, origin_of(job_id), UnlockJob(job_id))
@@ -93,6 +96,7 @@ def release_lock(cluster: Cluster, job_id: int) -> Cluster:
 
 
 def _remove_claim(cluster: Cluster, job_id: int) -> Cluster:
+    """Forget this cluster's request for a federated job's lock, without telling the job's origin."""
     return (
         cluster.with_(lock_requests=cluster.lock_requests.delete(job_id))
         if job_id in cluster.lock_requests
@@ -101,7 +105,7 @@ def _remove_claim(cluster: Cluster, job_id: int) -> Cluster:
 
 
 def overdue_claims(cluster: Cluster, now_s: int) -> list[int]:
-    """Return the ids of jobs whose lock claim has timed out."""
+    """Return the ids of federated jobs whose unanswered, unused or denied lock request has timed out."""
     timeouts_s = {None: LOCK_REPLY_TIMEOUT_S, True: UNUSED_LOCK_TIMEOUT_S, False: LOCK_RETRY_DELAY_S}
     return sorted(
         job_id
@@ -112,7 +116,10 @@ def overdue_claims(cluster: Cluster, now_s: int) -> list[int]:
 
 
 def expire_claims(cluster: Cluster, now_s: int) -> Cluster:
-    """Mark origins with unanswered lock requests as late, and drop overdue unused or denied claims."""
+    """Handle the requests for federated job locks that have timed out.
+
+    Origins that did not answer are marked as late. Unused locks are released, and denied requests are dropped.
+    """
     for job_id in overdue_claims(cluster, now_s):
         if cluster.lock_requests[job_id].is_granted is None:
             cluster = outbox.update_channel(cluster, origin_of(job_id), is_late=True)

@@ -25,7 +25,7 @@ def live_jobs(cluster: Cluster) -> list[Job]:
 
 
 def jobs_shared_with(cluster: Cluster, sibling: int) -> list[Job]:
-    """Return the jobs to list in a sync with a sibling.
+    """Return the jobs to list when reconciling job state with a federation sibling.
 
     These are local jobs that the sibling should or may have, and the sibling's jobs that are live here or last ran
     here.
@@ -43,7 +43,7 @@ def jobs_shared_with(cluster: Cluster, sibling: int) -> list[Job]:
 
 
 def reconcile(cluster: Cluster, sibling: int, message: SiblingSync, now_s: int) -> Outcome:
-    """Correct local job records using the jobs that a sibling's sync lists or omits."""
+    """Correct local job records from a federation sibling's list of the jobs that both share."""
     local_id, remote, effects = (
         federation_of(cluster).own,
         {entry.job_id: entry for entry in message.jobs},
@@ -70,7 +70,10 @@ def reconcile(cluster: Cluster, sibling: int, message: SiblingSync, now_s: int) 
 
 
 def _should_revoke(job: Job, remote: SiblingJobView | None, message: SiblingSync) -> bool:
-    """Return whether the origin's sync shows that a local sibling job is obsolete."""
+    """Return whether the job list from a federated job's origin shows the local copy to be obsolete.
+
+    `remote` is the job's entry in that list, if any.
+    """
     if job.submit_s + SYNC_MARGIN_S >= message.time_s:
         return False
     return (
@@ -81,7 +84,7 @@ def _should_revoke(job: Job, remote: SiblingJobView | None, message: SiblingSync
 
 
 def _apply_remote_state(cluster: Cluster, job: Job, sibling: int, remote: SiblingJobView, now_s: int) -> Cluster:
-    """Record a start or end of a local job that a sibling's sync reports."""
+    """Record the start or end of a local job that a federation sibling's job list reports."""
     if remote.state is JobState.PENDING or remote.restarts < job.restarts:
         return cluster
     if remote.state.is_finished and not remote.is_completing:
@@ -92,10 +95,10 @@ def _apply_remote_state(cluster: Cluster, job: Job, sibling: int, remote: Siblin
 
 
 def _handle_missing_job(cluster: Cluster, job: Job, sibling: int, now_s: int, *, is_up_to_date: bool) -> Cluster:
-    """End or reoffer a local job that a sibling's sync omits.
+    """End or reoffer a local job that is missing from a federation sibling's job list.
 
-    If messages to the sibling are still queued, the offer may be among them. The job is then reoffered only if no other
-    cluster has it.
+    `is_up_to_date` is False if messages to the sibling are still queued, so the offer may be among them. The job is
+    then reoffered only if no other cluster has it.
     """
     fed_state = fed_state_of(job)
     if fed_state.is_on_sibling and fed_state.holder == sibling:

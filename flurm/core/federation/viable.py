@@ -36,7 +36,7 @@ def are_members(federation: Membership, names: str | None) -> bool:
 
 
 def _mask_for_names(federation: Membership, names: str | None) -> int:
-    """Return the mask of the members in a --clusters list."""
+    """Return the bitmask of the federation members in a --clusters list, or of all if it is empty."""
     cluster_ids = (
         federation.members
         if _means_all_clusters(names)
@@ -63,6 +63,7 @@ def _mask_for_features(federation: Membership, features: str | None) -> int:
 
 
 def _means_all_clusters(names: str | None) -> bool:
+    """Return whether a --clusters value is empty or "all"."""
     return not names or names.lower() == "all"
 
 

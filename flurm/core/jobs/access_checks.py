@@ -36,7 +36,7 @@ def resolve_spec(cluster: Cluster, spec: JobSpec) -> JobSpec:
 
 
 def _resolve_uncached(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """Fill in all of a spec's defaults without using the cache."""
+    """Compute a job spec's partition, account, MCS, memory and time defaults, bypassing the cache."""
     spec = accounts.drop_invalid_account(cluster, spec.with_(partitions=partition_names(cluster, spec)))
     spec = mcs.with_default_label(cluster.settings.mcs, accounts.with_account_defaults(cluster, spec))
     spec = with_defaults(cluster, spec)  # after the QOS, which may override MinNodes
@@ -51,9 +51,10 @@ def _resolve_uncached(cluster: Cluster, spec: JobSpec) -> JobSpec:
 
 @versioned
 def check_access(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | None = None) -> Rejected | None:
-    """Return a rejection if `tasks` jobs with a resolved spec fail an access check or limit, else None.
+    """Return a rejection if a job fails an account, QOS, reservation or submit limit check, else None.
 
-    For an update, `previous` is the job before the change.
+    `spec` must have its defaults filled in, and `tasks` is the number of jobs that it stands for. For an update,
+    `previous` is the job before the change.
     """
     before = previous.spec if previous and _has_same_access(previous, spec) else None
     if code := _check_changed_access(cluster, before, spec) if before else _check_all_access(cluster, spec):
@@ -77,7 +78,10 @@ def check_access(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | No
 def first_violated_limit(
     cluster: Cluster, spec: JobSpec, partition: str, ignored: Container[AppliedLimit] = ()
 ) -> AppliedLimit | None:
-    """Return the first limit, other than those ignored, that the request alone exceeds in a partition."""
+    """Return the first association or QOS limit that the request alone exceeds in a partition.
+
+    Limits in `ignored` do not count.
+    """
     choices = (_violated_limits(cluster, choice, partition) for (choice,) in licenses.combinations([spec]))
     return _unavoidable_violation(
         next((limit for limit in violations if limit not in ignored), None) for violations in choices
@@ -135,7 +139,10 @@ def _with_time_limits(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, dict[st
 
 
 def _unavoidable_violation(violations: Iterable[AppliedLimit | None]) -> AppliedLimit | None:
-    """Return the limit that the first license choice violates, or None if any choice violates none."""
+    """Return the first of the violated limits, or None if any entry is None.
+
+    There is one entry for each alternative in a job's --licenses, and None means that it violates no limit.
+    """
     results = [*violations]
     return None if None in results else results[0]
 

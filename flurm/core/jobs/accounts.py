@@ -95,7 +95,7 @@ def _lacks_defaults(cluster: Cluster, spec: JobSpec) -> bool:
 
 
 def are_associations_enforced(cluster: Cluster) -> bool:
-    """Return whether jobs need an association. This is False until the registry contains this cluster."""
+    """Return whether jobs need an association. This is False until accounting knows this cluster."""
     is_known = ascii_lower(cluster.settings.cluster_name) in cluster.registry.sites
     return is_known and "associations" in cluster.accounting.enforced
 
@@ -169,7 +169,10 @@ def with_new_queue_time(job: Job, now_s: int) -> Job:
 
 
 def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
-    """Apply registry rows and update the affected jobs. Reject them if the registry version has changed."""
+    """Store changed account, user, association and QOS rows, and update the affected jobs.
+
+    The rows are rejected if they were computed from another version of those records.
+    """
     if command.base_version != cluster.registry.version:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     modifies_rows = any(map(cluster.registry.has, command.rows))
@@ -190,7 +193,7 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
 
 @versioned
 def invalidate_plans(cluster: Cluster) -> Cluster:
-    """Record a change of limits, so that plans computed before it are discarded."""
+    """Record a change of limits, so that scheduling plans computed before it are discarded."""
     return cluster.with_(limits_version=cluster.limits_version + 1)
 
 

@@ -57,6 +57,7 @@ def next_task(array: ArrayTask) -> int:
 
 
 def _lowest_task(tasks: int) -> int:
+    """Return the lowest array task id in a bitmask, or -1 if it is empty."""
     return (tasks & -tasks).bit_length() - 1
 
 
@@ -71,7 +72,10 @@ def split_task(cluster: Cluster, meta: Job, task_id: int) -> tuple[Cluster, Job]
 
 
 def split_tasks(cluster: Cluster, meta: Job, tasks: int) -> tuple[Cluster, list[Job]]:
-    """Split some, but not all, pending tasks into their own records. Return the cluster and those records."""
+    """Split the pending array tasks in the bitmask `tasks` off the meta record, which must keep some.
+
+    Return the cluster and the tasks' new records.
+    """
     assert meta.array is not None
     records, template = [], meta.array.with_(cancelled=EMPTY) if meta.array.cancelled else meta.array
     for task_id in bit_indexes(tasks):
@@ -82,6 +86,7 @@ def split_tasks(cluster: Cluster, meta: Job, tasks: int) -> tuple[Cluster, list[
 
 
 def _as_single_task(array: ArrayTask, task_id: int) -> ArrayTask:
+    """Return a meta record's array fields converted to those of one task's own record."""
     return array.with_(task_id=task_id, waiting=EMPTY)
 
 
@@ -128,7 +133,7 @@ def count_running_tasks(cluster: Cluster, array_job_id: int) -> int:
 
 
 def resolve_target(cluster: Cluster, target: Target) -> list[Job]:
-    """Return the job records that a target selects in whole or in part."""
+    """Return the job records that a job id expression such as `12_[1-3]` selects in whole or in part."""
     if target.tasks is None:
         job = cluster.jobs.get(target.job_id)
         if job is not None and job.het_components and not job.is_het_follower:
@@ -162,7 +167,7 @@ def task_id_limit(cluster: Cluster, array_job_id: int) -> int:
 
 
 def target_of(job: Job) -> Target:
-    """Return the target that selects exactly this record."""
+    """Return the job id expression that selects exactly this job record."""
     return Target(job.id) if job.array is None else Target(job.array.job_id, array_task_mask(job))
 
 

@@ -51,14 +51,18 @@ _ESTIMATES = StateCache[tuple[object, ...], int]("partitions node_order shape_ve
 
 
 class RequestBudget:
-    """The scheduling budget of one request, shared by the components of a heterogeneous job or a crontab's entries."""
+    """A cap on the scheduler work that the constraints and lists in one submission may cause.
+
+    It is shared by the components of a heterogeneous job or by a crontab's entries.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
+        """Start with no scheduler work charged. Jobs are estimated against the nodes of `cluster`."""
         self._cluster = cluster
         self._spent = 0
 
     def charge(self, spec: JobSpec, conditions: tuple[Dependency, ...] = ()) -> Rejected | None:
-        """Add a job to the request, and return the rejection if the request is now over budget."""
+        """Add the estimated work of scheduling a job, and return a rejection if the total is over budget."""
         self._spent += excess_work(self._cluster, spec) + _DEPENDENCY_WORK * len(conditions)
         if self._spent <= SCHEDULING_BUDGET:
             return None
@@ -67,7 +71,10 @@ class RequestBudget:
 
 
 def excess_work(cluster: Cluster, spec: JobSpec) -> int:
-    """Estimate the work of placing a job once, beyond what is free. The result is 0 for ordinary jobs."""
+    """Estimate the scheduler's work to place a job once, beyond every job's free allowance.
+
+    One unit is roughly one look at one node. The result is 0 for ordinary jobs.
+    """
     if not any(expressions := _EXPRESSIONS(spec)):
         return 0
     cached, key = _ESTIMATES.for_state(cluster), (spec.partitions, expressions)
@@ -77,7 +84,7 @@ def excess_work(cluster: Cluster, spec: JobSpec) -> int:
 
 
 def _estimate_excess_work(cluster: Cluster, spec: JobSpec) -> int:
-    """Compute `excess_work` without the cache."""
+    """Estimate the work of placing a job beyond every job's free allowance, bypassing the cache."""
     partitions, nodes = partition_names(cluster, spec), 0
     for partition in filter(None, map(cluster.partitions.get, partitions)):
         nodes |= partition.node_mask
@@ -107,7 +114,10 @@ def _constraint_work(cluster: Cluster, text: str | None, nodes: int) -> int:
 
 
 def check_command(cluster: Cluster, command: c.AnyCommand) -> Rejected | None:
-    """Reject a command that repeats long expressions for so many job records that it would stall `apply`."""
+    """Reject a command that would stall the state machine by repeating long lists for many jobs.
+
+    Dependencies, constraints and node lists count.
+    """
     work = 0
     for cost in _command_work(cluster, command):
         if (work := work + cost) > COMMAND_BUDGET:
@@ -141,7 +151,7 @@ def _drops_tasks(cluster: Cluster, command: c.KillJob | c.KillJobs, target: Targ
 
 
 def _update_work(cluster: Cluster, command: c.UpdateJob) -> Iterator[int]:
-    """Yield the estimated work of applying an update's expressions to each pending record."""
+    """Yield the estimated work of an update's constraints, node lists and dependencies per pending job."""
     changes, target = command.spec_changes, command.target
     parsing = len(str(changes.get("features") or ""))
     parsing += sum(

@@ -143,7 +143,10 @@ def add_cpus_for_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -
 
 
 def restore_requested_cpus(spec: JobSpec, keep: Collection[str] = ()) -> JobSpec:
-    """Undo `add_cpus_for_memory`, except for the fields in `keep`."""
+    """Restore the CPU and memory request as it was before adjustment for MaxMemPerCPU.
+
+    The fields in `keep` are not restored.
+    """
     if spec.original_request is None:
         return spec
     fields = {name: value for name, value in msgspec.structs.asdict(spec.original_request).items() if name not in keep}

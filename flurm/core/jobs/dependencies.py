@@ -93,7 +93,10 @@ def _parse_job(kind: str, text: str, any_of: bool) -> Dependency | None:
 
 
 def has_capacity(cluster: Cluster, count: int, uid: int | None) -> bool:
-    """Return whether `count` more conditions fit into the pool. Without a `uid`, the pool's reserve is not used."""
+    """Return whether `count` more job dependencies fit under the cluster-wide limit.
+
+    With a `uid`, the extra reserve for users who have few dependencies may be used too.
+    """
     if not count or cluster.conditions + count <= MAX_TOTAL_DEPENDENCIES:
         return True
     return pools.admits_job(cluster, MAX_TOTAL_DEPENDENCIES, cluster.dependent, uid, count)
@@ -130,6 +133,7 @@ def format_dependencies(dependencies: tuple[Dependency, ...]) -> str | None:
 
 
 def _format_dependency(dependency: Dependency) -> str:
+    """Format one dependency in --dependency syntax, without its state."""
     if dependency.kind == SINGLETON:
         return SINGLETON
     task = "_*" if dependency.whole_array else "" if dependency.task_id is None else f"_{dependency.task_id}"
@@ -165,6 +169,10 @@ class DependencyEvaluator:
     """
 
     def __init__(self, cluster: Cluster, now_s: int, changed: Container[DependencyTarget] | None = None) -> None:
+        """Prepare to evaluate job dependencies against `cluster` at `now_s`, with an empty cache.
+
+        If `changed` is given, only dependencies on those job ids or singleton names are re-evaluated.
+        """
         self._cluster, self._now_s, self._changed = cluster, now_s, changed
         self._states: dict[Dependency, str] = {}
 
@@ -372,7 +380,7 @@ def is_delay_over(cluster: Cluster, dependency: Dependency, start_s: int, now_s:
 
 @versioned
 def has_ended(cluster: Cluster, target: Job) -> bool:
-    """Return whether a target has finished and is no longer COMPLETING."""
+    """Return whether a dependency's target job has finished and is no longer COMPLETING."""
     return target.state.is_finished and not target.is_completing
 
 

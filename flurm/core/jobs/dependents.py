@@ -35,10 +35,10 @@ def propagate_changes(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effe
 
 @versioned
 def affected_dependents(cluster: Cluster, key: DependencyTarget, tasks: int) -> Iterable[int]:
-    """Return the ids of the jobs whose dependencies a change to this target may affect.
+    """Return the ids of the jobs whose dependencies a change to the job or singleton `key` may affect.
 
-    Among singletons, only the earliest can become eligible. A job that waits for a nonexistent task follows the whole
-    array.
+    `tasks` is the mask of the array tasks that changed. Among singletons, only the earliest can become eligible. A job
+    that waits for a nonexistent task follows the whole array.
     """
     waiting = cluster.dependents_by_target.get(key)
     if waiting is None:

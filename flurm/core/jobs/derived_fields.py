@@ -32,14 +32,20 @@ _MAX_COUNT = UNLIMITED - 2
 
 @versioned
 def recompute_derived(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
-    """Return `spec`, which is `old` with the `changed` fields updated, with its derived fields recomputed."""
+    """Recompute the job spec fields that follow from others, such as CPUs from tasks, after an update.
+
+    `spec` is `old` with the `changed` fields already updated.
+    """
     spec = _recompute(cluster, restore_requested_cpus(old), restore_requested_cpus(spec, keep=changed), changed)
     partition = cluster.partitions.get(spec.partitions[0]) if len(spec.partitions) == 1 else None
     return spec if partition is None else add_cpus_for_memory(cluster, spec, partition)
 
 
 def _recompute(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
-    """Recompute the derived node, GRES, task, CPU, memory and time fields, ignoring MaxMemPerCPU."""
+    """Recompute the node, GRES, task, CPU, memory and time fields that a job update affects indirectly.
+
+    `spec` is `old` with the `changed` fields already updated. MaxMemPerCPU is ignored.
+    """
     spec = _recompute_node_range(old, spec, changed)
     if (spec.min_nodes, spec.max_nodes) != (old.min_nodes, old.max_nodes) and not any(
         e in changed for e in TRES_FIELDS
@@ -116,7 +122,7 @@ def _recompute_cpus(old: JobSpec, spec: JobSpec, changed: Collection[str]) -> Jo
 
 
 def _recompute_time_limit(cluster: Cluster, spec: JobSpec, changed: Collection[str]) -> JobSpec:
-    """Refresh an implicit time limit, or mark the limit as explicit if the update sets it."""
+    """Refresh the time limit of an updated job without --time, or mark it explicit if just set."""
     if not spec.takes_max_time or not spec.partitions:
         return spec
     if "time_limit_min" in changed and spec.time_limit_min is not None:

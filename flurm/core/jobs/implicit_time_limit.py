@@ -51,9 +51,9 @@ def _max_minutes_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> in
 
 
 def with_implicit_limit(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """Return the spec with its implicit time limit refreshed, or the same object if nothing changes.
+    """Give a job with neither --time nor a DefaultTime the longest time that its limits now allow.
 
-    The limit is never set below --time-min. The job waits instead.
+    The same object is returned if nothing changes. The limit is never set below --time-min. The job waits instead.
     """
     if not spec.takes_max_time:
         return spec
@@ -63,13 +63,13 @@ def with_implicit_limit(cluster: Cluster, spec: JobSpec) -> JobSpec:
 
 
 def refresh_on_requeue(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """Recompute a requeued job's implicit time limit, unless a limit was set explicitly while it ran."""
+    """Recompute the time limit of a requeued job without --time, unless one was set while it ran."""
     is_set = spec.takes_max_time and spec.time_limit_min is not None
     return spec.with_(takes_max_time=False) if is_set else with_implicit_limit(cluster, spec)
 
 
 def refresh_pending_jobs(cluster: Cluster, now_s: int) -> Cluster:
-    """Recompute the implicit time limits of all pending jobs after limits or partitions change."""
+    """Recompute the time limits of pending jobs without --time after limits or partitions change."""
     refresh = cache(partial(with_implicit_limit, cluster))
     changed = [
         intern_job(job.with_(spec=spec, revision=job.revision + 1))

@@ -37,7 +37,7 @@ RELEASE_GRACE_S = 20
 
 
 def client_endpoint(job: Job) -> Srun:
-    """Return the client's notification endpoint. It has no port for `salloc --no-shell`."""
+    """Return where the job's salloc or srun gets notifications. `salloc --no-shell` has no port."""
     spec = job.spec
     return Srun(address=spec.response_host or "", port=spec.notice_port, protocol_version=spec.protocol_version)
 
@@ -95,7 +95,10 @@ def has_srun_step_ended(cluster: Cluster, job: Job) -> bool:
 
 
 def unreported_completions(cluster: Cluster, now_s: int) -> Iterator[BatchEnded]:
-    """Yield completion commands for jobs whose srun step ended but whose srun is gone or will be too late."""
+    """Yield commands that end the jobs whose srun finished its step but did not release the nodes.
+
+    A job qualifies if its srun is gone, or if it has reached its time limit or deadline.
+    """
     for job in (cluster.jobs[job_id] for job_id, steps in cluster.steps.items() if steps.own_end_s):
         if not has_srun_step_ended(cluster, job):
             continue

@@ -44,5 +44,8 @@ def check_cycles(cluster: Cluster, jobs: Sequence[Job], requested: tuple[Depende
 
 
 def _targets_unsplit_task(job: Job, condition: Dependency) -> bool:
-    """Return whether the condition names one task of a meta record. Its other tasks may depend on it."""
+    """Return whether a dependency names one task that is still in the array meta record `job`.
+
+    The array's other tasks may depend on that task without forming a cycle.
+    """
     return condition.task_id is not None and job.array is not None and job.array.task_id is None

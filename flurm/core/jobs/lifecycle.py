@@ -131,13 +131,14 @@ def handle_launch_failure(cluster: Cluster, job: Job, now_s: int, reason: Reason
 
 
 def with_drain(cluster: Cluster, node: Node, reason: str, now_s: int) -> Node:
-    """Return the node drained with the given reason, or unchanged if it is already out of service."""
+    """Return the node drained with the given reason, or unchanged if already drained or failing."""
     if is_drained_or_failing(cluster, node):
         return node
     return node.with_(flags=node.flags | NodeFlag.DRAIN, reason=reason, reason_s=now_s, reason_uid=0)
 
 
 def _drain_node(cluster: Cluster, name: str, reason: str, now_s: int) -> Cluster:
+    """Drain the named node with `reason`, unless it is already drained or failing."""
     return put_node(cluster, with_drain(cluster, cluster.nodes[name], reason, now_s)).with_(nodes_changed_s=now_s)
 
 
@@ -266,7 +267,10 @@ def _account_run_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 def finish(
     cluster: Cluster, job: Job, event: str, now_s: int, *, reason: Reason = Reason.NONE, text: str | None = None
 ) -> Outcome:
-    """End a job that holds resources. It is COMPLETING until its nodes have cleaned up."""
+    """End a job that holds resources. It is COMPLETING until its nodes have cleaned up.
+
+    `event`, such as "succeed", "cancel" or "time out", determines the final state. `text` is the reason's description.
+    """
     assert job.allocation is not None
     mask = job.allocation.node_mask
     job = with_failure_status(cluster, job) if event == "lose node" else job
@@ -346,7 +350,11 @@ def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outc
 def requeue_silently(
     cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: bool, show_hold_reason: bool = True
 ) -> Cluster:
-    """Requeue a finished job without mail or effects."""
+    """Requeue a finished job without sending mail or requesting a scheduling cycle.
+
+    `delay` postpones its begin time by the requeue delay. `show_hold_reason` controls whether a hold is displayed as a
+    requeue hold.
+    """
     requeued = _reset_for_requeue(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
     requeued = requeued if show_hold_reason else requeued.with_(requeue_held=False)
     if not job.is_completing:
@@ -458,7 +466,7 @@ def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
 
 
 def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "cancel") -> Outcome:
-    """End a job that never started."""
+    """End a pending job in the state that `event` ("cancel", "deadline" or "lose node") leads to."""
     state = next_state(job.state, event)
     job = job if event == "cancel" else with_failure_status(cluster, job)
     ended = without_hold_flags(cluster, job).with_(

@@ -109,7 +109,7 @@ def _apply_starts_and_reasons(cluster: Cluster, command: ApplyPlan) -> Outcome:
 
 
 def _record_throttle_release(cluster: Cluster, job: Job, reason: Reason, now_s: int) -> Job:
-    """Record the time on an array whose reason changes from JobArrayTaskLimit to `reason`."""
+    """Record when an array's throttle released it, if the new `reason` replaces JobArrayTaskLimit."""
     was_throttled = job.reason is Reason.JOB_ARRAY_TASK_LIMIT and reason is not job.reason
     return mark_unthrottled(cluster, job, now_s) if was_throttled else job
 
@@ -122,7 +122,7 @@ def mark_unthrottled(cluster: Cluster, job: Job, now_s: int) -> Job:
 
 @versioned
 def is_still_eligible(cluster: Cluster, job: Job, now_s: int) -> bool:
-    """Return whether the job is still pending and has not been held or deferred since the plan was computed."""
+    """Return whether a job that the scheduler considered is still pending, not held and not deferred."""
     is_deferred = job.dependencies or job.spec.begin_s > now_s
     return job.is_pending and job.priority != 0 and not is_deferred
 

@@ -93,6 +93,7 @@ def remove_failed_nodes(cluster: Cluster, job: Job, names: Collection[str], now_
 
 
 def _uses_any_node(step: Step, names: Collection[str]) -> bool:
+    """Return whether the step was allocated any of the named nodes."""
     return any(share.node in names for share in step.shares)
 
 

@@ -69,13 +69,16 @@ def _resume(cluster: Cluster, job: Job, now_s: int) -> Outcome:
 
 
 def _with_transition(job: Job, event: str, now_s: int, ran_s: int) -> Job:
-    """Apply a "suspend" or "resume" event to a job, and mark all its nodes as needing the new state."""
+    """Apply a "suspend" or "resume" event to a job, and mark all its nodes as needing the new state.
+
+    `ran_s` is the job's total run time so far.
+    """
     pause = SuspendState(now_s, ran_s, job.suspension.is_manual, job.suspension.sequence + 1, job.node_names)
     return job.with_(state=next_state(job.state, event), suspension=pause)
 
 
 def _store_suspend_state(cluster: Cluster, job: Job, now_s: int, *, is_idle: bool) -> Outcome:
-    """Store a suspended or resumed job, release or reclaim its cores, and notify its nodes."""
+    """Store a suspended or resumed job and notify its nodes. It holds its cores unless `is_idle`."""
     assert job.allocation is not None
     after = job.with_(allocation=job.allocation.with_(is_idle=is_idle))
     if is_idle != job.allocation.is_idle:
@@ -150,7 +153,7 @@ def jobs_to_switch(cluster: Cluster, now_s: int) -> list[Job]:
 
 
 def gang_tick(cluster: Cluster, command: GangTick) -> Outcome:
-    """Suspend and resume the jobs that `jobs_to_switch` selects."""
+    """Suspend and resume the jobs that are due under gang scheduling or after suspend preemption."""
     effects: list[Effect] = []
     for job in jobs_to_switch(cluster, command.now_s):
         if job.state is JobState.RUNNING:

@@ -13,7 +13,10 @@ from flurm.core.records.jobs import Job
 
 
 def apply_to_target(cluster: Cluster, target: Target, action: Callable[[Cluster, Job], Outcome]) -> Outcome:
-    """Apply an action to each record that the target selects, splitting off array tasks as needed."""
+    """Apply an action to each job that a job id expression selects, and combine the replies.
+
+    Array tasks are split into their own records as needed.
+    """
     if target.tasks is None:
         ids = [job.id for job in arrays.resolve_target(cluster, target)]
         return _apply_to_jobs(cluster, ids, action) if ids else rejected(cluster, Refusal.INVALID_JOB_ID)
@@ -31,7 +34,10 @@ def undo_split(cluster: Cluster, after_split: Cluster, outcome: Outcome) -> Outc
 
 
 def _split_tasks(cluster: Cluster, target: Target) -> tuple[Cluster, list[int]]:
-    """Split the selected tasks from a meta record that has others. Return the cluster and all selected ids."""
+    """Give the selected array tasks their own job records if their meta record also holds others.
+
+    Return the cluster and the ids of all selected records.
+    """
     assert target.tasks is not None
     ids = []
     for job in arrays.resolve_target(cluster, target):

@@ -32,6 +32,7 @@ class ArrayRequest(Record, frozen=True):
     """The number after the first colon, 1 if there is none, or 0 if unknown."""
 
     def __post_init__(self) -> None:
+        """Convert `tasks` to a `Mask` if it was given as a plain integer."""
         if type(self.tasks) is not Mask:
             coerce_mask_field(self, "tasks")
 
@@ -45,10 +46,12 @@ class Target(Record, frozen=True):
     """The hetjob offset, as in `12+1`."""
 
     def __post_init__(self) -> None:
+        """Convert `tasks` to a `Mask` if it was given as a plain integer."""
         if self.tasks is not None and type(self.tasks) is not Mask:
             coerce_mask_field(self, "tasks")
 
     def __str__(self) -> str:
+        """Format the job id expression as `12`, `12+1`, `12_3` or `12_[1-3,7]`."""
         if self.tasks is None:
             return str(self.job_id) if self.component is None else f"{self.job_id}+{self.component}"
         text = format_tasks(self.tasks)
@@ -56,7 +59,7 @@ class Target(Record, frozen=True):
 
 
 def merge_targets(targets: Iterable[Target]) -> list[Target]:
-    """Merge targets that refer to the same job, combining their task sets."""
+    """Merge job id expressions that refer to the same job, combining their sets of array tasks."""
     merged: dict[tuple[int, int | None], Target] = {}
     for target in targets:
         existing = merged.setdefault((target.job_id, target.component), target)

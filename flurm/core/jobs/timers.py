@@ -78,7 +78,7 @@ class DueWork(NamedTuple):
 def find_due_work(
     cluster: Cluster, now_s: int, last_purge_scan_s: int = 0, leader_since_s: int = 0, clock_ahead_s: int = 0
 ) -> DueWork:
-    """Return all time-driven work that is due at `now_s`.
+    """Return the job and step timeouts, purges, warnings and periodic ticks that are due at `now_s`.
 
     `last_purge_scan_s` comes from the previous result. `leader_since_s` starts the failover grace period
     (`flurm.core.failover_grace`). If this controller's clock is `clock_ahead_s` ahead of the majority's, time limits

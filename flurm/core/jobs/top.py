@@ -38,9 +38,10 @@ def move_to_top(cluster: Cluster, command: TopJobs) -> Outcome:
 
 @versioned
 def reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[int], *, by_operator: bool) -> Cluster:
-    """Reorder jobs only among those of the same user, partitions, account and QOS.
+    """Apply `scontrol top` within each group of jobs with the same user, partitions, account and QOS.
 
-    Only an operator can move a job whose priority an operator has set, or move another job past it.
+    `positions` gives each promoted job's place in the request. Only an operator can move a job whose priority an
+    operator has set, or move another job past it.
     """
     position_of = {job.id: position for job, position in zip(reversed(promoted), reversed(positions), strict=True)}
     queues: dict[object, list[Job]] = {_QUEUE_KEY(job): [] for job in promoted}
@@ -58,7 +59,10 @@ def reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[in
 
 @versioned
 def reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: list[Job]) -> Cluster:
-    """Set each promoted job `position` below the highest priority, and lower the other peers by the total gain."""
+    """Raise the jobs named in `scontrol top` above their peers, and lower those by the total gain.
+
+    Each promoted job gets the highest priority minus its entry in `positions`.
+    """
     chosen = {job.id for job in promoted}
     others = [job for job in peers if job.id not in chosen]
     highest = max((job.priority for job in (*peers, *promoted)), default=0)
@@ -77,13 +81,19 @@ def reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: 
 
 @versioned
 def share_cost(cluster: Cluster, shifts: list[int]) -> list[int]:
-    """Make the promoted jobs share the cost of their priority gain, when no other job pays for it."""
+    """Reduce the priority shifts of `scontrol top` evenly so that they add up to no gain.
+
+    This applies when all of the user's competing jobs are promoted, so that no other job can be lowered.
+    """
     cost = max(0, -(-sum(shifts) // len(shifts)))
     return [shift - cost for shift in shifts]
 
 
 def _resolve_promotable(cluster: Cluster, target: Target, user_id: int) -> list[Job] | Refusal:
-    """Return a target's pending, unheld records, including all hetjob components, or an error code."""
+    """Return the pending, unheld jobs that a `scontrol top` target names, or an error code.
+
+    All components of a hetjob are included.
+    """
     jobs = records_to_promote(cluster, target)
     if not jobs:
         return Refusal.INVALID_JOB_ID
@@ -95,7 +105,7 @@ def _resolve_promotable(cluster: Cluster, target: Target, user_id: int) -> list[
 
 @versioned
 def records_to_promote(cluster: Cluster, target: Target) -> list[Job]:
-    """Return the records that a target names, or all components if it names a hetjob."""
+    """Return the job records that a `scontrol top` target names, with all components of a hetjob."""
     jobs = arrays.resolve_target(cluster, target)
     return cluster.components_of(jobs[0]) if jobs and jobs[0].het_components else jobs
 

@@ -172,9 +172,9 @@ def check_priority_lasts(cluster: Cluster, command: UpdateJob) -> Rejected | Non
 
 
 def _reserve_uid(job: Job) -> int | None:
-    """Return the user whose share of a full pool an update may use.
+    """Return the uid for which a job update may use the reserve above the text and dependency limits.
 
-    Single array tasks get none, because summing a pool once for each of them would take quadratic time.
+    Single array tasks get None, because summing the usage once for each of them would take quadratic time.
     """
     return job.spec.user_id if job.array is None or job.array.task_id is None else None
 
@@ -184,6 +184,7 @@ def drop_unchanged(cluster: Cluster, job: Job, changes: dict[str, object]) -> di
     """Drop changes that only repeat a started job's current value of a field that is fixed at start."""
 
     def is_unchanged(name: str, value: object) -> bool:
+        """Return whether the job's field `name` already has this value."""
         current = (
             (job.partition,)
             if name == "partitions"
@@ -320,7 +321,10 @@ def _may_change_fields(cluster: Cluster, job: Job, command: UpdateJob) -> bool:
 
 
 def _check_nodes(cluster: Cluster, job: Job, changes: dict[str, object]) -> Rejected | None:
-    """Reject unknown node names, and a node count that exceeds all the job's current and new partitions."""
+    """Reject a job update with unknown node names, or more nodes than any of its partitions has.
+
+    Both the job's current and new partitions count.
+    """
     for field in ("required_nodes", "excluded_nodes"):
         text = changes.get(field)
         try:

@@ -68,7 +68,7 @@ def check_against_queue(cluster: Cluster, command: SubmitJob) -> Rejected | None
 
 
 def _check_capacity(cluster: Cluster, command: SubmitJob) -> Rejected | None:
-    """Check MaxJobCount, the job id range and the pools of long texts and dependencies.
+    """Reject a job that exceeds MaxJobCount, the id range, or the caps on long texts and dependencies.
 
     Every array task counts, because it may get its own record and id.
     """
@@ -119,6 +119,7 @@ def is_valid_preference(cluster: Cluster, features: str) -> bool:
 
 
 def _uses_known_features(cluster: Cluster, features: str) -> bool:
+    """Return whether a feature expression is valid and names only features that some node has."""
     return check_features(features, known_features(cluster)) is None
 
 
@@ -190,7 +191,7 @@ def _check_array(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 
 def _check_dependency(cluster: Cluster, command: SubmitJob) -> Rejected | None:
-    """Reject a strict submission that depends on a job that never existed."""
+    """Reject a submission that depends on a job that never existed, if `command.strict` is set."""
     is_invalid = any(never_existed(cluster, dependency.job_id) for dependency in command.dependencies)
     return Rejected(Refusal.DEPENDENCY) if command.strict and is_invalid else None
 
@@ -226,9 +227,10 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 
 def _check_fits_a_partition(cluster: Cluster, command: SubmitJob, spec: JobSpec) -> Rejected | None:
-    """Reject a resolved spec that fits none of its partitions, or that violates an enforced partition limit.
+    """Reject a job that fits none of its partitions, or that violates an enforced partition limit.
 
-    A held job may request an unavailable node configuration, which may appear before it is released.
+    `spec` is the submitted spec with its defaults filled in. A held job may request an unavailable node configuration,
+    which may appear before it is released.
     """
     held = command.hold or spec.requested_priority == 0
     request = placement.resource_request_of(spec)
@@ -320,7 +322,7 @@ def _check_partition_limits(
 def _partition_limit_error(
     cluster: Cluster, request: placement.ResourceRequest, partition: Partition, problem: placement.Infeasibility | None
 ) -> Refusal | None:
-    """Convert a feasibility result to the error that EnforcePartLimits reports, or None.
+    """Convert the reason why a job cannot run in a partition to EnforcePartLimits' error, or None.
 
     Hardware that the partition lacks is not a limit violation. A job without a node count gets MinNodes.
     """
@@ -390,7 +392,10 @@ _TOLERATED_WHEN_HELD = (Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE,)
 
 
 def _to_rejection(problem: placement.Infeasibility | None, strict: bool) -> Rejected | None:
-    """Convert a feasibility failure to a rejection, or None if the job may wait in the queue."""
+    """Convert the reason why a job cannot run to a rejection, or None if it may wait in the queue.
+
+    With `strict`, a job that is too large for the partition is rejected too.
+    """
     if problem is None:
         return None
     if problem.refusal is not None:

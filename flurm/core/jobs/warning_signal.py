@@ -15,7 +15,10 @@ STARTUP_GRACE_S = 15
 
 @versioned
 def is_due(cluster: Cluster, job: Job, now_s: int) -> bool:
-    """Return whether a job's warning signal is due. A job whose end time was extended is warned again."""
+    """Return whether the signal that a job requested before its time limit (--signal) is due.
+
+    A job whose end time was extended is warned again.
+    """
     spec = job.spec
     if not spec.warn_signal or job.state is not JobState.RUNNING or job.time_limit_min in (None, UNLIMITED):
         return False
@@ -27,7 +30,7 @@ def is_due(cluster: Cluster, job: Job, now_s: int) -> bool:
 
 
 def warn(job: Job) -> tuple[Job, Effect]:
-    """Return the job marked as warned, and the effect that sends its warning signal."""
+    """Return the job marked as warned of its end, and the effect that sends its --signal."""
     to_shell = bool(job.spec.warn_flags & TO_BATCH_SHELL)
     nodes = job.node_names[:1] if to_shell else job.node_names
     signal = SignalJob(job.id, nodes, job.spec.warn_signal, batch_only=to_shell, steps_only=not to_shell)

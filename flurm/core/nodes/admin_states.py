@@ -53,7 +53,7 @@ def set_state(cluster: Cluster, node: Node, command: UpdateNode) -> TransitionRe
 
 
 def explain_rejection(cluster: Cluster, node: Node, state: str) -> str | None:
-    """Return an additional message for a rejected state change, or None."""
+    """Return a hint for the administrator whose request for a node state was rejected, or None."""
     if node.flags & NodeFlag.INVALID_REG and state in BACK_IN_SERVICE:
         return rejection_texts.INVALID_REGISTRATION.render(cluster, name=node.name)
     return f"{node.name} runs jobs: use State=RESUME" if state == "idle" else None

@@ -35,7 +35,7 @@ def validate(node: Node, detected: Devices) -> str | None:
 
 
 def is_conflict_resolved(node: Node) -> bool:
-    """Return whether the node's device change was refused because of jobs that have since ended."""
+    """Return whether the node's changed GRES devices were refused because of jobs that have ended."""
     if not node.reason or _IN_USE not in node.reason:
         return False
     return not any(node.reason.startswith(f"gres/{device.name} ") for device in node.used_gres)
@@ -75,6 +75,9 @@ def count_unconfined_nodes(cluster: Cluster | None) -> dict[str, int]:
 
 
 def _describe_shortfall(expected: Counter[str], reported: Counter[str], baseline: str) -> str | None:
-    """Return a reason for the first GRES with a lower count than expected, or None."""
+    """Return a drain reason for the first GRES with a lower count than expected, or None.
+
+    `baseline` is the text's word for the expected count: "configured" or "before".
+    """
     name = next(iter(expected - reported), None)
     return name and f"gres/{name} count reported lower than {baseline} ({reported[name]} < {expected[name]})"

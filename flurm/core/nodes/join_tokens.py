@@ -19,7 +19,7 @@ MAX_JOIN_TOKENS = 1000
 
 
 def create(cluster: Cluster, command: CreateJoinToken) -> Outcome:
-    """Add a join token and drop expired ones. Requires root or SlurmUser."""
+    """Add a token that lets nodes join the cluster, and drop expired ones. Requires root or SlurmUser."""
     if not is_super_user(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.expires_s <= command.now_s or command.uses < 1:

@@ -37,9 +37,13 @@ def renumber_nodes(cluster: Cluster, names: list[str]) -> Cluster:
 
 @versioned
 def remap_job(cluster: Cluster, job: Job, index_map: Mapping[int, int]) -> Job:
-    """Rewrite a job's node indexes. Shares on removed nodes are set aside in `deleted_shares`."""
+    """Rewrite a job's node indexes by the old-to-new `index_map`.
+
+    Its resources on removed nodes are set aside in `Allocation.deleted_shares`.
+    """
 
     def remap_mask(mask: int) -> int:
+        """Convert a node bitmask to the new node indexes, dropping removed nodes."""
         return sum(1 << index_map[old] for old in bit_indexes(mask) if old in index_map)
 
     job = job.with_(

@@ -172,5 +172,8 @@ def _validate_and_store(cluster: Cluster, partition: Partition, now_s: int) -> O
 
 @versioned
 def apply_changed_limits(cluster: Cluster, now_s: int) -> Cluster:
-    """Invalidate the plans in flight and recompute implicit time limits after a partition has changed."""
+    """After a partition changes, invalidate unapplied scheduling plans and refresh time limits.
+
+    The time limits are those of pending jobs without --time.
+    """
     return refresh_pending_jobs(invalidate_plans(cluster), now_s)

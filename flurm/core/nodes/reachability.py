@@ -25,14 +25,15 @@ class ReachabilitySurvey(msgspec.Struct, frozen=True):
 
     @property
     def sample(self) -> tuple[str, ...]:
-        """The nodes that each peer pings."""
+        """The sample of silent and responsive nodes that each other controller pings for the leader."""
         return (*_sample(self.silent), *_sample(self.responsive))
 
     def better_leader(self, reached: Mapping[str, Collection[str] | None], still_silent: Collection[str]) -> str | None:
-        """Return the peer that reaches the most nodes, if it reaches more than the leader.
+        """Return the peer controller that reaches the most nodes, if it reaches more than the leader.
 
         `reached` has the sampled nodes that answered each peer, or None for a peer whose release cannot ping for the
-        leader. Such a peer is only chosen if the leader reaches no node at all, when it cannot do worse.
+        leader. Such a peer is only chosen if the leader reaches no node at all, when it cannot do worse. `still_silent`
+        has the nodes that still do not answer the leader.
         """
         gains = {peer: self._gain(names, still_silent) for peer, names in sorted(reached.items()) if names is not None}
         if gains and max(gains.values()) > 0:
@@ -42,7 +43,11 @@ class ReachabilitySurvey(msgspec.Struct, frozen=True):
         return None
 
     def _gain(self, reached: Collection[str], still_silent: Collection[str]) -> float:
-        """Estimate how many more nodes a peer reaches than the leader does."""
+        """Estimate how many more nodes a peer controller reaches than the leader does.
+
+        `reached` has the sampled nodes that answered the peer, and `still_silent` the nodes that do not answer the
+        leader.
+        """
         won = [name in reached and name in still_silent for name in _sample(self.silent)]
         lost = [name not in reached and name not in still_silent for name in _sample(self.responsive)]
         return _extrapolate(won, len(self.silent)) - _extrapolate(lost, len(self.responsive))
@@ -56,14 +61,17 @@ class TransferBudget(msgspec.Struct):
     stable_since_s: float = 0.0
 
     def observe(self, term: int, now_s: float, refill_after_s: float) -> None:
-        """Refill the budget if there has been no election and no attempted transfer for `refill_after_s`."""
+        """Note the Raft term, and restore the allowed leadership transfers after a stable period.
+
+        That requires no election and no attempted transfer for `refill_after_s`.
+        """
         if term != self.term:
             self.term, self.stable_since_s = term, now_s
         elif now_s - self.stable_since_s >= refill_after_s:
             self.remaining = MAX_TRANSFERS
 
     def spend(self, now_s: float) -> bool:
-        """Use up one transfer, and return False if none was left."""
+        """Use up one allowed Raft leadership transfer, and return False if none was left."""
         if not self.remaining:
             return False
         self.remaining, self.stable_since_s = self.remaining - 1, now_s

@@ -88,7 +88,10 @@ def on_set_down(cluster: Cluster, node: Node) -> Node:
 
 
 def is_tick_due(cluster: Cluster, now_s: int, leader_since_s: int = 0) -> bool:
-    """Return whether `RebootTick` has work to do and would not time out a node during the failover grace period."""
+    """Return whether a node is ready for its requested reboot or has not returned from one in time.
+
+    The result is False if a reboot would time out during the grace period after a leader change.
+    """
     nodes = [cluster.nodes[name] for name in cluster.rebooting if name in cluster.nodes]
     late = [node.reboot for node in nodes if _is_reboot_overdue(cluster, node, now_s)]
     if any(reboot is not None and is_in_grace_period(reboot.issued_s, leader_since_s, now_s) for reboot in late):
@@ -97,10 +100,12 @@ def is_tick_due(cluster: Cluster, now_s: int, leader_since_s: int = 0) -> bool:
 
 
 def _is_ready_to_reboot(node: Node) -> bool:
+    """Return whether the node has a requested reboot and no jobs left."""
     return bool(node.flags & NodeFlag.REBOOT_REQUESTED) and not node.jobs
 
 
 def _is_reboot_overdue(cluster: Cluster, node: Node, now_s: int) -> bool:
+    """Return whether the node's reboot was issued more than ResumeTimeout ago."""
     issued_s = node.reboot.issued_s if node.reboot is not None else 0
     return bool(node.flags & NodeFlag.REBOOT_ISSUED) and now_s > issued_s + cluster.settings.resume_timeout_s
 
@@ -162,6 +167,7 @@ def _mark_timed_out(node: Node, now_s: int) -> Node:
 
 
 def _append_to_reason(node: Node, note: str) -> str:
+    """Return the node's reason with " : " and the note appended, or just the note if it has none."""
     return f"{node.reason} : {note}" if node.reason else note
 
 

@@ -82,7 +82,10 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
 
 
 def _with_reported_facts(node: Node, command: RegisterNode) -> Node:
-    """Mark a node as responding and powered up, and copy the facts, labels and address that it reports."""
+    """Mark a registering node as responding and powered up, and copy what its daemon reports.
+
+    That is its hardware and daemon details, fields such as InstanceId, and a CLOUD node's address.
+    """
     node = node.with_(facts=command.facts, flags=node.flags & ~(NodeFlag.NO_RESPOND | NodeFlag.POWERED_DOWN))
     node = power.mark_powered_up(node.with_(**command.labels) if command.labels else node, command.now_s)
     if command.reached_at is None:

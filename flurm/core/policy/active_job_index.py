@@ -15,6 +15,7 @@ class ActiveJobIndex:
     """The active jobs, grouped by arbitrary key functions that depend only on the job."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Index the jobs that now hold resources. Later changes must be reported by `add` and `remove`."""
         self.jobs: JobsById = {job.id: job for job in cluster.active_jobs()}
         self._groups: dict[Callable[[Job], Any], dict[Any, JobsById]] = {}
         self._caches: dict[Callable[[Job], Any], dict[Any, Any]] = {}

@@ -26,7 +26,10 @@ _AMOUNT_MEASURES = Measure.SIZE, Measure.SIZE_PER_NODE, Measure.MIN_SIZE, Measur
 
 
 def update_overrides(spec: JobSpec, fields: Collection[str], *, by_operator: bool) -> JobSpec:
-    """Return the spec with its limit overrides updated after a change to these fields."""
+    """Update which limits a job is exempt from after an update has changed these `fields`.
+
+    An operator who sets the time, CPUs, memory or QOS creates an exemption. A related change by anyone else ends it.
+    """
     if by_operator:
         names = (
             name for name, creating, _ in _OVERRIDES if name in spec.limit_overrides or not creating.isdisjoint(fields)
@@ -37,7 +40,10 @@ def update_overrides(spec: JobSpec, fields: Collection[str], *, by_operator: boo
 
 
 def is_overridden(bound: AppliedLimit, overrides: tuple[str, ...]) -> bool:
-    """Return whether an override exempts a job from a limit. TRES-minute and job count limits always apply."""
+    """Return whether values that an operator set exempt a job from an association or QOS limit.
+
+    `overrides` names those values, such as "time", "cpu" or "mem". TRES-minute and job count limits always apply.
+    """
     if bound.tres == WALL:
         return TIME in overrides and bound.limit.measure is Measure.MINUTES
     return {CPU: "cpu", MEMORY: "mem"}.get(bound.tres) in overrides and bound.limit.measure in _AMOUNT_MEASURES

@@ -16,7 +16,7 @@ from flurm.core.records.scheduling import LimitKey
 
 
 class Measure(Enum):
-    """The quantity that a limit restricts."""
+    """The quantity that an association or QOS limit restricts."""
 
     SUBMITTED = "number of pending and running jobs"
     ACCRUING = "number of jobs accruing age priority"
@@ -106,7 +106,11 @@ UsageGroup = tuple[str, int, int | str | None]
 
 
 class AppliedLimit(NamedTuple):
-    """A limit that applies to a job: an amount of one TRES for a usage group, as set by `owner`."""
+    """An association or QOS limit as it applies to a job: an amount of one TRES.
+
+    `group` identifies the jobs that are counted together, and `owner` describes the QOS or association that sets the
+    limit.
+    """
 
     limit: Limit
     tres: int
@@ -117,7 +121,10 @@ class AppliedLimit(NamedTuple):
 
 
 def usage_groups_of(key: LimitKey, qos: tuple[Qos, ...], lineage: tuple[Association, ...]) -> tuple[UsageGroup, ...]:
-    """Return all usage groups that a job counts towards."""
+    """Return the groups of jobs in which a job is counted for limits.
+
+    These are each QOS (as a whole, per user and per account), and the association and its ancestors in `lineage`.
+    """
     scopes = None, key.user_id, key.account or ""
     return (
         *(("qos", row.id, scope) for row in qos for scope in scopes),
@@ -152,7 +159,10 @@ def applicable_limits(
 def _unresolved_limits(
     rows: tuple[Limit, ...], limits: Limits, resolved: set[tuple[str, int]]
 ) -> Iterator[tuple[Limit, int, int]]:
-    """Yield (limit, TRES ID, amount) for each configured limit that is not already in `resolved`."""
+    """Yield (limit, TRES ID, amount) for each limit in `rows` that a QOS or association sets.
+
+    `resolved` has the (limit name, TRES ID) pairs to skip, because a setting of higher precedence exists.
+    """
     for limit in [row for row in rows if row.name in limits] if limits else ():
         value = limits[limit.name]
         for tres, amount in sorted(value.items()) if isinstance(value, dict) else [(WALL, int(value))]:
@@ -171,7 +181,7 @@ def limit_reason_name(registry: Registry, limit: Limit, tres: int) -> str:
 
 
 def tres_name_of(registry: Registry, tres: int) -> str:
-    """Return the name of a TRES ID, such as `cpu`, or "" for WALL."""
+    """Return the name of a TRES ID, such as `cpu`, or "" for the pseudo-TRES of wall-clock time."""
     return next((row.name for row in registry.tres.values() if row.id == tres), "")
 
 

@@ -33,7 +33,7 @@ _ACCRUE_LIMITS = frozenset(row.name for row in QOS_LIMITS if row.measure is Meas
 
 @dataclass(frozen=True, eq=False, slots=True)
 class EffectiveLimits:
-    """The association, QOS and limits that apply to the jobs with one limit key."""
+    """The association, QOS and limits of the jobs with one user, account, QOS and partition."""
 
     lineage: tuple[Association, ...]
     """The association and its ancestors."""
@@ -83,7 +83,10 @@ _CACHE = StateCache[tuple[Any, ...], EffectiveLimits]("registry partitions accou
 
 
 def effective_limits_of(cluster: Cluster, job: JobSpec | LimitKey, partition: str) -> EffectiveLimits:
-    """Return the cached effective limits of a job in a partition, with operator overrides applied."""
+    """Return a job's association, QOS and limits in a partition, less those an operator overrode.
+
+    Results are cached.
+    """
     cache = _CACHE.for_state(cluster)
     key = job.user_id, job.user_name, job.account, job.qos, partition
     limits = cache.get(key)
@@ -97,7 +100,7 @@ def effective_limits_of(cluster: Cluster, job: JobSpec | LimitKey, partition: st
 
 
 def usage_groups_in(cluster: Cluster, job: JobSpec | LimitKey, partitions: Iterable[str]) -> set[UsageGroup]:
-    """Return all usage groups that a job counts towards in any of these partitions."""
+    """Return the associations and QOS scopes whose limits count a job in any of these partitions."""
     return {group for name in partitions for group in effective_limits_of(cluster, job, name).groups}
 
 
@@ -115,7 +118,7 @@ def total_tres(cluster: Cluster, partition: Partition | None) -> dict[int, int]:
 
 
 def _resolve_limits(cluster: Cluster, key: LimitKey) -> EffectiveLimits:
-    """Look up the association and QOS of a limit key and compute the limits that apply."""
+    """Look up the association, QOS and limits for a job's user, account, QOS and partition."""
     partition = cluster.partitions.get(key.partition)
     association, partition_qos = (
         _find_association(cluster, key),

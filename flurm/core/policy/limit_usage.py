@@ -72,6 +72,10 @@ class LimitUsage:
     """The usage that running and newly planned jobs count against limits. Sums are cached on demand."""
 
     def __init__(self, cluster: Cluster, now_s: int, active_jobs: ActiveJobIndex | None = None) -> None:
+        """Prepare to count the usage of running jobs at `now_s` against association and QOS limits.
+
+        `active_jobs` is an index to reuse. Without it, one is built on first use.
+        """
         self._cluster, self._now_s, self._active_jobs = cluster, now_s, active_jobs
         self._is_safe = "safe" in cluster.accounting.enforced
         self._sums: dict[tuple[UsageGroup, int], tuple[int, int, int, float, float]] = {}
@@ -81,6 +85,7 @@ class LimitUsage:
 
     @cached_property
     def _usage_by_group(self) -> dict[UsageGroup, list[RunningUsage | UsageBucket]]:
+        """The usage of running jobs, listed under each association or QOS scope that counts them."""
         by_group: dict[UsageGroup, list[RunningUsage | UsageBucket]] = defaultdict(list)
         for item in collect_running_usage(
             self._cluster, self._now_s, self._active_jobs or ActiveJobIndex(self._cluster)
@@ -95,7 +100,7 @@ class LimitUsage:
         return usage.subtree_usage(self._cluster)
 
     def add(self, limits: EffectiveLimits, job_usage: JobUsage) -> None:
-        """Count one more running job in all its usage groups."""
+        """Count one more running job against the limits of its associations and QOS."""
         assert job_usage.allocation is not None
         bucket = UsageBucket(
             job_usage.amounts,
@@ -135,13 +140,19 @@ class LimitUsage:
         return check[3][bound.tres] if check else 0
 
     def _held_in(self, group: UsageGroup, tres_id: int) -> dict[int, float]:
-        """Return a group's held amounts by TRES, including this TRES. `add` keeps the result current."""
+        """Return the TRES that the jobs of an association or QOS scope hold, including `tres_id`.
+
+        `add` keeps the returned dictionary current.
+        """
         if tres_id not in (held := self._held[group]):
             held[tres_id] = sum([item.held(tres_id) for item in self._usage_by_group[group]])
         return held
 
     def totals(self, group: UsageGroup, tres_id: int) -> tuple[int, int, float, float]:
-        """Return (amount held, node mask, remaining minutes, unbilled minutes) of a TRES in a group."""
+        """Return the use of one TRES by the running jobs of an association or QOS scope.
+
+        The result is (amount held, node mask, remaining TRES-minutes, TRES-minutes used but not yet charged).
+        """
         seen, held, nodes, remaining, unbilled = self._sums.get((group, tres_id), (0, 0, 0, 0.0, 0.0))
         items = self._usage_by_group[group]
         if seen < len(items):
@@ -155,7 +166,7 @@ class LimitUsage:
         return held, nodes, remaining, unbilled
 
     def minutes_spent(self, bound: AppliedLimit) -> float:
-        """Return the TRES-minutes that a limit's group has used so far, including unbilled time."""
+        """Return the TRES-minutes used so far under a limit, including run time not yet charged."""
         kind, group_id, _ = bound.group
         recorded = (self._cluster.qos_usage if kind == "qos" else self._association_usage).get(group_id, {})
         return recorded.get(bound.tres, 0.0) / 60 + self.totals(bound.group, bound.tres)[3]
@@ -315,7 +326,10 @@ def exceeded_submit_limit(
 
 
 def submitted_by_group(cluster: Cluster) -> Map[UsageGroup, int]:
-    """Return the number of pending and running jobs and tasks per usage group, updated incrementally."""
+    """Return the number of pending and running jobs and tasks in each association and QOS scope.
+
+    The counts are updated incrementally.
+    """
     cache, current = _SUBMITTED_CACHE.for_state(cluster), cluster.submitted
     before, counts = cache.get(None) or (Map(), Map())
     for limit_key in changed_limit_keys(before, current):

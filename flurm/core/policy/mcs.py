@@ -26,18 +26,18 @@ _DERIVING_PLUGINS = ("account", "user")
 
 
 def needs_label(mcs: Mcs, spec: JobSpec) -> bool:
-    """Return whether a job gets a default label if it requests none."""
+    """Return whether a job gets a default MCS label if it requests none."""
     has_default = bool(mcs.groups) if mcs.plugin == "group" else mcs.plugin in _DERIVING_PLUGINS
     return has_default and (mcs.enforced or spec.exclusive == EXCLUSIVE_MCS)
 
 
 def with_default_label(mcs: Mcs | None, spec: JobSpec) -> JobSpec:
-    """Give a job its account or user name as its label, if it needs one and requests none."""
+    """Give a job its account or user name as its MCS label, if it needs one and requests none."""
     return spec if spec.mcs_label else with_derived_label(mcs, spec)
 
 
 def with_derived_label(mcs: Mcs | None, spec: JobSpec) -> JobSpec:
-    """Make the label follow the account or user name, if the job has a label or needs one."""
+    """Make a job's MCS label follow its account or user name, if it has a label or needs one."""
     if mcs is None or mcs.plugin not in _DERIVING_PLUGINS or not (spec.mcs_label or needs_label(mcs, spec)):
         return spec
     label = ascii_lower(spec.account or "") if mcs.plugin == "account" else spec.user_name or str(spec.user_id)
@@ -45,7 +45,7 @@ def with_derived_label(mcs: Mcs | None, spec: JobSpec) -> JobSpec:
 
 
 def has_valid_label(mcs: Mcs | None, spec: JobSpec) -> bool:
-    """Return whether a job has a group label if it needs one, and no label of another account or user."""
+    """Return whether a job has an MCS group label if needed, and no label of another account or user."""
     if mcs is None:
         return True
     if not spec.mcs_label:
@@ -65,21 +65,21 @@ def relabel_jobs(cluster: Cluster) -> Cluster:
 
 
 def label_for_nodes(mcs: Mcs | None, spec: JobSpec) -> str | None:
-    """Return the label that a job gives its nodes, or None if it does not select nodes by label."""
+    """Return the MCS label that a job gives its nodes, or None if it does not select nodes by label."""
     if mcs is None or mcs.select == "noselect":
         return None
     return (spec.mcs_label or None) if mcs.select == "select" or spec.exclusive == EXCLUSIVE_MCS else None
 
 
 def node_label(cluster: Cluster, node: Node) -> str | None:
-    """Return the label that a node has from its jobs."""
+    """Return the MCS label that a node has from its jobs, or None."""
     if (mcs := cluster.settings.mcs) is None:
         return None
     return next(filter(None, (label_for_nodes(mcs, cluster.jobs[job_id].spec) for job_id in node.jobs)), None)
 
 
 def may_share_nodes(cluster: Cluster, spec: JobSpec, allocation: Allocation) -> bool:
-    """Return whether the labels of the jobs on an allocation's nodes allow this job beside them."""
+    """Return whether the MCS labels of the jobs on an allocation's nodes allow this job beside them."""
     if (mcs := cluster.settings.mcs) is None:
         return True
     label = label_for_nodes(mcs, spec)

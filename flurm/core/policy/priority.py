@@ -63,6 +63,7 @@ def with_normalization(cluster: Cluster, ranking: PriorityState) -> PriorityStat
 
 
 def _highest_priority(rows: Iterable[Association | Qos]) -> int:
+    """Return the highest Priority among the associations or QOS that are not deleted, or 0."""
     priorities = (row.limits.get("priority") for row in rows if not row.deleted)
     return max((value for value in priorities if isinstance(value, int)), default=0)
 
@@ -130,6 +131,7 @@ def with_multifactor_priority(cluster: Cluster, job: Job) -> Job:
 
 
 def _sum_factors(factors: PriorityFactors) -> int:
+    """Add up a job's weighted priority factors, including TRES, and truncate to an integer."""
     total = 0.0
     for factor in (*factors[:-1], *factors.tres.values()):
         total += factor  # The rounding of sum() differs between Python versions.
@@ -137,7 +139,10 @@ def _sum_factors(factors: PriorityFactors) -> int:
 
 
 def accrual_key(job: Job) -> str:
-    """Return a job's limit key as a string, as used in `PriorityState.ageless`."""
+    """Return a job's user, account, QOS and partitions as one string, for age accrual limits.
+
+    It is the key of `PriorityState.first_not_accruing`.
+    """
     return "\t".join(map(str, limit_key_of(job.spec, ",".join(job.possible_partitions))))
 
 
@@ -164,7 +169,10 @@ def update_priorities(cluster: Cluster, command: RecalculatePriorities) -> Outco
 
 
 def convert_to_basic_priorities(cluster: Cluster) -> Cluster:
-    """Reassign priorities after weights are removed, keeping jobs in order and ahead of future ones."""
+    """Reassign job priorities on a switch from priority/multifactor to priority/basic.
+
+    The jobs keep their order and stay ahead of future ones.
+    """
     jobs = [job for job in cluster.jobs.values() if job.priority and not job.has_fixed_priority]
     changed = []
     for job in sorted(jobs, key=lambda job: (-job.priority, job.id)):

@@ -35,16 +35,23 @@ class UsageBucket(NamedTuple):
 
 
 class RunningUsage:
-    """The usage of the running jobs with one limit key, cached until those jobs change."""
+    """The usage of running jobs with the same user, account, QOS and partition.
+
+    It is cached until those jobs change.
+    """
 
     def __init__(self, cluster: Cluster, now_s: int, jobs: list[Job]) -> None:
+        """Look up the limits of `jobs`, a non-empty list with the same user, account, QOS and partition."""
         self._cluster, self._now_s, self._jobs = cluster, now_s, jobs
         self.limits, self.first_id = effective_limits_of(cluster, jobs[0].spec, jobs[0].partition), jobs[0].id
         self._held = {WALL: len(jobs)}
         self._buckets: list[UsageBucket] | None = None
 
     def advance(self, cluster: Cluster, now_s: int) -> None:
-        """Move to a new time and a new state with the same accounts and partitions."""
+        """Switch to a new time and cluster state, and discard the jobs' cached TRES-minutes.
+
+        The state must have the same accounts and partitions.
+        """
         self._cluster, self._now_s, self._buckets = cluster, now_s, None
 
     def held(self, tres_id: int) -> int:
@@ -90,7 +97,7 @@ class RunningUsage:
 
 
 def collect_running_usage(cluster: Cluster, now_s: int, active_jobs: ActiveJobIndex) -> list[RunningUsage]:
-    """Return the usage of the jobs that count against limits, with one item per limit key.
+    """Return the running jobs' usage against limits, with one item per user, account, QOS and partition.
 
     The order does not depend on cache history, so floating-point sums of minutes are reproducible.
     """
@@ -104,7 +111,7 @@ def collect_running_usage(cluster: Cluster, now_s: int, active_jobs: ActiveJobIn
 
 
 def _limit_key(job: Job) -> object:
-    """Return a job's limit key, or None if it no longer counts against limits."""
+    """Return a job's (uid, user, account, QOS, partition), or None if limits no longer count it."""
     if job.allocation is None or job.is_completing:
         return None
     spec = job.spec

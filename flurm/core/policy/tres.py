@@ -45,7 +45,10 @@ def parse_weights(text: str) -> dict[str, float]:
 def build_amounts(
     cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: AmountsByName
 ) -> Amounts:
-    """Return the TRES amounts for these resources in a partition, with billing and the tracked `named` ones."""
+    """Return the amounts by TRES ID of these resources in a partition, including billing.
+
+    `named` has further amounts by TRES name, such as GRES and licenses. Only those that accounting tracks are included.
+    """
     cost = int(_billing(cluster, partition, cpus, memory_mib, nodes, named))
     result = {WALL: 1, CPU: cpus, MEMORY: memory_mib, NODE: nodes, BILLING: cost}
     return result | tracked_amounts(cluster, named) if named else result

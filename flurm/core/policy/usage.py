@@ -31,7 +31,7 @@ def raw_usage(used: TresSeconds) -> float:
 
 
 def unbilled_s(cluster: Cluster, job: Job, now_s: int) -> int:
-    """Return how long a job has run since it was last charged."""
+    """Return how long a job has run since its usage was last charged to its association and QOS."""
     since_s = max(job.start_s, job.queued_s, job.suspension.since_s, cluster.priority_state.calculated_s)
     return max(0, now_s - since_s) if job.state is JobState.RUNNING else 0
 
@@ -67,7 +67,7 @@ def charged_tres(cluster: Cluster, job: Job, allocation: Allocation) -> Mapping[
 
 
 def charge_and_decay(cluster: Cluster, now_s: int, factor: float = 1.0) -> Cluster:
-    """Charge all running jobs and then multiply the usage by the decay `factor`."""
+    """Charge all running jobs, then multiply association and QOS usage by the decay `factor`."""
     for job_id in sorted(cluster.active):
         cluster = charge_job(cluster, cluster.jobs[job_id], now_s)
     no_decay_ids = {item.id for item in cluster.registry.qos.values() if item.flags & NO_DECAY}
@@ -124,7 +124,7 @@ def drop_removed_usage(cluster: Cluster, before: Registry, rows: Sequence[Row]) 
 
 
 def _removed_rows(before: Map[str, _UsageRow], rows: list[_UsageRow]) -> list[_UsageRow]:
-    """Return the old rows that `rows` delete or replace, unless their IDs survive under another name."""
+    """Return the associations or QOS that `rows` delete or replace, unless they are only renamed."""
     live_ids = {row.id for row in rows if not row.deleted}
     return [old for row in rows if (old := before.get(row.key)) and not old.deleted and old.id not in live_ids]
 

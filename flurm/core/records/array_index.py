@@ -28,9 +28,11 @@ class ArrayIndex(Record, frozen=True):
     """The job ids of the tasks that have a record of their own."""
 
     def __iter__(self) -> Iterator[int]:
+        """Iterate over the job IDs of the array's records, in arbitrary order."""
         return iter(self.ids)
 
     def __len__(self) -> int:
+        """Return the number of job records in the array, which may be fewer than its tasks."""
         return len(self.ids)
 
     @property
@@ -39,7 +41,11 @@ class ArrayIndex(Record, frozen=True):
         return self.tasks ^ self.succeeded ^ self.failed
 
     def updated(self, removed: Sequence[Job], added: Sequence[Job], active_delta: int) -> ArrayIndex:
-        """Return the index with records removed and added. A changed record appears in both lists."""
+        """Return the job array's index with records removed and added.
+
+        A changed record appears in both lists. `active_delta` is the change in the number of records that hold
+        resources.
+        """
         ids, old_ids, new_ids = self.ids.mutate(), {job.id for job in removed}, {job.id for job in added}
         for job_id in old_ids - new_ids:
             del ids[job_id]

@@ -148,9 +148,9 @@ class JoinToken(Record, frozen=True):
 
 
 class RevokedLogins(Record, frozen=True, metaclass=AcceptsOldFields):
-    """A user's revoked login tokens.
+    """A user's revoked web UI login tokens.
 
-    `tokens` lists single tokens by creation and expiry time. All tokens created up to `made_until_s` are also revoked.
+    `tokens` lists single tokens by issue and expiry time. All tokens issued up to `issued_until_s` are also revoked.
     """
 
     tokens: tuple[tuple[int, int], ...] = ()
@@ -273,7 +273,7 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     last_sibling_message: int = msgspec.field(default=0, name="last_letter")
     lock_requests: Map[int, LockRequest] = msgspec.field(default=Map(), name="claims")
     remote_dependencies: Map[int, RemoteDependencies] = msgspec.field(default=Map(), name="watches")
-    """Lock requests (`claims`) and remote dependencies (`watches`), by the ID of a sibling's job."""
+    """This table and `lock_requests` are keyed by the ID of a sibling's job."""
     imported_s: int = 0
     """Jobs submitted up to this time were imported from slurmctld."""
     reported_index: int = 0
@@ -285,11 +285,14 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
 
     @property
     def registry(self) -> Registry:
-        """The registry in effect: the copy from the accounting daemon if one is used, else the local one."""
+        """The accounts, users and QOS in effect: the accounting daemon's if one is used, else the local."""
         return self.copied_registry if self.accounting.backend == "daemon" else self.own_registry
 
     def touched_with(self, key: int | str) -> tuple[Any, ...] | None:
-        """Return `touched` with a job ID or node name added, or None if changes are not being tracked."""
+        """Return the linked list of records that the current command wrote, plus a job ID or node name.
+
+        The result is None if changes are not being tracked.
+        """
         return None if self.touched is None else (key, self.touched)
 
     def active_jobs(self) -> list[Job]:
@@ -317,7 +320,7 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
         return [self.node_order[index] for index in bit_indexes(mask)]
 
     def names_by_share(self, job: Job) -> "list[str] | tuple[str, ...]":
-        """Return a job's node names in the order of its allocation's shares, for per-node output.
+        """Return a job's node names in the order of its allocation's per-node entries, for output.
 
         If some nodes no longer exist, fall back to `job.node_names`, which has the batch host first and keeps the order
         from the job's start.

@@ -1,9 +1,9 @@
 """Reverse dependency index, so that a change to a job re-evaluates only the jobs that depend on it.
 
-A dependency targets a job ID (of a single job or an array) or, for a singleton, a user and job name. `Cluster.awaited`
-maps each target to its dependent jobs. `Cluster.stirred` holds the targets that have changed and is processed at the
-end of each command (`flurm.core.jobs.dependents`). For arrays, both also record the tasks involved, because thousands
-of jobs may each depend on one task.
+A dependency targets a job ID (of a single job or an array) or, for a singleton, a user and job name.
+`Cluster.dependents_by_target` maps each target to its dependent jobs. `Cluster.changed_targets` holds the targets that
+have changed and is processed at the end of each command (`flurm.core.jobs.dependents`). For arrays, both also record
+the tasks involved, because thousands of jobs may each depend on one task.
 """
 
 from collections import Counter
@@ -33,12 +33,12 @@ _NO_JOB = 0
 
 
 def dependency_target(job: Job, dependency: Dependency) -> DependencyTarget:
-    """Return the index key that a job's dependency refers to."""
+    """Return what a job's dependency waits for: a job ID, or (uid, job name) for a singleton."""
     return singleton_key(job) if dependency.kind == SINGLETON else dependency.job_id
 
 
 def update_dependency_index(index: DependencyIndex, before: Job | None, job: Job | None) -> DependencyIndex:
-    """Return the index updated for a changed job.
+    """Return the index from dependency targets to their dependent jobs, updated for a changed job.
 
     `before` is None for a new job, and `job` is None for a removed one.
     """
@@ -74,7 +74,10 @@ def _dependency_targets(job: Job | None) -> dict[DependencyTarget, int]:
 
 
 def changed_targets(index: DependencyIndex, before: Job | None, job: Job) -> Iterator[tuple[DependencyTarget, int]]:
-    """Yield (target, mask of changed tasks) for each indexed target affected by a job's change."""
+    """Yield the job IDs and singleton names that other jobs depend on and that a job's change affects.
+
+    Each comes with the mask of the changed array tasks.
+    """
     if not index:
         return
     old_tasks, new_tasks = (0, _task_mask(job)) if before is None else (_task_mask(before), _task_mask(job))

@@ -22,12 +22,12 @@ def origin_of(job_id: int) -> int:
 
 
 def cluster_bit(cluster_id: int) -> int:
-    """Return the mask that contains only this cluster."""
+    """Return the bitmask of federation clusters that contains only this one: bit `cluster_id - 1`."""
     return 1 << cluster_id - 1
 
 
 def clusters_in(clusters: int) -> list[int]:
-    """Return the cluster IDs in a mask."""
+    """Return the IDs of the federation clusters in a bitmask, in which cluster n is bit n - 1."""
     return [n + 1 for n in range(clusters.bit_length()) if clusters >> n & 1]
 
 
@@ -36,7 +36,7 @@ class FederationMember(Record, frozen=True):
 
     name: str
     state: int = 1
-    """As `Site.fed_state`."""
+    """As `ClusterRecord.fed_state`."""
     features: tuple[str, ...] = ()
 
     @property

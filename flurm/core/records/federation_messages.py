@@ -37,7 +37,7 @@ class UpdateCopy(SiblingMessage, frozen=True, tag="Amend"):
 
 
 class CopyUpdated(SiblingMessage, frozen=True, tag="Amended"):
-    """A sibling's reply to `UpdateCopy`. `refusal` is None on success."""
+    """A federation sibling's reply to an update of its copy of a job. `refusal` is None on success."""
 
     refusal: Refusal | None = None
 
@@ -117,14 +117,17 @@ VerbatimMessage = (
 
 
 class OutboxEntry(Record, frozen=True):
-    """A numbered message that a sibling has not acknowledged yet."""
+    """A numbered outgoing message that a federation sibling has not acknowledged yet."""
 
     number: int
     message: VerbatimMessage | OfferJob | UpdateCopy = msgspec.field(name="word")
 
 
 class SiblingChannel(Record, frozen=True):
-    """The messaging state for one sibling. Its outbox occupies positions `first` to `end - 1`."""
+    """The messaging state for one federation sibling.
+
+    Its unacknowledged outgoing messages occupy the queue positions `first` to `end - 1`.
+    """
 
     first: int = 0
     end: int = 0
@@ -137,7 +140,7 @@ class SiblingChannel(Record, frozen=True):
 
 
 class LockRequest(Record, frozen=True):
-    """This cluster's request for a federated job's lock. `letter` is the message's sequence number."""
+    """This cluster's request for a federated job's lock, with its message's sequence number."""
 
     message_number: int = msgspec.field(name="letter")
     since_s: int

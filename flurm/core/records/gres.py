@@ -47,11 +47,12 @@ class Device(Record, frozen=True, cache_hash=True):
     """Whether the device must be requested explicitly, even in a whole-node allocation."""
 
     def __post_init__(self) -> None:
+        """Convert `cores` to a `Mask` if it was given as a plain integer."""
         if type(self.cores) is not Mask:
             coerce_mask_field(self, "cores")
 
     def grant(self, count: int) -> Grant:
-        """Return a grant for `count` units of this device, or for 0 if it is no_consume."""
+        """Return an allocation of `count` units of this GRES device, or of 0 if it is no_consume."""
         return Grant(self.name, self.index, self.type, count if self.is_consumed else 0)
 
 
@@ -103,7 +104,10 @@ def usable_devices(text: str | None, detected: Devices) -> Devices:
 
 
 def sum_grants(grants: Iterable[Grant], less: Iterable[Grant] = ()) -> Grants:
-    """Return the sorted per-device sum of `grants` minus `less`, keeping only positive counts."""
+    """Return the GRES amounts in `grants` minus those in `less`, summed per device and sorted.
+
+    Only positive counts are kept.
+    """
     counts = Counter[tuple[str, int, str]]()
     for sign, group in ((1, grants), (-1, less)):
         for grant in group:

@@ -240,6 +240,7 @@ class ArrayTask(Record, frozen=True, metaclass=AcceptsOldFields):
     """When `max_running` last stopped throttling this record."""
 
     def __post_init__(self) -> None:
+        """Convert the task sets `waiting` and `cancelled` to `Mask` if they were given as plain integers."""
         if type(self.waiting) is not Mask:
             coerce_mask_field(self, "waiting")
         if type(self.cancelled) is not Mask:
@@ -272,12 +273,13 @@ class NodeShare(Record, frozen=True):
     gres: Grants = ()
 
     def __post_init__(self) -> None:
+        """Convert `cores` to a `Mask` if it was given as a plain integer."""
         if type(self.cores) is not Mask:
             coerce_mask_field(self, "cores")
 
 
 class Allocation(Record, frozen=True, metaclass=AcceptsOldFields):
-    """A job's allocated resources: one share per node, in node order. The first node runs the script."""
+    """A job's allocated resources: one `NodeShare` for each of its nodes, in node order."""
 
     shares: tuple[NodeShare, ...]
     whole_nodes: bool = False
@@ -296,7 +298,7 @@ class Allocation(Record, frozen=True, metaclass=AcceptsOldFields):
 
     @property
     def in_use(self) -> "Allocation":
-        """The part that is unavailable to other jobs: everything, except the CPUs of an idle allocation."""
+        """The part that is unavailable to other jobs: everything but the CPUs that a suspension released."""
         if not self.is_idle:
             return self
         return Allocation(tuple(e.with_(cores=EMPTY, held=e.held.with_(cpus=0)) for e in self.shares), owner=self.owner)
@@ -449,11 +451,12 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     pending_signals: tuple[UndeliveredSignal, ...] = msgspec.field(default=(), name="owed_signals")
     """Undelivered signals of this run, in sending order for each node."""
     prolog_accepted: Mask = msgspec.field(default=EMPTY, name="prolog_taken")
-    """Nodes in `preparing` whose slurmd has the prolog request. A repeat would be reported as finished at once."""
+    """Nodes in `prolog_nodes` whose slurmd has the prolog request. A repeat would be reported as finished at once."""
     got_preferred: bool = False
     """Whether the nodes of the last start were selected by --prefer."""
 
     def __post_init__(self) -> None:
+        """Convert the job's node sets to `Mask` if they were given as plain integers."""
         if type(self.planned_nodes) is not Mask:
             coerce_mask_field(self, "planned_nodes")
         if type(self.completing) is not Mask:

@@ -138,6 +138,7 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     """With INVALID_REG, whether the node is also drained for a reason that a valid registration does not clear."""
 
     def __post_init__(self) -> None:
+        """Convert the node's core sets to `Mask` if they were given as plain integers."""
         if type(self.system_cores) is not Mask:
             coerce_mask_field(self, "system_cores")
         if type(self.used_cores) is not Mask:
@@ -299,11 +300,15 @@ class Partition(Record, frozen=True):
     powers_down_on_idle: bool = False
 
     def __post_init__(self) -> None:
+        """Convert `node_mask` to a `Mask` if it was given as a plain integer."""
         if type(self.node_mask) is not Mask:
             coerce_mask_field(self, "node_mask")
 
     def implicit_time_limit_min(self, takes_max_time: bool) -> int:
-        """Return the time limit for a job that requests none: DefaultTime, or else MaxTime."""
+        """Return the time limit for a job that requests none: DefaultTime, or else MaxTime.
+
+        With `takes_max_time`, DefaultTime is ignored.
+        """
         return self.max_time_min if takes_max_time or self.default_time_min is None else self.default_time_min
 
     @property

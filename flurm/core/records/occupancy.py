@@ -102,11 +102,15 @@ def vacate_node(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
 
 
 def _exclusive_usage(node: Node, share: NodeShare, cores: int) -> Resources:
-    """Return the usage that a share adds to a node when only `cores` are not used by other jobs."""
+    """Return the resources that an oversubscribed job adds to a node's usage.
+
+    Only the CPUs of `cores`, which no other job shares, count.
+    """
     return Resources(cores.bit_count() * node.cpus_per_core, share.held.memory_mib, share.held.counts)
 
 
 def _combined_core_mask(allocations: Iterable[Allocation]) -> int:
+    """Return the union of the cores of allocations that are restricted to the same node."""
     return reduce(or_, (share.cores for allocation in allocations for share in allocation.shares), 0)
 
 

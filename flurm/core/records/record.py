@@ -18,7 +18,7 @@ Index = Annotated[T, "index"]
 
 
 def is_index(kind: Any) -> bool:
-    """Return whether a field type is annotated with `Index`."""
+    """Return whether a field type is marked `Index`: derived data that is rebuilt instead of stored."""
     return getattr(kind, "__metadata__", None) == ("index",)
 
 

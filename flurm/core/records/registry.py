@@ -32,13 +32,13 @@ Limits = dict[str, int | float | dict[int, int]]
 
 
 class _Row(Record, frozen=True, tag=True, kw_only=True):
-    """Base class of registry rows."""
+    """Base class of the records that sacctmgr manages, which are marked deleted but never removed."""
 
     deleted: bool = False
 
 
 class _NamedRow(_Row, frozen=True):
-    """A registry row keyed by its name."""
+    """An accounting record keyed by its name, such as an account, a user or a QOS."""
 
     name: str
 
@@ -55,7 +55,7 @@ class Tres(_NamedRow, frozen=True):
 
 
 class ClusterRecord(_NamedRow, frozen=True, tag="Site"):
-    """The registry's record of a cluster, with the last known address of its controller."""
+    """A cluster as defined in accounting, with the last known address of its controller."""
 
     id: int = 0
     host: str = ""
@@ -77,7 +77,7 @@ class ClusterRecord(_NamedRow, frozen=True, tag="Site"):
 
 
 class Federation(_NamedRow, frozen=True):
-    """A group of clusters that share jobs. Membership is stored in `Site.federation`."""
+    """A group of clusters that share jobs. Membership is stored in `ClusterRecord.federation`."""
 
     flags: int = 0
 
@@ -166,7 +166,10 @@ TABLES: dict[type[Row], str] = {
 
 
 class Registry(Record, frozen=True):
-    """The tables of all accounting registry rows. `version` increases with each committed change."""
+    """The records that sacctmgr manages: clusters, accounts, users, associations, QOS and so on.
+
+    `version` increases with each committed change.
+    """
 
     version: int = 0
     tres: Map[str, Tres] = Map()
@@ -182,7 +185,7 @@ class Registry(Record, frozen=True):
     federations: Map[str, Federation] = Map()
 
     def with_rows(self, rows: Iterable[Row]) -> "Registry":
-        """Return a copy with these rows inserted or replaced."""
+        """Return a copy with these accounting records (accounts, users, QOS ...) inserted or replaced."""
         updated = self
         for row in rows:
             table = TABLES[type(row)]
@@ -192,14 +195,14 @@ class Registry(Record, frozen=True):
         return updated
 
     def rows_since(self, before: "Registry") -> Iterator[Row]:
-        """Yield the rows that were added or changed since an earlier registry."""
+        """Yield the accounting records (accounts, users, QOS ...) added or changed since `before`."""
         for table in TABLES.values():
             new_rows, old_rows = getattr(self, table), getattr(before, table)
             if new_rows is not old_rows:
                 yield from (row for key, row in new_rows.items() if old_rows.get(key) != row)
 
     def has(self, row: Row) -> bool:
-        """Return whether a row with the same key exists and is not deleted."""
+        """Return whether an accounting record of the same type and key exists and is not deleted."""
         existing = getattr(self, TABLES[type(row)]).get(row.key)
         return existing is not None and not existing.deleted
 
@@ -258,6 +261,7 @@ def apply_id_changes(ids: set[int], tokens: tuple[str, ...]) -> set[int]:
 
 
 def _join_key(*parts: str) -> str:
+    """Join names with tabs to form the table key of an association or wckey."""
     return "\t".join(parts)
 
 

@@ -75,6 +75,7 @@ class Reservation(Record, frozen=True):
     """The original `start_s` and `utc_offset_s`, set once it has advanced."""
 
     def __post_init__(self) -> None:
+        """Convert each node's reserved cores to a `Mask`."""
         if self.cores:
             force_setattr(self, "cores", {name: as_mask(bits) for name, bits in self.cores.items()})
 
@@ -123,6 +124,7 @@ class Reservation(Record, frozen=True):
         return base.with_(start_s=window[0], end_s=window[1], has_begun=False, changed_s=0, moved_s=now_s, first=first)
 
     def _is_weekend(self, time_s: int) -> bool:
+        """Return whether a time falls on a Saturday or Sunday at the reservation's UTC offset."""
         return (time_s + self.utc_offset_s) // DAY_S % 7 in (2, 3)  # the epoch began on a Thursday
 
     def overlaps(self, start_s: int, end_s: int) -> bool:

@@ -30,17 +30,20 @@ class Resources(Record, frozen=True):
         return cls(counts=tuple(sorted((name, count) for name, count in counts.items() if count)))
 
     def __add__(self, other: Resources) -> Resources:
+        """Return the sum of the CPUs, the memory and each license count."""
         return self._combine(add, other)
 
     def __sub__(self, other: Resources) -> Resources:
+        """Return the difference in CPUs, memory and each license count, which may be negative."""
         return self._combine(sub, other)
 
     def __mul__(self, times: int) -> Resources:
+        """Return the CPUs, the memory and each license count multiplied by `times`."""
         counts = self.counts and tuple((name, count * times) for name, count in self.counts if times)
         return Resources(self.cpus * times, self.memory_mib * times, counts)
 
     def fits(self, room: Resources) -> bool:
-        """Return whether no component exceeds the available amount."""
+        """Return whether the CPUs, the memory and each license count are all within `room`."""
         return (
             self.cpus <= room.cpus
             and self.memory_mib <= room.memory_mib

@@ -90,14 +90,14 @@ class LimitKey(NamedTuple):
 
 
 class SubmittedCount(Record, frozen=True):
-    """The number of pending and running jobs and array tasks with one limit key."""
+    """The number of unfinished jobs and array tasks with the same user, account, QOS and partitions."""
 
     limit_key: LimitKey = msgspec.field(name="payer")
     count: int
 
 
 def limit_key_of(spec: JobSpec, partition: str) -> LimitKey:
-    """Return the limit key of a job in a partition."""
+    """Return the user, account, QOS and partition that determine a job's association and limits."""
     return LimitKey(spec.user_id, spec.user_name, spec.account, spec.qos, partition)
 
 

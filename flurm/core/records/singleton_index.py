@@ -28,7 +28,7 @@ def job_ids_for(index: SingletonIndex, key: SingletonKey) -> Iterable[int]:
 
 
 def update_job(index: SingletonIndex, before: Job | None, job: Job | None) -> SingletonIndex:
-    """Return the index updated for a changed job.
+    """Return the index of jobs by user and name (for singletons), updated for a changed job.
 
     `before` is None if the job was not pending or active, and `job` is None if it no longer is.
     """
@@ -43,7 +43,10 @@ def update_job(index: SingletonIndex, before: Job | None, job: Job | None) -> Si
 
 
 def add_jobs(index: SingletonIndex, jobs: Iterable[Job]) -> SingletonIndex:
-    """Return the index with these jobs added. They must not be in it yet."""
+    """Return the index of jobs by user and name (for singletons) with these jobs added.
+
+    They must not be in it yet.
+    """
     updates: dict[SingletonKey, _Ids] = {}
     for job in jobs:
         key = job.spec.user_id, job.script.name
@@ -53,6 +56,7 @@ def add_jobs(index: SingletonIndex, jobs: Iterable[Job]) -> SingletonIndex:
 
 
 def _add_id(ids: _Ids | None, job_id: int) -> _Ids:
+    """Add a job ID to a compact ID set: None if empty, a single ID, or bitmasks by chunk of IDs."""
     if ids is None:
         return job_id
     table, (chunk, bit) = _as_chunks(ids), divmod(job_id, _CHUNK_SIZE)
@@ -60,6 +64,7 @@ def _add_id(ids: _Ids | None, job_id: int) -> _Ids:
 
 
 def _remove_job(index: SingletonIndex, job: Job) -> SingletonIndex:
+    """Return the index of jobs by user and name (for singletons) without a job that it contains."""
     key = singleton_key(job)
     ids = index[key]
     if isinstance(ids, int):
@@ -72,14 +77,17 @@ def _remove_job(index: SingletonIndex, job: Job) -> SingletonIndex:
 
 
 def _as_chunks(ids: _Ids | None) -> Map[int, int]:
-    """Convert an index entry to a map from chunk number to ID mask."""
+    """Convert a compact set of job IDs, which may be None or one ID, to bitmasks by chunk of IDs."""
     if isinstance(ids, int):
         return Map({ids // _CHUNK_SIZE: 1 << ids % _CHUNK_SIZE})
     return Map() if ids is None else ids
 
 
 def _iter_ids(table: Map[int, int]) -> Iterator[int]:
-    """Yield job IDs in ascending order, lazily because most callers need only the first."""
+    """Yield the job IDs in a map from chunk number to bitmask, in ascending order.
+
+    This is lazy because most callers need only the first.
+    """
     for chunk in sorted(table):
         mask = table[chunk]
         while mask:

@@ -39,12 +39,13 @@ class JobReader:
     """Decoder for the job chunks of one snapshot, which shares equal values between jobs."""
 
     def __init__(self) -> None:
+        """Create the empty caches through which the jobs of one snapshot share equal values."""
         self._specs: dict[bytes, JobSpec] = {}
         self._scripts: dict[bytes, Script] = {}
         self._values: dict[object, object] = {}
 
     def read(self, rows: bytes | msgspec.Raw) -> list[Job]:
-        """Decode one chunk of jobs. Raises msgspec.DecodeError or msgspec.ValidationError."""
+        """Decode one snapshot section of jobs. Raises msgspec.DecodeError or msgspec.ValidationError."""
         specs, scripts, new_scripts = self._specs, self._scripts, []
         stored = [job for _, job in _row_decoder.decode(rows)]
         for job in stored:

@@ -19,7 +19,10 @@ class StateCache(Generic[K, V]):
     """
 
     def __init__(self, tables: str, most: int = 1024) -> None:
-        """Create a cache that depends on `tables`, a space-separated list of attribute names."""
+        """Create a cache that is emptied when certain state attributes change or it has `most` entries.
+
+        `tables` is the space-separated list of those attribute names.
+        """
         names = tables.split()
         # Repeat a name to always get a tuple.
         self._get_tables, self._max_size = attrgetter(names[0], *names), most

@@ -50,7 +50,7 @@ def changed_nodes(before: Cluster, after: Cluster) -> list[str]:
 
 
 def changed_limit_keys(before: Map[LimitKey, SubmittedCount], after: Map[LimitKey, SubmittedCount]) -> set[LimitKey]:
-    """Return a superset of the keys whose counts differ between two `Cluster.submitted` tables."""
+    """Return the (user, account, QOS, partition) keys whose count of unfinished jobs may have changed."""
     return {item.limit_key for item in _unshared_records(before, after, SubmittedCount)}
 
 

@@ -30,6 +30,7 @@ class StepUsage(Record, frozen=True):
     gauges: tuple[TresUsage, ...] = ()
 
     def __add__(self, other: "StepUsage") -> "StepUsage":
+        """Combine the usage of two sets of tasks: add times and totals, and keep each TRES's extremes."""
         merged = {(gauge.tres, gauge.direction): gauge for gauge in self.gauges}
         for new in other.gauges:
             old = merged.get((new.tres, new.direction), new.with_(total=0))
@@ -51,6 +52,7 @@ MAX_USAGE = 1 << 62
 
 
 def _capped_sum(left: int, right: int) -> int:
+    """Add two usage amounts, capped at 2**62 so that the sum fits into snapshots and databases."""
     return min(left + right, MAX_USAGE)
 
 

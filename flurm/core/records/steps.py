@@ -128,6 +128,7 @@ class StepShare(Record, frozen=True):
     gres: Grants = ()
 
     def __post_init__(self) -> None:
+        """Convert `cores` to a `Mask` if it was given as a plain integer."""
         if type(self.cores) is not Mask:
             coerce_mask_field(self, "cores")
 
@@ -150,7 +151,7 @@ class Step(Record, frozen=True):
     expired: bool = False
     """Whether the time limit has expired and the nodes are being asked to terminate the step."""
     launched: Mask = EMPTY
-    """For a step with `orders`, the nodes that have accepted the launch."""
+    """For a step with `launch_digests`, the nodes that have accepted the launch."""
     is_killed: bool = False
     """Whether the step was killed before all nodes had accepted it. The kill is repeated after the last one."""
     suspended_s: int = msgspec.field(default=0, name="stood_s")
@@ -161,6 +162,7 @@ class Step(Record, frozen=True):
     """The job's `queued_s` at step start, which identifies its accounting record; 0 for the run's first record."""
 
     def __post_init__(self) -> None:
+        """Convert the node sets `ended` and `launched` to `Mask` if they were given as plain integers."""
         if type(self.ended) is not Mask:
             coerce_mask_field(self, "ended")
         if type(self.launched) is not Mask:
@@ -200,7 +202,7 @@ class JobSteps(Record, frozen=True):
     waiting: tuple[WaitingStep, ...] = ()
     """In order of first request."""
     queued: tuple[Step, ...] = ()
-    """Steps with `orders` that have no shares yet."""
+    """Steps with `launch_digests` that have no shares yet."""
     watchers: tuple[Srun, ...] = ()
     """Clients waiting for the steps to drain."""
     own_end_s: int = 0

@@ -143,7 +143,7 @@ def _add_to_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
 
 
 def update_mail_counts(mails: Map[int, int], run: ProgramRun, sign: int) -> Map[int, int]:
-    """Return `Cluster.mails` after a program run is added (`sign` 1) or removed (-1)."""
+    """Return the queued mail counts by uid after a program run is added (`sign` 1) or removed (-1)."""
     if run.kind != "mail" or run.job is None:
         return mails
     user_id = run.job.spec.user_id
@@ -151,12 +151,15 @@ def update_mail_counts(mails: Map[int, int], run: ProgramRun, sign: int) -> Map[
 
 
 def recount_submitted(cluster: Cluster) -> Cluster:
-    """Rebuild `Cluster.submitted` after limit enforcement is turned on or off."""
+    """Recount the unfinished jobs for submit limits after limit enforcement is turned on or off."""
     return _update_submitted(cluster.with_(submitted=Map()), ((job, 1) for job in cluster.jobs.values()))
 
 
 def _update_submitted(cluster: Cluster, jobs: Iterable[tuple[Job | None, int]]) -> Cluster:
-    """Add (sign 1) or subtract (sign -1) each unfinished job in `Cluster.submitted`."""
+    """Update the job counts for submit limits from (job, 1 to add or -1 to subtract) pairs.
+
+    Finished jobs do not count.
+    """
     index = cluster.submitted
     for job, sign in jobs if cluster.accounting.enforces_limits else ():
         if job is not None and not job.state.is_finished:
@@ -211,6 +214,7 @@ def remove_jobs(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
 
 
 def _group_by_array(jobs: Iterable[Job]) -> dict[int, list[Job]]:
+    """Group array job records by their array's job ID, leaving out other jobs."""
     groups: dict[int, list[Job]] = {}
     for job in jobs:
         if job.array is not None:
@@ -227,6 +231,7 @@ def _update_array_index(
 
 
 def _without_keys(table: "Map[int, V]", keys: Collection[int]) -> "Map[int, V]":
+    """Return the immutable map without these keys, all of which must be in it."""
     if not keys:
         return table
     mutation = table.mutate()
@@ -254,7 +259,7 @@ def _has_same_strings(before: Job, job: Job) -> bool:
 
 
 def _update_text_size(index: "Map[int, int]", job: Job) -> "Map[int, int]":
-    """Return the text budget index with the job's entry set or removed."""
+    """Update the job's entry in the text sizes by job ID, which list only jobs with very long strings."""
     return _set_or_delete(index, job.id, budgeted_text_size(job))
 
 
@@ -281,7 +286,10 @@ def _next_deadline_check_s(job: Job) -> int:
 
 
 def _index_values(job: Job) -> tuple[int | None, ...]:
-    """Return the job's value for each of INDEXES, with None for an index that excludes the job."""
+    """Return the job's entries in the pending, active, ended, timed, dependent and planned indexes.
+
+    These are fields of `Cluster`. The entry is None for an index that excludes the job.
+    """
     pending, completing = job.state is _PENDING, job.flags is not _NO_FLAG and job.is_completing
     is_pending = pending and not completing
     is_active = completing or job.state in _HOLDING

@@ -50,17 +50,24 @@ def spec_text_size(spec: JobSpec) -> int:
 
 
 def _text_size(record: Record, get_strings: FieldGetter, get_tuples: FieldGetter) -> int:
+    """Return the total length of the strings, single and in tuples, that the getters find in a record."""
     return sum(map(len, filter(None, chain(get_strings(record), *get_tuples(record)))))
 
 
 def budgeted_text_size(job: Job) -> int | None:
-    """Return a job's text size for `Cluster.bulky`, or None if it is too small to count."""
+    """Return the total length of a job's strings, or None if too small for the cluster-wide cap.
+
+    The result is the job's entry in `Cluster.text_sizes`.
+    """
     size = job_text_size(job.spec, job.script)
     return size if size > MAX_UNCOUNTED_CHARS else None
 
 
 def fits_text_budget(cluster: Cluster, size: int, uid: int | None) -> bool:
-    """Return whether `size` more characters fit into the pool. Without a `uid`, the pool's reserve is not used."""
+    """Return whether a job with `size` characters of strings fits the cluster-wide cap on job text.
+
+    With a `uid`, the extra reserve for users who hold little may be used too.
+    """
     if size <= MAX_UNCOUNTED_CHARS or sum(cluster.text_sizes.values()) + size <= MAX_TOTAL_CHARS:
         return True
     return pools.admits_job(cluster, MAX_TOTAL_CHARS, cluster.text_sizes, uid, size)

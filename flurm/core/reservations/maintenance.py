@@ -16,7 +16,7 @@ from flurm.core.scripts import prolog_epilog
 
 
 def tick(cluster: Cluster, command: ReservationTick) -> Outcome:
-    """Store or end each listed reservation according to `advance_reservation`."""
+    """Start, end or repeat each listed reservation, or replace its nodes, as is due now."""
     effects: list[Effect] = []
     for name, offset_s in command.utc_offsets_s.items():
         if (reservation := cluster.reservations.get(name)) is not None:
@@ -57,6 +57,7 @@ def advance_reservation(
 
 
 def _has_begun(reservation: Reservation, now_s: int) -> bool:
+    """Return whether the reservation has begun or is due to. A TIME_FLOAT one never becomes due."""
     return reservation.has_begun or (now_s >= reservation.start_s and not reservation.has_flag("TIME_FLOAT"))
 
 
@@ -170,6 +171,6 @@ def _queue_script(cluster: Cluster, program: str | None, reservation: Reservatio
 
 
 def _changed_outcome(cluster: Cluster, now_s: int, *effects: Effect) -> Outcome:
-    """Return an outcome that invalidates outstanding plans and requests a scheduling cycle."""
+    """Return the outcome of a reservation change: discard unapplied scheduling plans and reschedule."""
     after = cluster.with_(limits_version=cluster.limits_version + 1, nodes_changed_s=now_s)
     return Outcome(after, effects=(*effects, ScheduleSoon()))

@@ -40,9 +40,10 @@ def competing_reservations(cluster: Cluster, reservation: Reservation, now_s: in
 
 
 def are_licenses_available(cluster: Cluster, reservation: Reservation, old: Reservation, now_s: int) -> bool:
-    """Return whether enough licenses exist for this reservation and its competitors.
+    """Return whether enough licenses exist for this reservation and the concurrent ones.
 
-    If the cluster has lost licenses, the reservation keeps those of `old` as long as the reserved total does not grow.
+    `old` is the reservation before the update. If the cluster has lost licenses, the reservation keeps those of `old`
+    as long as the reserved total does not grow.
     """
     try:
         requested, previous = licenses.parse(reservation.licenses), licenses.parse(old.licenses)
@@ -136,7 +137,10 @@ def resize_reservation(cluster: Cluster, reservation: Reservation, now_s: int) -
 
 
 def assign_devices(cluster: Cluster, imported: Reservation, now_s: int) -> Reservation:
-    """Assign devices to an imported reservation once its nodes have reported them, preferring unused ones."""
+    """Assign GRES devices to a reservation imported from slurmctld, once its nodes have reported them.
+
+    Devices that no job uses are preferred.
+    """
     total = sum(reservation_gres(imported).values())
     request = imported.with_(node_count=min(len(imported.nodes), total), core_counts=(), features=None)
     for include_jobs in (True, False):
@@ -163,7 +167,11 @@ def _shareable_node_mask(cluster: Cluster, reservation: Reservation, now_s: int)
 
 
 def _try_select(cluster: Cluster, reservation: Reservation, now_s: int, keep: int, excluded: int) -> Reservation | None:
-    """Select resources outside `excluded`, using busy ones only if the flags allow it. Return None on failure."""
+    """Return the reservation with resources selected, or None if too few are available.
+
+    Nodes in the mask `keep` are retained, and those in `excluded` are not used. Busy resources are used only if the
+    reservation's flags allow it.
+    """
     layout = NodeLayout(cluster)
     reserved, busy = _competing_cores(cluster, reservation, now_s), _busy_cores(cluster, reservation, now_s)
     partition = cluster.partitions.get(reservation.partition or "") or _all_nodes_partition(cluster)
@@ -190,7 +198,10 @@ def _try_select(cluster: Cluster, reservation: Reservation, now_s: int, keep: in
 def _free_resources(
     layout: NodeLayout, reservation: Reservation, reserved: dict[int, int], occupied: dict[int, int], keep: int
 ) -> FreeResources:
-    """Return all resources except reserved and occupied cores. A whole-node reservation ignores jobs on `keep`."""
+    """Return the resources open to a reservation: all but the `reserved` and `occupied` cores.
+
+    Both are core masks by node index. A whole-node reservation ignores jobs on the nodes in the mask `keep`.
+    """
     free = FreeResources.all_idle(layout)
     for node in reserved.keys() | occupied.keys():
         busy_cores = (
@@ -243,7 +254,10 @@ def _select_with_gres(
 
 
 def _select_whole_nodes(reservation: Reservation, free: FreeResources, candidates: int, keep: int) -> dict[int, int]:
-    """Select whole nodes. Return their core masks by node index, or an empty dict on failure."""
+    """Select a reservation's whole nodes from the mask `candidates`, retaining those in `keep`.
+
+    Return their core masks by node index, or an empty dict on failure.
+    """
     count = reservation.node_count or candidates.bit_count()
     demand = Demand(
         count, min_nodes=count, max_nodes=count, target_nodes=count, whole_nodes=True, features=reservation.features,
@@ -254,9 +268,10 @@ def _select_whole_nodes(reservation: Reservation, free: FreeResources, candidate
 
 
 def _select_cores(reservation: Reservation, free: FreeResources, candidates: int, keep: int) -> dict[int, int]:
-    """Select cores. Return their masks by node index, or an empty dict on failure.
+    """Select a reservation's cores on the nodes in the mask `candidates`, trying those in `keep` first.
 
-    With a node count, the cores are spread evenly if possible. Without one, nodes are filled in turn.
+    Return the core masks by node index, or an empty dict on failure. With a node count, the cores are spread evenly if
+    possible. Without one, nodes are filled in turn.
     """
     counts, nodes, selected = list(reservation.core_counts), reservation.node_count, {}
     if len(counts) == 1 and nodes:
@@ -296,7 +311,7 @@ def _select_uneven_cores(reservation: Reservation, free: FreeResources, candidat
 
 
 def _competing_cores(cluster: Cluster, reservation: Reservation, now_s: int) -> dict[int, int]:
-    """Return the core masks of competing reservations by node index."""
+    """Return, by node index, the cores of concurrent reservations that this one may not share."""
     masks: dict[int, int] = {}
     for other in competing_reservations(cluster, reservation, now_s):
         masks |= {node: masks.get(node, 0) | cores for node, cores in reserved_cores(cluster, other).items()}

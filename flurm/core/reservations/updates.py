@@ -183,9 +183,10 @@ def _check_jobs_keep_access(cluster: Cluster, new: Reservation, old: Reservation
 
 
 def _check_list_edit(names: tuple[str, ...], tokens: tuple[str, ...]) -> str | None:
-    """Return an error message if a list edit mixes signed and unsigned names or removes an absent one.
+    """Return an error message if the edit `tokens` of a reservation's access list `names` is invalid.
 
-    An absent name is probably a typo, which would leave the intended one in the list.
+    It is invalid if it mixes signed and unsigned names or removes an absent one. An absent name is probably a typo,
+    which would leave the intended one in the list.
     """
     if names and len({token.startswith(SIGNS) for token in tokens}) > 1:
         return "expected + or - before each name, or before none"
@@ -291,6 +292,7 @@ def _with_part_nodes(new: Reservation, old: Reservation, request: ReservationReq
 
 
 def _check_features(cluster: Cluster, new: Reservation) -> None:
+    """Raise `_InvalidRequestError` if the reservation's features are malformed or on no node."""
     if features.check(new.features, {feature for node in cluster.nodes.values() for feature in node.features}):
         raise _InvalidRequestError(Refusal.INVALID_FEATURE)
 

@@ -1,8 +1,9 @@
 """Job notification mail (sbatch(1), --mail-type).
 
 `MailProg` is run as `MailProg -s SUBJECT RECIPIENT` with the job in its environment. Events and subjects match the
-observed behavior of slurmctld 22.05: a failed job is reported under FAIL only, and a completed or cancelled job under
-END only. Without ARRAY_TASKS, an array begins and ends once, and requeued tasks are reported at its end.
+observed behavior of slurmctld 22.05: a failed job is reported under FAIL (or under END if FAIL was not requested), and
+a completed or cancelled job under END only. Without ARRAY_TASKS, an array begins and ends once, and requeued tasks are
+reported at its end.
 
 Users control the recipient and, through the job name, part of the subject, while the program runs as SlurmUser. Most
 mail(1) implementations would interpret a recipient such as `|command`, `/a/file` or `-option`. Such jobs are accepted,
@@ -160,13 +161,16 @@ def _notify_array_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 
 @versioned
 def has_killed_task(cluster: Cluster, tasks: list[Job]) -> bool:
-    """Return whether a task was cancelled, timed out or was preempted, which a summary reports as SIGKILL."""
+    """Return whether an array task was cancelled, timed out or was preempted.
+
+    The array's summary mail reports that as SIGKILL.
+    """
     return any(task.state in _KILLED_STATES for task in tasks)
 
 
 @versioned
 def has_requeues_to_report(cluster: Cluster, tasks: list[Job]) -> bool:
-    """Return whether an array's summary must mention requeued tasks."""
+    """Return whether an array's summary mail must mention requeued tasks."""
     return any(task.restarts for task in tasks)
 
 
@@ -274,11 +278,13 @@ def uses_array_summary(job: Job) -> bool:
 
 
 def _other_array_records(cluster: Cluster, job: Job) -> Iterator[Job]:
+    """Iterate over the job records of this job's array, except for the job itself."""
     assert job.array is not None
     return (other for other in iter_array_records(cluster, job.array.job_id) if other.id != job.id)
 
 
 def _format_run_time(job: Job, now_s: int) -> str:
+    """Format the job's run time so far, without time spent suspended, as `[D-]HH:MM:SS`."""
     end_s = job.end_s if job.state.is_finished else now_s
     return _format_duration(_elapsed_s(job, end_s) if job.start_s else 0)
 

@@ -35,7 +35,11 @@ Variables = tuple[tuple[str, str], ...]
 
 
 def queue_program(cluster: Cluster, kind: str, programs: tuple[str, ...], now_s: int, **fields: object) -> Cluster:
-    """Queue a program under the id `cluster.next_program`. Mails and triggers over their limits are dropped."""
+    """Queue a run of external programs on the leader, under the id `cluster.next_program`.
+
+    `kind` is its purpose, such as "prolog" or "mail", and `fields` are further `ProgramRun` fields. Mails and triggers
+    over their limits are dropped.
+    """
     run_id = cluster.next_program
     run = ProgramRun(id=run_id, kind=kind, programs=programs, decided_s=now_s).with_(**fields)
     if (
@@ -51,13 +55,16 @@ def queue_program(cluster: Cluster, kind: str, programs: tuple[str, ...], now_s:
 
 
 def owner_of(run: ProgramRun) -> int:
-    """Return the uid that a program is charged to: the owner of its job or trigger, or else root."""
+    """Return the uid whose quota an external program counts against.
+
+    That is the owner of its job or trigger, or else root.
+    """
     return run.job.spec.user_id if run.job is not None else run.user_id or 0
 
 
 @versioned
 def fits_program_reserve(cluster: Cluster, run: ProgramRun) -> bool:
-    """Return whether the program's owner may use the reserve of the full program pool."""
+    """Return whether a mail or trigger program fits the full queue's reserve for light users."""
     cached = _USAGE.for_state(cluster)
     if None not in cached:
         cached[None] = Counter(map(owner_of, cluster.programs.values()))
@@ -65,7 +72,7 @@ def fits_program_reserve(cluster: Cluster, run: ProgramRun) -> bool:
 
 
 def remove_program(cluster: Cluster, run_id: int) -> Cluster:
-    """Remove a program from the queue, if present. A running program is killed as a result."""
+    """Remove an external program from the controller's queue, if present, which kills it if running."""
     if (run := cluster.programs.get(run_id)) is None:
         return cluster
     return cluster.with_(programs=cluster.programs.delete(run_id), mails=update_mail_counts(cluster.mails, run, -1))

@@ -15,7 +15,10 @@ from flurm.core.steps import completion
 
 
 def handle_program_done(cluster: Cluster, command: ProgramDone) -> Outcome:
-    """Remove a finished or failed program and advance its job. Unknown program ids are ignored."""
+    """Dequeue an external program that ended, and advance its job after a slurmctld prolog or epilog.
+
+    Unknown program ids are ignored.
+    """
     run = cluster.programs.get(command.id)
     if run is None:
         return Outcome(cluster)

@@ -19,7 +19,7 @@ def node_change_events(before: Node, after: Node) -> int:
 
 
 def _node_conditions(node: Node) -> TriggerKind:
-    """Return the trigger conditions that hold for a node. A requested reboot does not count as DOWN."""
+    """Return the trigger conditions that hold for a node. An issued reboot does not count as DOWN."""
     kinds = TriggerKind(0)
     if node.state is NodeState.DOWN and not node.flags & NodeFlag.REBOOT_ISSUED:
         kinds |= TriggerKind.DOWN

@@ -77,7 +77,7 @@ def has_duplicate(cluster: Cluster, new: Trigger) -> bool:
 
 @versioned
 def fits_trigger_reserve(cluster: Cluster, uid: int) -> bool:
-    """Return whether the user may use the reserve of the full trigger pool."""
+    """Return whether a user has few enough triggers to add one from the reserve above the total limit."""
     usage = Counter(trigger.user_id for trigger in cluster.triggers.values())
     return pools.admits(MAX_TRIGGERS, usage, uid)
 
@@ -118,6 +118,7 @@ def clear_triggers(cluster: Cluster, command: ClearTriggers) -> Outcome:
 
 
 def _matches_filter(trigger: Trigger, command: ClearTriggers) -> bool:
+    """Return whether a trigger has the id, job id and owner that `strigger --clear` gave, if any."""
     if command.job_id is not None:
         matches_job = trigger.resource == TriggerResource.JOB and trigger.resource_id == str(command.job_id)
         if not matches_job:
@@ -133,7 +134,7 @@ def record_controller_event(cluster: Cluster, command: ControllerEvent) -> Outco
 
 
 def is_tick_due(cluster: Cluster, now_s: int) -> bool:
-    """Return whether `RunTriggers` has work to do."""
+    """Return whether there are trigger events to match, or triggers to fire or delete."""
     if not cluster.triggers:
         return False
     events = cluster.trigger_events
@@ -176,7 +177,10 @@ def run_triggers(cluster: Cluster, command: RunTriggers) -> Outcome:
 
 
 def _pop_due_events(cluster: Cluster, now_s: int) -> tuple[Cluster, TriggerEvents]:
-    """Remove and return the recorded events. Node events stay until their batch window has passed."""
+    """Remove and return the recorded trigger events.
+
+    Node events stay for a few seconds, so that one program run covers nodes that change together.
+    """
     events = cluster.trigger_events or TriggerEvents()
     since_s = events.since_s or now_s
     if not events.nodes or since_s + BATCH_WINDOW_S <= now_s:
@@ -267,6 +271,7 @@ def _is_fully_finished(job: Job) -> bool:
 
 
 def _find_trigger_job(cluster: Cluster, trigger: Trigger) -> Job | None:
+    """Return the job that a trigger watches, or None if its id is invalid or unknown."""
     text = trigger.resource_id or ""
     return cluster.jobs.get(int(text)) if text.isdecimal() and len(text) <= 10 else None
 

@@ -10,6 +10,7 @@ class FreeCoreBitmap:
     """The free cores of a set of nodes as one bitmap, which grows as jobs release cores."""
 
     def __init__(self, free: FreeResources, nodes: int) -> None:
+        """Pack the free cores of the usable nodes in the mask `nodes` into one integer."""
         self._nodes, size = nodes & free.usable, _bytes_per_node(free.layout)
         node_digits = f"{self._nodes:0{len(free.cores)}b}"[::-1]
         rows = [cores if digit == "1" else 0 for cores, digit in zip(free.cores, node_digits, strict=True)]
@@ -38,4 +39,5 @@ def core_bitmap_of(allocation: Allocation, layout: NodeLayout) -> int:
 
 
 def _bytes_per_node(layout: NodeLayout) -> int:
+    """Return how many bytes each node takes in a cluster-wide core bitmap: enough for the largest."""
     return -(-layout.max_cores // 8)

@@ -129,13 +129,13 @@ class Demand(msgspec.Struct, frozen=True):
 
 
 def _is_simple_expression(text: str) -> bool:
-    """Return whether a feature expression has one variant and no counts, so a node mask captures it."""
+    """Return whether a constraint has no bracketed alternatives or counts, so a node mask captures it."""
     variants = features.variants(text)
     return len(variants) == 1 and not variants[0].counts
 
 
 def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) -> Demand:
-    """Resolve a request into a `Demand` for one partition.
+    """Resolve a job's request into the CPUs, memory, GRES and nodes that it needs in one partition.
 
     Raises KeyError or NodeListError for invalid node lists, and InvalidGresError for invalid GRES.
     """
@@ -368,7 +368,10 @@ def _cpus_usable_by_tasks(
 
 
 def _node_floors(cluster: Cluster, request: ResourceRequest, unit: int, floor: int) -> tuple[tuple[int, int], ...]:
-    """Return (node index, CPUs) for nodes whose --distribution=arbitrary tasks need more than `floor`."""
+    """Return (node index, CPUs) for nodes whose --distribution=arbitrary tasks need extra CPUs.
+
+    `unit` is the CPUs per task, and `floor` the CPUs that every node provides anyway.
+    """
     listed = () if request.overcommit else arbitrary_task_counts(request).items()
     return tuple((cluster.nodes[name].index, tasks * unit) for name, tasks in listed if tasks * unit > floor)
 
@@ -377,7 +380,10 @@ def _node_floors(cluster: Cluster, request: ResourceRequest, unit: int, floor: i
 def check_node_memory_limit(
     cluster: Cluster, request: ResourceRequest, partition: Partition, memory: MemoryDemand, floor: int, cpus: int
 ) -> tuple[int, bool]:
-    """Return the mask of nodes on which a job would exceed MaxMemPerNode, and whether it always would."""
+    """Return the mask of nodes on which a job would exceed MaxMemPerNode, and whether it always would.
+
+    `floor` is the job's minimum CPUs per node, and `cpus` its total.
+    """
     if memory.max_mib is None:
         return 0, False
     if not (memory.all_of_node or takes_whole_nodes(request, partition)):

@@ -17,6 +17,7 @@ class NodeCapacities(dict[int, int]):
     """The CPUs that each node index can give to a job, computed lazily and once for identical nodes."""
 
     def __init__(self, demand: Demand, free: FreeResources) -> None:
+        """Prepare to compute, on first lookup, how many CPUs each node in `free` can give to the job."""
         self._demand, self._free = demand, free
         self._job_gres = [gres for gres in demand.gres if gres.is_job_level]
         self._min_gres = min_gres_counts(demand.gres, sockets=demand.sockets) if self._job_gres else {}
@@ -26,6 +27,7 @@ class NodeCapacities(dict[int, int]):
         self.largest = free.layout.max_cores * free.layout.max_threads
 
     def __missing__(self, index: int) -> int:
+        """Compute and cache the CPUs that the node with this index can give to the job, or 0 if too few."""
         free = self._free
         key = free.layout.type_of[index], free.cores[index], free.memory[index], free.granted.get(index)
         if key not in self._by_state:
@@ -43,7 +45,10 @@ class NodeCapacities(dict[int, int]):
         return node_share.NodeAvailability(free.layout.nodes[index], free.cores[index], free.memory[index], available)
 
     def _share(self, index: int, cpus: int, counts: tuple[int, ...]) -> NodeShare | None:
-        """Return a node's share for these CPU and GRES counts, or None. Identical nodes reuse the result."""
+        """Select a node's cores, memory and devices for `cpus` and a count per GRES request, or None.
+
+        Identical nodes reuse the result.
+        """
         free = self._free
         key = free.layout.type_of[index], free.cores[index], free.memory[index], free.granted.get(index), cpus, counts
         if (cached := self._shares.get(key)) is not None:
@@ -52,6 +57,7 @@ class NodeCapacities(dict[int, int]):
         return share
 
     def _gres_budget(self, index: int) -> GresBudget:
+        """Return a node's free GRES devices, with the CPUs and memory that the job could use with them."""
         return GresBudget(self._free.devices_on(index), self[index], self._free.memory[index])
 
     def _max_gres(self, index: int, gres: GresRequest) -> int:
@@ -95,9 +101,10 @@ class NodeCapacities(dict[int, int]):
         )
 
     def extend_for_gres(self, first: dict[int, int], others: int) -> Iterator[dict[int, int]]:
-        """Yield node selections that extend `first` until the job-level GRES totals are met.
+        """Yield node selections that extend `first` until the job-level GRES totals (--gpus) are met.
 
-        Nodes are added by weight and then GRES count for the first selection, and by GRES count alone for the second.
+        A selection maps node indexes to CPU capacities. Nodes from the mask `others` are added by weight and then GRES
+        count for the first selection, and by GRES count alone for the second.
         """
         gres_counts = {
             index: [self._max_gres(index, gres) for gres in self._job_gres] for index in (*first, *bit_indexes(others))

@@ -41,9 +41,10 @@ class _NodeUse(NamedTuple):
 
 
 class NodeUsers:
-    """The users that occupy each node over time. Overdue jobs are assumed to end at `soon_s`."""
+    """The users that occupy each node over time, for scheduling under --exclusive=user."""
 
     def __init__(self, cluster: Cluster, soon_s: int) -> None:
+        """Record each active job's user, nodes and end time. Overdue jobs are assumed to end at `soon_s`."""
         self._uses: list[_NodeUse] = []
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
@@ -52,10 +53,11 @@ class NodeUsers:
                 self._add(max(job.end_s, soon_s), nodes, job.spec.user_id, job.allocation)
 
     def start(self, end_s: int, user_id: int, allocation: Allocation) -> None:
-        """Record a job that has just been placed."""
+        """Record that a newly placed job of this user occupies the allocation's nodes until `end_s`."""
         self._add(end_s, allocation.node_mask, user_id, allocation)
 
     def _add(self, end_s: int, nodes: int, user_id: int, allocation: Allocation) -> None:
+        """Record that a user occupies the mask `nodes` until `end_s`, exclusively if the allocation is."""
         self._uses.append(_NodeUse(end_s, nodes, user_id, allocation.owner is not None))
 
     def closed_to(self, user_id: int, *, exclusive: bool) -> Callable[[int], int]:

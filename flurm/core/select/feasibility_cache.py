@@ -17,7 +17,10 @@ MAX_ENTRIES = 1024
 
 
 class _FeasibilityCache(NamedTuple):
-    """Feasibility results that stay valid until nodes, partitions, settings or machine version change."""
+    """Cached answers to whether a request can ever run in a partition.
+
+    They stay valid until the nodes, partitions, settings or state machine version change.
+    """
 
     node_order: tuple[str, ...]
     shape_version: int
@@ -28,6 +31,7 @@ class _FeasibilityCache(NamedTuple):
     results: dict[tuple[str, ResourceRequest], Infeasibility | None]
 
     def is_valid_for(self, cluster: Cluster) -> bool:
+        """Return whether the node configuration, partitions, settings and rules are still the cached ones."""
         return (
             self.node_order is cluster.node_order
             and self.shape_version == cluster.shape_version
@@ -60,7 +64,7 @@ def cached_layout(cluster: Cluster) -> NodeLayout:
 
 
 def _cache_for(cluster: Cluster) -> _FeasibilityCache:
-    """Return the cache for this cluster state, replacing it if it is stale or full."""
+    """Return the cache of whether requests can ever run in this state, replacing it if stale or full."""
     cache = next((entry for entry in _current if entry.is_valid_for(cluster)), None)
     if cache is None or len(cache.results) >= MAX_ENTRIES:
         inputs = (

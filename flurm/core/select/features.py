@@ -28,26 +28,26 @@ class FeatureExpressionError(ValueError):
 
 
 class Feature(msgspec.Struct, frozen=True, tag=True):
-    """One feature, with the number of nodes that must have it where one is given."""
+    """One node feature in a constraint, with the number of nodes that must have it if one is given."""
 
     name: str
     count: int | None = None
 
 
 class AllOf(msgspec.Struct, frozen=True, tag="All"):
-    """An expression that matches if every operand does."""
+    """A node feature expression (`a&b`) that matches if every operand does."""
 
     parts: "tuple[Expression, ...]"
 
 
 class AnyOf(msgspec.Struct, frozen=True, tag="Any"):
-    """An expression that matches if any operand does, possibly a different one on each node."""
+    """A node feature expression (`a|b`) that matches if any operand does, which may differ by node."""
 
     parts: "tuple[Expression, ...]"
 
 
 class OperatorChain(msgspec.Struct, frozen=True, tag="InTurn"):
-    """Operands combined from left to right, by OR where `or_flags` is true and otherwise by AND.
+    """Node feature operands combined from left to right, by OR where `or_flags` is true, else by AND.
 
     It is flat because the equivalent tree could be too deep.
     """
@@ -57,13 +57,13 @@ class OperatorChain(msgspec.Struct, frozen=True, tag="InTurn"):
 
 
 class MatchingOr(msgspec.Struct, frozen=True, tag="Same"):
-    """Bracketed alternatives, of which the same one must match on all nodes."""
+    """Bracketed feature alternatives (`[a|b]`), of which the same one must match on all nodes."""
 
     parts: "tuple[Expression, ...]"
 
 
 class CountedGroup(msgspec.Struct, frozen=True, tag="Counted"):
-    """A single operand that must match on `count` nodes."""
+    """A parenthesized feature expression that must match on `count` nodes, as in `(a&b)*2`."""
 
     parts: "tuple[Expression, ...]"
     count: int
@@ -85,7 +85,7 @@ _CACHE_SIZE = 512
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def parse(text: str) -> Expression:
-    """Parse and cache the expression of an accepted job. Raises FeatureExpressionError."""
+    """Parse and cache the node feature expression of an accepted job. Raises FeatureExpressionError."""
     return parse_uncached(text)
 
 
@@ -137,9 +137,10 @@ def masks_by_feature(groups: Iterable[tuple[Iterable[str], int]]) -> dict[str, i
 
 
 def matching(expression: "Expression | str | None", masks: Mapping[str, int]) -> int:
-    """Return the mask of the nodes that match, or -1 for an empty expression.
+    """Return the mask of the nodes that match a feature expression, or -1 for an empty expression.
 
-    Counts are ignored, and brackets are treated like `|`. The tree is walked once for all nodes.
+    `masks` has the nodes of each feature. Counts are ignored, and brackets are treated like `|`. The tree is walked
+    once for all nodes.
     """
     match expression:
         case Feature(name=name):
@@ -169,7 +170,10 @@ def which_match(text: str, node_features: Iterable[tuple[str, ...]]) -> list[boo
 
 
 def expanded_size(tree: Expression) -> tuple[int, int]:
-    """Count the alternatives that a tree's brackets stand for, and the terms in all of them, without expanding it."""
+    """Return how many alternatives a feature expression's brackets stand for, and their total terms.
+
+    The expression is not expanded.
+    """
     if not isinstance(tree, MatchingOr | AllOf):
         return 1, _count_terms(tree)
     count, terms = int(isinstance(tree, AllOf)), 0
@@ -182,19 +186,23 @@ def expanded_size(tree: Expression) -> tuple[int, int]:
 
 
 def _count_terms(tree: Expression) -> int:
+    """Count the features and operator groups in a parsed feature expression."""
     return 1 if isinstance(tree, Feature) else 1 + sum(map(_count_terms, tree.parts))
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def variants(text: str | None) -> tuple[Variant, ...]:
-    """Return the ways to satisfy an expression in order of preference; one empty variant for no text."""
+    """Return the ways to satisfy a constraint, one per choice of bracketed alternatives, in order.
+
+    An empty constraint gives one way that restricts nothing.
+    """
     if not text:
         return (Variant(),)
     return tuple(_to_variant(tree) for tree in _expand_brackets(parse(text)))
 
 
 def _expand_brackets(tree: Expression) -> list[Expression]:
-    """Return the trees obtained by replacing each bracket with one of its alternatives."""
+    """Return the feature expressions obtained by replacing each `[a|b]` with one of its alternatives."""
     match tree:
         case MatchingOr(parts=parts):
             return [choice for part in parts for choice in _expand_brackets(part)]
@@ -207,7 +215,7 @@ def _expand_brackets(tree: Expression) -> list[Expression]:
 
 
 def _to_variant(tree: Expression) -> Variant:
-    """Split a bracket-free tree into the terms for all nodes and the counted terms."""
+    """Split a bracket-free feature expression into the terms for all nodes and those with node counts."""
     common: dict[Expression, None] = {}
     counts: dict[str | Expression, int] = {}
     for part in _flatten_and(tree):
@@ -234,22 +242,26 @@ def _join_and(parts: list[Expression]) -> Expression | None:
 
 
 def _combine(kind: type[AnyOf] | type[AllOf] | type[MatchingOr], parts: list[Expression]) -> Expression:
-    """Join the distinct operands with an operator. A single operand is returned as it is."""
+    """Join the distinct feature expressions with an operator. A single one is returned as it is."""
     unique = tuple(dict.fromkeys(parts))
     return unique[0] if len(unique) == 1 else kind(unique)
 
 
 class _Parser:
-    """Recursive descent parser. `kind` is the current operator, "name", or None at the end."""
+    """A recursive descent parser for node feature expressions (--constraint).
+
+    `kind` is the current operator, "name", or None at the end.
+    """
 
     def __init__(self, text: str) -> None:
+        """Start parsing a node feature expression and read its first token. Raises FeatureExpressionError."""
         self.text = text.strip()
         self.position = 0
         self.depth = 0
         self.advance()
 
     def advance(self) -> None:
-        """Read the next token and its optional count."""
+        """Read the feature expression's next token and its optional `*N` node count."""
         self.kind: str | None = None
         self.token, self.count = "", ""
         if self.position >= len(self.text):
@@ -264,7 +276,7 @@ class _Parser:
         self.kind, self.token = (operator, operator) if operator else (")", name) if name == ")" else ("name", name)
 
     def parse_chain(self) -> Expression:
-        """Parse operands joined by AND and OR, which apply from left to right."""
+        """Parse feature operands joined by AND and OR, which apply from left to right."""
         parts, or_flags = [self.parse_operand()], [True]
         while self.kind in ("&", ",", "|"):
             is_or = self.kind == "|"
@@ -280,7 +292,7 @@ class _Parser:
         )
 
     def parse_alternatives(self) -> Expression:
-        """Parse the `|`-separated alternatives inside brackets."""
+        """Parse the `|`-separated alternatives inside a feature expression's brackets."""
         parts = [self.parse_conjunction()]
         while self.kind == "|":
             self.advance()
@@ -288,7 +300,7 @@ class _Parser:
         return _combine(MatchingOr, parts)
 
     def parse_conjunction(self) -> Expression:
-        """Parse operands joined by `&` or `,`."""
+        """Parse feature operands joined by AND (`&` or `,`)."""
         parts = [self.parse_operand()]
         while self.kind in ("&", ","):
             self.advance()

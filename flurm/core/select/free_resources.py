@@ -45,6 +45,11 @@ class FreeResources:
         self, layout: NodeLayout, cores: list[int], memory: list[int], usable: int, shared: SharedCores | None = None,
         quota_cores: SharedCores | None = None,
     ) -> None:  # fmt: skip
+        """Take over each node's free core mask and free MiB, by node index, with all GRES free.
+
+        `usable` is the mask of nodes that may start jobs. `shared` tracks the used cores that may be oversubscribed,
+        and `quota_cores` those that count against a partition's CPU limits.
+        """
         self.layout = layout
         self.cores = cores
         self.memory = memory
@@ -72,7 +77,10 @@ class FreeResources:
         return free
 
     def updated(self, cluster: Cluster, names: list[str]) -> FreeResources | None:
-        """Return a copy updated for the named changed nodes, or None if a node's type has changed."""
+        """Return a copy updated for the named changed nodes, or None if it must be rebuilt.
+
+        That is the case if a node's hardware, features, weight or power state has changed.
+        """
         nodes = [cluster.nodes[name] for name in names]
         if any(_NODE_TYPE(node) != _NODE_TYPE(self.layout.nodes[node.index]) for node in nodes):
             return None
@@ -272,6 +280,7 @@ class NodeLayout:
     )  # fmt: skip
 
     def __init__(self, cluster: Cluster) -> None:
+        """Index the cluster's nodes, group identical ones, order them by weight and resolve the topology."""
         self.nodes: tuple[Node, ...] = tuple([cluster.nodes[name] for name in cluster.node_order])
         switches = cluster.settings.switches
         self.switches = resolve_switches(switches, cluster.node_order) if switches else ()
@@ -294,7 +303,7 @@ class NodeLayout:
         self.by_weight = tuple([masks[weight] for weight in sorted(masks)])
 
     def with_nodes(self, changed: list[Node]) -> NodeLayout:
-        """Return a copy with newer records for these nodes, whose types must be unchanged."""
+        """Return a copy with newer records for nodes whose configuration and power state are unchanged."""
         clone, nodes = copy(self), list(self.nodes)
         for node in changed:
             nodes[node.index] = node
@@ -316,6 +325,7 @@ def confining_switches(cluster: Cluster, switches: tuple[ResolvedSwitch, ...]) -
 
 
 def _free_cores(node: Node, all_cores: int) -> int:
+    """Return the unused cores among `all_cores` as a mask, or 0 if a job holds the whole node."""
     return 0 if node.exclusive_job else all_cores & ~node.used_cores
 
 

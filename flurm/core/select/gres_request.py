@@ -20,6 +20,7 @@ class InvalidGresError(ValueError):
     """A malformed or contradictory GRES request."""
 
     def __init__(self, refusal: Refusal = Refusal.INVALID_GRES) -> None:
+        """Store the Slurm error code with which the GRES request is rejected."""
         super().__init__(refusal)
         self.refusal = refusal
 
@@ -96,7 +97,10 @@ def replace_gres_count(text: str, request: GresRequest, count: int) -> str:
 
 @lru_cache(1024)
 def _parse_requests(texts: tuple[str | None, ...]) -> tuple[GresRequest, ...]:
-    """Combine the values of TRES_FIELDS into validated GRES requests. Raises InvalidGresError."""
+    """Combine a spec's six TRES strings into validated GRES requests. Raises InvalidGresError.
+
+    The strings are the amounts per job, node, socket and task, then the CPUs and the memory per TRES.
+    """
     *amounts, cpus, memory = map(parse_gres_counts, texts)
     keys = list({key: None for counts in amounts for key, count in counts.items() if count})
     if any(gres_type and (name, "") in keys for name, gres_type in keys):

@@ -23,9 +23,10 @@ def available_devices(devices: Devices, taken: Grants, held: Grants | None = Non
 
 
 def remap_grants(devices: Devices, taken: Grants, held: Grants | None = None) -> Grants:
-    """Return the grants expressed in terms of the node's current devices.
+    """Return the allocated GRES amounts in `taken`, expressed in terms of the node's current devices.
 
     An amount granted under a type that has since been removed or reduced is charged to other devices of the same name.
+    If `taken` includes backfill reservations, `held` lists the amounts that jobs actually hold.
     """
     grants, strays = list(taken), Counter[str]()
     for name, gres_type in dict.fromkeys((item.name, item.type) for item in taken if item.index == NO_INDEX):
@@ -63,7 +64,7 @@ def _subtract_grants(devices: Devices, taken: Grants) -> Devices:
 
 
 def _conflicts(use: Grant, device: Device) -> bool:
-    """Return whether a grant makes a device unusable.
+    """Return whether an allocated GPU, shard or MPS amount makes a device unusable.
 
     A GPU is used in one way at a time (whole, shards or MPS), and a node's MPS server serves one GPU.
     """
@@ -71,6 +72,7 @@ def _conflicts(use: Grant, device: Device) -> bool:
 
 
 def _is_same_device(device: Device, name: str, index: int, gres_type: str) -> bool:
+    """Return whether a GRES device has this name and index and, if it is count-only, this type."""
     return (device.name, device.index) == (name, index) and (index != NO_INDEX or device.type == gres_type)
 
 

@@ -133,10 +133,10 @@ def free(cluster: Cluster) -> Resources:
 
 
 def with_deficits(cluster: Cluster, changed: Iterable[Row]) -> Cluster:
-    """Return the cluster with its remote license deficits updated for changed registry rows.
+    """Update how much of each remote license is in use elsewhere, for the changed accounting rows.
 
-    A deficit is the server's usage (LastConsumed) beyond other clusters' shares and this cluster's jobs. That amount is
-    unavailable until the next update.
+    This deficit is the server's usage (LastConsumed) beyond other clusters' shares and this cluster's jobs. That amount
+    is unavailable until the next update.
     """
     deficits = cluster.license_deficits
     for row in (item for item in changed if isinstance(item, SharedResource)):

@@ -144,7 +144,7 @@ def _is_one_task_per_node(spec: JobSpec) -> bool:
 
 
 def _cpu_factor(mib: int, limit: int | None) -> int:
-    """Return `mib / limit` rounded up and at least 1, or 1 if there is no limit."""
+    """Return how many CPUs `mib` of memory takes under the MaxMemPerCPU `limit`, or 1 without one."""
     return max(1, -(-mib // limit)) if limit else 1
 
 

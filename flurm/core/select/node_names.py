@@ -21,7 +21,7 @@ class NodeListError(ValueError):
 
 
 class _Range(NamedTuple):
-    """A numeric range in brackets and its zero-padding width."""
+    """A numeric range in a hostlist's brackets, and its zero-padding width."""
 
     numbers: range
     width: int
@@ -49,7 +49,7 @@ def expand(text: str) -> list[str]:
 
 
 def expansion_work(text: str | None) -> int:
-    """Estimate the work of `expand` without doing it: one unit per name, and more for very long names."""
+    """Estimate the work of expanding a hostlist: one unit per name, and more for very long names."""
     if not text:
         return 0
     try:
@@ -100,7 +100,10 @@ def existing_node_mask(cluster: Cluster, text: str) -> int:
 
 
 def _parse(text: str) -> list[_Entry]:
-    """Check a whole list before any name is built, in time proportional to the text. Raises NodeListError."""
+    """Parse a hostlist into entries without building any name, in time proportional to the text.
+
+    Raises NodeListError if it is malformed or stands for too many names.
+    """
     entries, total = [], 0
     for entry in map(_parse_entry, split(text)):
         entries.append(entry)
@@ -110,6 +113,7 @@ def _parse(text: str) -> list[_Entry]:
 
 
 def _parse_entry(entry: str) -> _Entry:
+    """Parse one hostlist item such as `r[1-2]n[01-04]` without expanding it. Raises NodeListError."""
     pieces: list[str | list[_Range]] = []
     total = 1
     for literal, ranges, plain in _PART.findall(entry):
@@ -126,7 +130,7 @@ def _parse_entry(entry: str) -> _Entry:
 
 
 def _parse_ranges(ranges: str, entry: str) -> tuple[list[_Range], int]:
-    """Parse the contents of one bracket pair into its ranges and their total size."""
+    """Parse the contents of one bracket pair of the hostlist `entry` into ranges and their total size."""
     group, size = [], 0
     for piece in ranges.split(","):
         group.append(_parse_range(piece, entry))
@@ -136,18 +140,19 @@ def _parse_ranges(ranges: str, entry: str) -> tuple[list[_Range], int]:
 
 
 def _expand_piece(piece: str | list[_Range]) -> list[str]:
-    """Return all strings that a literal or a bracket group stands for."""
+    """Return all strings that a literal or a bracket group of a hostlist stands for."""
     if isinstance(piece, str):
         return [piece]
     return [str(number).zfill(width) for numbers, width in piece for number in numbers]
 
 
 def _max_length(piece: str | list[_Range]) -> int:
-    """Return the length of the longest string that a literal or a bracket group expands to."""
+    """Return the length of the longest string that a hostlist's literal or bracket group expands to."""
     return len(piece) if isinstance(piece, str) else max(max(width, len(str(numbers[-1]))) for numbers, width in piece)
 
 
 def _parse_range(piece: str, entry: str) -> _Range:
+    """Parse `7` or `01-16` from the brackets of the hostlist `entry`. Raises NodeListError."""
     first, dash, last = piece.strip().partition("-")
     last = last if dash else first
     if (
@@ -181,6 +186,7 @@ def compress(names: list[str] | tuple[str, ...]) -> str:
 
 
 def _format_ranges(prefix: str, ranges: list[list[str]]) -> str:
+    """Format a name prefix and its [low, high] ranges as a hostlist item such as `n5` or `n[1-3,7]`."""
     if not ranges:
         return prefix
     pieces = [low if low == high else f"{low}-{high}" for low, high in ranges]

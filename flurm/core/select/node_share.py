@@ -154,12 +154,18 @@ def _cores_for(demand: Demand, node: Node, cpus: int) -> int:
 
 
 def _padded_cores(demand: Demand, node: Node) -> int:
-    """Return the cores needed for the padded CPU count, ignoring any limit on tasks per core."""
+    """Return the cores for the CPUs that a job gets on each node even if its tasks use fewer.
+
+    Any limit on tasks per core is ignored.
+    """
     return -(-demand.padded_cpus // min(demand.threads_per_core or node.cpus_per_core, node.cpus_per_core))
 
 
 def _select_cores(demand: Demand, node: Node, free: int, cpus: int, near: list[int]) -> int:
-    """Return the core mask for `cpus` CPUs, or 0 if required device affinity cannot be met."""
+    """Pick a job's cores for `cpus` CPUs from the mask `free`, or return 0 if required affinity fails.
+
+    `near` lists the core masks of the sockets with affinity to the job's GRES devices.
+    """
     count = max(_cores_for(demand, node, cpus), _padded_cores(demand, node))
     if near and demand.needs_affinity:
         if (free & sum(near)).bit_count() < count:
@@ -211,7 +217,10 @@ def _max_cpus_for_gres(demand: Demand, avail: NodeAvailability) -> int:
 
 
 def _select_gres(demand: Demand, avail: NodeAvailability, cpus: int, counts: Sequence[int]) -> Devices | None:
-    """Select the devices that go with `cpus` CPUs, or return None if there are too few."""
+    """Select the node's GRES devices that go with `cpus` CPUs, or return None if there are too few.
+
+    `counts` has the device count for each GRES request. If it is 0 or missing, the request's minimum is used.
+    """
     node, available, selections = avail.node, avail.gres, list[Devices | None]()
     sockets = sorted(socket_masks(node), key=lambda item: -(item & avail.cores).bit_count())
     if demand.enforces_binding:

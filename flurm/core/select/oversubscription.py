@@ -34,6 +34,7 @@ class SharedCores:
     __slots__ = ("_levels",)
 
     def __init__(self, allocations: Iterable[Allocation] = (), only_node: int | None = None) -> None:
+        """Count the cores of the allocations that allow oversubscription, on all nodes or `only_node`."""
         self._levels: dict[int, dict[str, list[int]]] = {}
         for allocation in allocations:
             for share in allocation.shares if allocation.shared_in is not None else ():
@@ -41,6 +42,7 @@ class SharedCores:
                     self.add(share.node, allocation.shared_in or "", share.cores)
 
     def __bool__(self) -> bool:
+        """Return whether any node has a job that allows oversubscription of its cores."""
         return bool(self._levels)
 
     def copy(self) -> SharedCores:

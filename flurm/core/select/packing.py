@@ -73,7 +73,10 @@ def _node_count_variants(demand: Demand) -> Iterator[Demand]:
 
 
 def fits(demand: Demand, free: FreeResources, candidates: int) -> bool:
-    """Return whether `select_nodes` would succeed. For a simple demand, this only counts CPUs."""
+    """Return whether a job could be allocated from the free resources of the nodes in `candidates`.
+
+    For a job without special constraints, this only counts CPUs.
+    """
     is_constrained = (
         demand.gres or demand.quota or demand.shared_in or demand.max_nodes < UNLIMITED or not demand.is_simple
     )
@@ -199,18 +202,23 @@ def has_enough_capacity(demand: Demand, layout: NodeLayout, candidates: int) -> 
 
 @lru_cache(maxsize=2)
 def _idle_resources(layout: NodeLayout) -> FreeResources:
+    """Return the resources of the cluster with all nodes idle. The result is cached; do not modify it."""
     return FreeResources.all_idle(layout)
 
 
 def _select_single_node(
     demand: Demand, free: FreeResources, mask: int, capacities: NodeCapacities
 ) -> Allocation | None:
-    """Allocate the whole job on the fullest node in the shortest run of lowest-weight nodes."""
+    """Allocate a one-node job on the fullest fitting node of the lowest weight, or return None.
+
+    The node comes from the shortest run of consecutive such nodes in `mask`.
+    """
     index = capacities.best_fit(_shortest_run(_lowest_weight_nodes(free, mask)), demand.min_node_cpus)
     return None if index is None else capacities.allocate({index: demand.min_node_cpus})
 
 
 def _lowest_weight_nodes(free: FreeResources, mask: int) -> int:
+    """Return the nodes of a non-empty mask that have the lowest Weight, preferring powered-up ones."""
     return next(mask & group for group in free.layout.by_weight if mask & group)
 
 
@@ -228,7 +236,10 @@ def _shortest_run(mask: int) -> int:
 def _choose_variant(
     demand: Demand, free: FreeResources, mask: int, variant: features.Variant, capacities: NodeCapacities
 ) -> dict[int, int] | None:
-    """Return {node index: capacity} in fill order for one feature variant, or None if it does not fit."""
+    """Choose nodes from `mask` under one alternative of the job's feature constraint.
+
+    Return {node index: CPU capacity} in fill order, or None if the job does not fit.
+    """
     if demand.required and not variant.counts and _required_nodes_suffice(demand, capacities):
         mask &= demand.required
     if variant.common is not None:
@@ -281,7 +292,10 @@ def _required_nodes_suffice(demand: Demand, capacities: NodeCapacities) -> bool:
 def _choose_nodes(
     demand: Demand, free: FreeResources, first: dict[int, int], others: int, capacities: NodeCapacities
 ) -> dict[int, int] | None:
-    """Extend `first` with other nodes until the demand is met. Return {index: capacity}, or None."""
+    """Extend the selection `first` with nodes from the mask `others` until the job fits.
+
+    Return the new selection as {node index: CPU capacity}, or None if the job does not fit.
+    """
     if demand.least_loaded:
         return _choose_least_loaded(demand, free, first, others, capacities)
     if demand.contiguous:
@@ -319,7 +333,11 @@ def _suffices(demand: Demand, chosen: dict[int, int]) -> bool:
 def _fill_best_fit(
     demand: Demand, free: FreeResources, chosen: dict[int, int], others: int, capacities: NodeCapacities
 ) -> dict[int, int]:
-    """Add nodes by weight and then by best-fitting run, until the demand is met or no nodes remain."""
+    """Add nodes from the mask `others` to `chosen` until the job fits or none remain, and return it.
+
+    `chosen` maps node indexes to CPU capacities. Nodes are taken by weight, then from the best-fitting run of
+    consecutive ones.
+    """
     cpus = demand.cpus - sum(chosen.values())
     nodes = demand.target_nodes - len(chosen)
     for group in free.layout.by_weight:
@@ -347,7 +365,10 @@ def _fill_best_fit(
 
 
 def _adjacent_to_required(required: int, others: int) -> list[int]:
-    """Return the other nodes in the run of the first required node: those above it, then those below."""
+    """Return the nodes in `others` that form a consecutive range with the job's first required node.
+
+    Those above it come first, then those below.
+    """
     first = (required & -required).bit_length() - 1
     run = next(span for span in _consecutive_runs(required | others) if first in span)
     return [index for index in (*range(first, run.stop), *range(first, run.start - 1, -1)) if others >> index & 1]
@@ -369,7 +390,7 @@ def _consecutive_runs(mask: int) -> list[range]:
 
 
 def _smallest_sufficient(runs: list[range], capacities: NodeCapacities, cpus: int, nodes: int) -> range | None:
-    """Return the shortest run with enough nodes and CPUs, or None."""
+    """Return the shortest range of consecutive node indexes with enough nodes and CPUs, or None."""
     for run in sorted(runs, key=len):
         if len(run) < nodes or len(run) * capacities.largest < cpus:
             continue
@@ -382,7 +403,10 @@ def _smallest_sufficient(runs: list[range], capacities: NodeCapacities, cpus: in
 
 
 def _take_from_run(run: range, capacities: NodeCapacities, cpus: int, nodes: int) -> list[int]:
-    """Return the nodes to take from a run in order, skipping ahead to one that can hold all the rest."""
+    """Take nodes in order from a range of node indexes until they cover `cpus` and `nodes`.
+
+    Skip ahead to a node that can hold all the rest. Return the indexes taken.
+    """
     may_fit_one = nodes <= 1 and 0 < cpus <= capacities.largest
     if may_fit_one and (single := capacities.best_fit((1 << run.stop) - (1 << run.start), cpus)) is not None:
         return [single]
@@ -400,7 +424,10 @@ def _take_from_run(run: range, capacities: NodeCapacities, cpus: int, nodes: int
 
 
 def _fill_looking_ahead(demand: Demand, chosen: dict[int, int], others: dict[int, int]) -> dict[int, int]:
-    """Add nodes in order of preference, skipping any that would leave too few CPUs within the node count."""
+    """Add `others` to `chosen` in order, skipping nodes too small to fit the job in its node count.
+
+    Both map node indexes to CPU capacities. Return `chosen`.
+    """
     later = sorted(others.values())
     target = min(demand.target_nodes, demand.max_nodes, len(chosen) + len(others))
     cpus = demand.cpus - sum(chosen.values())
@@ -416,7 +443,11 @@ def _fill_looking_ahead(demand: Demand, chosen: dict[int, int], others: dict[int
 
 
 def _choose_contiguous(demand: Demand, first: dict[int, int], others: dict[int, int]) -> dict[int, int] | None:
-    """Return sufficient consecutive nodes that include all required ones, from the shortest run, or None."""
+    """Choose consecutive nodes for a --contiguous job from the shortest run that fits, or return None.
+
+    `first` has the required nodes and `others` the optional ones. They and the result map node indexes to CPU
+    capacities.
+    """
     capacities = {**first, **others}
     for run in sorted(_consecutive_runs(mask_of(capacities)), key=len):
         if all(index in run for index in first):
@@ -427,7 +458,10 @@ def _choose_contiguous(demand: Demand, first: dict[int, int], others: dict[int, 
 
 
 def _contiguous_window(demand: Demand, run: range, cpus: list[int], required: list[int]) -> range | None:
-    """Return the first subrange of a run that meets the demand and has the required nodes, or None."""
+    """Return the first subrange of consecutive nodes that fits the job and has its required nodes.
+
+    `cpus` lists the capacity of each node in `run`. The result is None if there is no such subrange.
+    """
     prefix_sums = [0, *accumulate(cpus)]
     for offset, start in enumerate(range(run.start, required[0] + 1) if required else run):
         enough = bisect_left(prefix_sums, prefix_sums[offset] + demand.cpus, offset + 1)

@@ -27,7 +27,7 @@ class NodeCaps(NamedTuple):
 
 
 def _surplus(available: Devices, cap: GresRequest, requests: tuple[GresRequest, ...]) -> Grants:
-    """Return grants for the requested devices that are available beyond a cap."""
+    """Return the amounts of requested GRES that a node has free beyond a job's per-node limit `cap`."""
     remaining, surplus = cap.per_node, []
     for device in available:
         if cap.matches(device) and any(request.matches(device) for request in requests):

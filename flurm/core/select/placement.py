@@ -114,7 +114,10 @@ def check_system_cpus(cluster: Cluster, partition: Partition, cpus: int) -> Infe
 def infeasibility_of(
     layout: NodeLayout, request: ResourceRequest, demand: Demand, partition: Partition
 ) -> Infeasibility | None:
-    """Return why a resolved demand could not run in an idle partition, or None if it could."""
+    """Return why a job could not run in an idle partition, or None if it could.
+
+    `demand` is the job's `request` as already resolved for this partition.
+    """
     node_mask = partition.node_mask
     if demand.too_much_memory:
         return Infeasibility(reason=Reason.TOO_MUCH_MEMORY)
@@ -207,4 +210,5 @@ def are_cores_available(cluster: Cluster, node: Node, allocation: Allocation, co
 
 
 def _known_features(cluster: Cluster) -> set[str]:
+    """Return the union of all nodes' available and active features."""
     return {feature for node in cluster.nodes.values() for feature in (*node.features, *(node.active_features or ()))}

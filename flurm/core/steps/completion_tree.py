@@ -25,7 +25,7 @@ WIDTH = 7
 
 
 class Subtree(NamedTuple):
-    """The rank range of a node and its descendants, and the rank of its parent."""
+    """A subtree of slurmd's step completion tree: its range of node ranks and the rank of its parent."""
 
     first: int
     last: int
@@ -33,7 +33,10 @@ class Subtree(NamedTuple):
 
 
 def subtrees_containing(rank: int, node_count: int) -> Iterator[Subtree]:
-    """Yield the subtrees that contain a rank, from the largest to its own. The root is in none."""
+    """Yield the subtrees of slurmd's step completion tree that contain a node rank, largest first.
+
+    The last one is rooted at that rank. The root of the whole tree is in none.
+    """
     if not 0 < rank < node_count or node_count < WIDTH:
         return
     size, parent = 1, 0
@@ -47,7 +50,11 @@ def subtrees_containing(rank: int, node_count: int) -> Iterator[Subtree]:
 
 
 def forward_effects(cluster: Cluster, job_id: int, step_id: int, rank: int) -> tuple[ForwardStepCompletion, ...]:
-    """Return notifications for each slurmd that waits for a finished flurmd subtree containing `rank`."""
+    """Return the effects that report a step's end on flurmd nodes to the slurmds that wait for it.
+
+    In slurmd's step completion tree, these are the parents of the finished subtrees that are rooted at a flurmd and
+    contain the node `rank`.
+    """
     step = _find_ranked_step(cluster, job_id, step_id)
     if step is None:
         return ()
@@ -59,10 +66,11 @@ def forward_effects(cluster: Cluster, job_id: int, step_id: int, rank: int) -> t
 
 
 def find_echoing_rank(cluster: Cluster, job_id: int, step_id: int, first: int, last: int) -> int | None:
-    """Return the rank of the slurmd whose report only repeats ranges forwarded by the controller, or None.
+    """Return the rank of the slurmd whose step completion only repeats what the controller sent it.
 
-    A slurmd that timed out reports range by range, with its own rank last. All its usage comes with the first range,
-    and would be ignored if that range contained nothing new.
+    The report covers the node ranks `first` to `last`. Return None if it is not such a repetition. A slurmd that timed
+    out reports range by range, with its own rank last. All its usage comes with the first range, and would be ignored
+    if that range contained nothing new.
     """
     step = _find_ranked_step(cluster, job_id, step_id)
     parents: list[int] = []
@@ -91,12 +99,15 @@ def _find_ranked_step(cluster: Cluster, job_id: int, step_id: int) -> Step | Non
 
 
 def _needs_forwarding(cluster: Cluster, step: Step, subtree: Subtree) -> bool:
-    """Return whether a finished flurmd subtree has a slurmd parent that has not reported yet."""
+    """Return whether a slurmd in the step completion tree still waits for a finished flurmd subtree."""
     return _is_finished_flurmd_subtree(cluster, step, subtree) and not step.ended >> subtree.parent & 1
 
 
 def _is_finished_flurmd_subtree(cluster: Cluster, step: Step, subtree: Subtree) -> bool:
-    """Return whether the subtree has finished, is rooted at a flurmd and has a slurmd parent."""
+    """Return whether a step ended on all nodes of a completion subtree with a flurmd below a slurmd.
+
+    The flurmd must be the subtree's root, and the slurmd its parent.
+    """
     if _has_flurmd(cluster, step, subtree.parent) is not False or not _has_flurmd(cluster, step, subtree.first):
         return False
     ranks = (1 << subtree.last + 1) - (1 << subtree.first)

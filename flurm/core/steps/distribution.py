@@ -77,7 +77,10 @@ def _chunk_size(method: int, tasks: int, plane_size: int) -> int:
 
 
 def pick_cores(count: int, tasks: int, sockets: list[int], distribution: int) -> int:
-    """Return a mask of `count` cores from the socket masks, cycling by task unless block is requested."""
+    """Return a mask of `count` cores for a step's tasks, from the free core masks of the sockets.
+
+    The tasks cycle over the sockets unless `distribution` requests block.
+    """
     taken, per_socket = 0, count if distribution & SOCKET_DIST_MASK == SOCKET_DIST_BLOCK else -(-count // max(1, tasks))
     for socket in sockets * count:
         taken |= lowest_bits(socket & ~taken, min(per_socket, count - taken.bit_count()))

@@ -129,7 +129,7 @@ def _overlaps_components(shares: tuple[StepShare, ...], components: tuple[Step, 
 
 
 def _enqueue(cluster: Cluster, job: Job, steps: JobSteps, command: CreateStep) -> Outcome:
-    """Queue an asynchronous step, and start it if resources are free."""
+    """Queue a step that the controller launches (`srun --async`), and start it if resources are free."""
     if len(steps.queued) >= queue.MAX_QUEUED_STEPS:
         return rejected(cluster, Refusal.STEP_LIMIT)
     step = Step(steps.next_id, command.spec, ())
@@ -199,6 +199,7 @@ def _with_waiting(steps: JobSteps, spec: StepSpec, since_s: int) -> JobSteps:
 
 
 def _store_steps(cluster: Cluster, job_id: int, steps: JobSteps, now_s: int) -> Cluster:
+    """Replace a job's step table, and mark the job as changed for clients and accounting."""
     return cluster.with_(
         steps=cluster.steps.set(job_id, steps), jobs_changed_s=now_s, touched=cluster.touched_with(job_id)
     )
@@ -240,7 +241,7 @@ def ending_step_status(cluster: Cluster, job: Job, command: StepEnded) -> int:
 
 
 def _forward_completion(cluster: Cluster, command: StepEnded) -> Outcome:
-    """Return an outcome that notifies any parent slurmd that waits for this completion."""
+    """Return an outcome that passes a step completion on to any parent slurmd that waits for it."""
     return Outcome(
         cluster, effects=completion_tree.forward_effects(cluster, command.job_id, command.step_id, command.first)
     )

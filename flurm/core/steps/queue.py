@@ -42,9 +42,9 @@ def launch_effects(job_id: int, step: Step) -> tuple[Effect, ...]:
 
 
 def notify_if_drained(job_id: int, steps: JobSteps) -> tuple[Effect, ...]:
-    """Return the effect that notifies a job's watchers if no steps remain.
+    """Return the effect that notifies the clients waiting for a job's steps (`swait`) if none remain.
 
-    Watchers stay registered until the next step, in case the notification is lost.
+    The clients stay registered until the next step, in case the notification is lost.
     """
     if not (steps.watchers and steps.are_drained):
         return ()

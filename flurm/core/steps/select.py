@@ -255,6 +255,7 @@ def _diagnose_failure(offers: list[StepOffer], required: set[str], spec: StepSpe
 
 
 def _without_memory(spec: StepSpec) -> StepSpec:
+    """Return the step spec without its memory requests per node, CPU and GRES."""
     return spec.with_(memory_per_node_mib=None, memory_per_cpu_mib=None, mem_per_tres=None)
 
 
@@ -367,7 +368,11 @@ def _sufficient_prefixes(offers: list[StepOffer], spec: StepSpec) -> list[bool]:
 def _distribute_resources(
     offers: list[StepOffer], spec: StepSpec, listed: list[str], chunk_size: int
 ) -> tuple[StepShare, ...] | Refusal:
-    """Distribute a step's tasks and devices over the selected nodes. Return its shares or an error code."""
+    """Distribute a step's tasks and devices over the selected nodes.
+
+    Return its resources on each node, or an error code. `listed` names each task's node for --distribution=arbitrary.
+    Otherwise the nodes get `chunk_size` tasks per round.
+    """
     method = distribution_method(spec.distribution)
     if method == ARBITRARY:
         listed_counts = Counter(listed)

@@ -25,6 +25,7 @@ def overdue_steps(cluster: Cluster, now_s: int, leader_since_s: int = 0) -> tupl
 
 
 def _is_overdue(step: Step, now_s: int) -> bool:
+    """Return whether a step has reached its time limit and is not yet being terminated for it."""
     return step.spec.time_limit_min is not None and not step.expired and now_s >= _expiry_s(step)
 
 

@@ -11,9 +11,13 @@ __all__ = ["ImportBuilder"]
 
 
 class ImportBuilder:
-    """The cluster under construction and its report. `ImportResult` documents the fields."""
+    """The FLURM cluster being built from slurmctld's state, with job scripts and the import report.
+
+    `ImportResult` documents the fields.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
+        """Start an import from slurmctld on the configured `cluster`, with no scripts and an empty report."""
         self.cluster = cluster
         self.blobs: dict[str, bytes] = {}
         self.runtime_changes: list[str] = []

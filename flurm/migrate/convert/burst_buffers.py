@@ -17,7 +17,7 @@ __all__ = ["import_buffer"]
 
 
 def import_buffer(cluster: Cluster, job: Job, stage: str | None) -> tuple[Cluster, Job]:
-    """Return the (cluster, job) with the job's burst buffer restored for the reported stage."""
+    """Return (cluster, job) with an imported job's burst buffer restored for slurmctld's `stage`."""
     if cluster.settings.buffers is None or not job.spec.burst_buffer:
         return cluster, job
     fields = parse_buffer_request(JobDescription(burst_buffer=job.spec.burst_buffer), job.spec.user_id, cluster)

@@ -48,7 +48,7 @@ __all__ = ["ImportResult", "convert_cluster", "login_environment"]
 
 
 class ImportResult(NamedTuple):
-    """The imported state, the scripts and environments that it refers to (by digest), and the report."""
+    """The state imported from slurmctld, its job scripts and environments by digest, and the report."""
 
     cluster: Cluster
     blobs: dict[str, bytes]
@@ -118,6 +118,7 @@ def convert_cluster(
 
 
 def _import_reservations(builder: ImportBuilder, snapshot: SlurmSnapshot) -> None:
+    """Add slurmctld's reservations to the cluster, with their accounting IDs, and note differences."""
     for index, info in enumerate(snapshot.reservations):
         resv, subject = convert_reservation(info, index, snapshot.fetched_s), f"reservation {info.name}"
         recorded = with_accounting_id(resv, snapshot.db_reservations)
@@ -144,6 +145,7 @@ def _next_priority(cluster: Cluster) -> int:
 
 
 def _import_nodes(builder: ImportBuilder, snapshot: SlurmSnapshot) -> None:
+    """Apply slurmctld's node states to the configured nodes, add dynamic nodes, and note mismatches."""
     reported = {info.name or "": info for info in snapshot.nodes}
     for name, info in reported.items():
         configured = builder.cluster.nodes.get(name)
@@ -172,6 +174,10 @@ def _import_nodes(builder: ImportBuilder, snapshot: SlurmSnapshot) -> None:
 
 
 def _import_partitions(builder: ImportBuilder, snapshot: SlurmSnapshot, set_features: Mapping[str, str | None]) -> None:
+    """Import the partitions created or changed at run time, and note those that slurmctld lacks.
+
+    `set_features` maps the name of each NodeSet to its Feature.
+    """
     reported = set()
     for info in snapshot.partitions:
         reported.add(info.name)
@@ -215,6 +221,7 @@ def _import_suspend_exclusions(builder: ImportBuilder, snapshot: SlurmSnapshot) 
 
 
 def _matches_any_node(entry: str, cluster: Cluster) -> bool:
+    """Return whether a SuspendExcNodes entry names at least one node of the cluster."""
     names, _ = parse_node_exclusion(entry) or ([], None)
     return any(name in cluster.nodes for name in names)
 
@@ -250,6 +257,10 @@ def _clear_nodeless_completing(info: JobInfo) -> JobInfo:
 
 
 def _import_jobs(builder: ImportBuilder, snapshot: SlurmSnapshot, user_name: UserNameLookup) -> None:
+    """Add slurmctld's jobs to the cluster, noting those that cannot be imported.
+
+    This also reconstructs each array's task range and resumes the launch of CONFIGURING jobs.
+    """
     arrays: dict[int, int] = {}
     for info in snapshot.jobs:
         if info.array_job_id:

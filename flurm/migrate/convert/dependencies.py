@@ -29,7 +29,10 @@ _CONDITION = re.compile(r"([^()]+)(?:\((\w+)\))?")
 
 
 def import_dependencies(cluster: Cluster, infos: Iterable[JobInfo], now_s: int) -> tuple[Cluster, list[ImportNote]]:
-    """Set the dependencies and reasons of pending jobs. Return the cluster and notes on changed holds."""
+    """Set the dependencies and reasons of imported pending jobs from slurmctld's records (`infos`).
+
+    Returns the cluster and notes on the jobs that were held or released.
+    """
     notes: list[ImportNote] = []
     for info in infos:
         job = cluster.jobs.get(job_id_of(info))
@@ -84,7 +87,10 @@ def with_admin_hold(job: Job) -> Job:
 
 
 def _with_dependencies(cluster: Cluster, job: Job, text: str) -> tuple[Job, str]:
-    """Return the job with its dependencies, and the text of any unresolvable ones, for which it is held."""
+    """Parse slurmctld's dependency `text` into the job, holding it if any part cannot be resolved.
+
+    Returns the job and the text of the unresolved parts.
+    """
     conditions: list[Dependency] = []
     unresolved = []
     separator = "?" if "?" in text else ","
@@ -106,5 +112,6 @@ def _with_dependencies(cluster: Cluster, job: Job, text: str) -> tuple[Job, str]
 
 
 def _can_evaluate(cluster: Cluster, condition: Dependency) -> bool:
+    """Return whether a dependency is a singleton, is already decided, or names an imported job."""
     exists = condition.job_id in cluster.jobs or condition.job_id in cluster.arrays
     return condition.kind == "singleton" or exists or condition.state != dependencies.UNFULFILLED

@@ -70,7 +70,10 @@ def is_waiting_to_start(info: JobInfo) -> bool:
 def import_job(
     builder: ImportBuilder, snapshot: SlurmSnapshot, info: JobInfo, tasks: int, user_name: UserNameLookup
 ) -> None:
-    """Add a job to the builder's cluster and note any differences. `tasks` is its array's task bitmap."""
+    """Add one of slurmctld's jobs to the cluster being imported, and note any differences.
+
+    `tasks` is the task bitmap of its whole array.
+    """
     subject = f"job {job_id_of(info)}"
     (spec, script), array = convert_request(info, snapshot.version, user_name), convert_array_task(info, tasks)
     record = job_state_file.find_saved_job(snapshot.saved, job_id_of(info), info)
@@ -136,13 +139,19 @@ def login_environment(job: Job) -> tuple[bytes, ...]:
 
 
 def _with_saved_state(job: Job, record: JobRecord, cluster: Cluster) -> Job:
-    """Return the job with the partition list, limit overrides and implicit time limit from `job_state`."""
+    """Return an imported job with the details that only slurmctld's `job_state` file records.
+
+    These are its partition list, limit overrides and implicit time limit.
+    """
     job = limits.with_limit_overrides(job_state_file.with_saved_choices(job, record, cluster.partitions), record)
     return limits.with_implicit_time_limit(job, record, cluster.partitions.get(job.spec.partitions[0]))
 
 
 def _note_running_prolog(builder: ImportBuilder, snapshot: SlurmSnapshot, job: Job) -> Job:
-    """Note that a batch job is waiting for a Prolog. Under DeferBatch, also mark its script as unsent."""
+    """Add an import note that a batch job's Prolog is still running, and return the job.
+
+    With PrologFlags=DeferBatch, its script is also marked as not yet sent to its node.
+    """
     text = "its Prolog is still running and must finish on the first node within BatchStartTimeout plus 30 minutes"
     if snapshot.defers_scripts:
         job, text = job.with_(launch="wanted"), f"{text}; its script will not wait for the Prolog on other nodes"
@@ -221,7 +230,10 @@ def _script_job_id(info: JobInfo) -> int:
 
 
 def _with_blobs(builder: ImportBuilder, snapshot: SlurmSnapshot, job: Job, info: JobInfo) -> Job:
-    """Return the job with its script and environment. Without a script it cannot be requeued."""
+    """Store an imported job's script and environment, and return the job with their digests.
+
+    An unknown environment is replaced by the user's login environment. Without a script the job cannot be requeued.
+    """
     script = snapshot.scripts.get(_script_job_id(info)) if info.batch_flag else None
     if job.is_interactive or (job.is_het_follower and script is not None):
         return job
@@ -268,9 +280,10 @@ def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:
 
 
 def _missing_licenses(job: Job, cluster: Cluster) -> str:
-    """Return the unconfigured licenses of the job's closest alternative, separated by commas.
+    """Return, separated by commas, the licenses that a job requests but slurm.conf lacks.
 
-    Remote licenses are ignored, because they will come from the accounting daemon.
+    Of alternatives such as `a|b`, the one with the fewest missing counts. Remote licenses are ignored, because they
+    will come from the accounting daemon.
     """
     configured = licenses.parse(cluster.settings.licenses)
     missing = [

@@ -58,6 +58,7 @@ def parse_job_state_file(data: bytes) -> dict[int, JobRecord]:
 
 
 def _unpack_records(data: bytes, offset: int, version: int) -> list[JobRecord]:
+    """Decode the job records of slurmctld's `job_state` file from `offset` on. Raises DecodeError."""
     records = []
     while offset < len(data):
         record, offset = unpack_at(JobRecord, data, offset, version)
@@ -66,11 +67,15 @@ def _unpack_records(data: bytes, offset: int, version: int) -> list[JobRecord]:
 
 
 def _job_id(record: JobRecord) -> int:
+    """Return the job ID of a `job_state` record, from whichever field its Slurm version uses."""
     return record.job_id or record.common.job_id or record.common.step_id.job_id
 
 
 def find_saved_job(saved: SavedJobs, job_id: int, info: JobInfo) -> JobRecord | None:
-    """Return a job's saved record, or None if it is missing or belongs to another job with the same ID."""
+    """Return a job's record from slurmctld's `job_state` file, or None if there is none.
+
+    A record of another job with the same ID, whose submit time or user differs from `info`, does not count.
+    """
     record = saved.get(job_id)
     if record is None or record.job_details.details_submit_time != info.submit_time:
         return None
@@ -78,7 +83,7 @@ def find_saved_job(saved: SavedJobs, job_id: int, info: JobInfo) -> JobRecord | 
 
 
 def with_saved_options(spec: JobSpec, record: JobRecord, info: JobInfo) -> JobSpec:
-    """Return the spec with the options that only `job_state` records."""
+    """Return an imported job's spec with the options that only slurmctld's `job_state` file records."""
     details = record.job_details
     # For a held job, the maximum node count in `info` is only an estimate.
     max_nodes = (
@@ -136,7 +141,7 @@ def with_client_address(spec: JobSpec, record: JobRecord) -> JobSpec:
 
 
 def with_saved_argv(script: Script, record: JobRecord) -> Script:
-    """Return the script record with the saved arguments and submit line."""
+    """Return an imported job's script record with the arguments and submit line from `job_state`."""
     details = record.job_details
     return script.with_(
         argv=tuple(arg or "" for arg in details.details_argv) or script.argv,
@@ -145,6 +150,7 @@ def with_saved_argv(script: Script, record: JobRecord) -> Script:
 
 
 def _none_if_unset(value: int, *unset: int) -> int | None:
+    """Return `value`, or None if it is 0 or one of the `unset` markers."""
     return None if value == 0 or value in unset else value
 
 

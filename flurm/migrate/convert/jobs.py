@@ -99,10 +99,12 @@ def _is_per_gpu_default(value: str | None) -> bool:
 
 
 def _none_if_empty(value: str | None) -> str | None:
+    """Return the string, or None if it is empty or Slurm's `(null)`."""
     return None if value in (None, "", "(null)") else value
 
 
 def _none_if_unset(value: int, unset: tuple[int, ...]) -> int | None:
+    """Return `value`, or None if it is one of the `unset` markers."""
     return None if value in unset else value
 
 
@@ -211,9 +213,10 @@ def _kill_invalid_dependency(flags: BitFlag) -> bool | None:
 def convert_job(
     info: JobInfo, spec: JobSpec, script: Script, cluster: Cluster, array: ArrayTask | None, fetched_s: int
 ) -> Job:
-    """Build a job in its reported state. A running job is treated as already launched.
+    """Build a FLURM job in the state that slurmctld reported at `fetched_s`.
 
-    Raises LookupError if the job holds an allocation but none of its nodes is in the cluster.
+    A running job is treated as already launched. Raises LookupError if the job holds an allocation but none of its
+    nodes is in the cluster.
     """
     state = JobState(info.job_state & _BASE_STATE)
     completing = bool(info.job_state & JobFlag.COMPLETING)
@@ -265,6 +268,7 @@ def convert_job(
 
 
 def _suspension_state(info: JobInfo, *, is_suspended: bool) -> SuspendState:
+    """Return an imported job's suspension times and cause. Priority 0 marks a manual suspension."""
     is_stopped = bool(info.job_state & JobStateFlag.STOPPED)
     return SuspendState(
         info.suspend_time, info.pre_sus_time, is_manual=is_suspended and not info.priority, by_signal=is_stopped
@@ -284,12 +288,14 @@ _IMPORTED_FLAGS = int(JobFlag.COMPLETING | JobFlag.LAUNCH_FAILED | HOLD_FLAGS)
 
 
 def _was_held_when_requeued(info: JobInfo) -> bool:
+    """Return whether slurmctld held a job on requeueing it, judging by its flags or reason text."""
     return bool(info.job_state & JobFlag.REQUEUE_HOLD) or (info.state_desc or "").endswith(
         (REQUEUED_HELD, FAILURE_HOLD_SUFFIX)
     )
 
 
 def _convert_reason(number: int) -> Reason:
+    """Convert slurmctld's job reason code to FLURM's `Reason`, or NONE if it has no equivalent."""
     try:
         return Reason(JobReason(number).text)
     except ValueError:
@@ -297,6 +303,7 @@ def _convert_reason(number: int) -> Reason:
 
 
 def _hold_type(info: JobInfo) -> str:
+    """Return "admin" if a held job's reason is JobHeldAdmin, otherwise "user"."""
     return "admin" if info.state_reason == JobReason.HELD else "user"
 
 
@@ -308,9 +315,10 @@ def _scheduled_by(info: JobInfo) -> str | None:
 
 
 def _launch_state(info: JobInfo, state: JobState) -> str | None:
-    """Return the script's launch state: "wanted" while CONFIGURING, "sent" after that, or None.
+    """Return whether an imported job's batch script is still to be sent ("wanted") or is "sent".
 
-    Sending the script again is safe: a node that already has it reports that.
+    It is "wanted" while the job is CONFIGURING, and None if the job is not running a script. Sending the script again
+    is safe: a node that already has it reports that.
     """
     has_started = state in (JobState.RUNNING, JobState.SUSPENDED)
     if not has_started or info.job_state & JobFlag.COMPLETING or not runs_script(info):

@@ -53,7 +53,7 @@ _RELEASE = re.compile(r"(\d+)\.(\d+)")
 
 
 def convert_node(info: NodeInfo, node: Node, cluster: Cluster) -> Node:
-    """Return the configured `node` with its reported state and run-time changes, but without its jobs."""
+    """Return the configured `node` with slurmctld's state and run-time changes, but without its jobs."""
     base = NodeState(info.node_state & _BASE)
     state = NodeState.IDLE if base in (NodeState.ALLOCATED, NodeState.MIXED) else base
     flags = NodeFlag(info.node_state & _imported_flags(cluster)) | node.flags & NodeFlag.CLOUD
@@ -79,11 +79,15 @@ def convert_node(info: NodeInfo, node: Node, cluster: Cluster) -> Node:
 
 
 def _imported_flags(cluster: Cluster) -> int:
+    """Return the mask of node state flags taken from slurmctld; power transitions need power saving."""
     return int(_IMPORTED_FLAGS if cluster.settings.power is None else _IMPORTED_FLAGS | _POWER_FLAGS)
 
 
 def _with_power_state(node: Node, now_s: int) -> Node:
-    """Return the node with its power state. Power timeouts restart, since their start is not reported."""
+    """Return an imported node with the power saving state that its flags imply.
+
+    Power timeouts restart at `now_s`, since slurmctld does not report their start.
+    """
     if node.flags & NodeFlag.POWERING_UP:
         return node.with_(flags=node.flags & ~NodeFlag.POWERED_DOWN, sleep=SleepState.WAKING, power_s=now_s)
     if node.flags & NodeFlag.POWERING_DOWN:
@@ -125,7 +129,7 @@ def _address_changes(info: NodeInfo, node: Node) -> dict[str, object]:
 
 
 def _run_time_changes(info: NodeInfo, node: Node) -> dict[str, object]:
-    """Return the node fields whose reported values differ from the configured ones."""
+    """Return the node fields whose values in slurmctld differ from those in slurm.conf."""
     expected = node_info(node, None)
     changes: dict[str, object] = {}
     if info.weight != expected.weight:
@@ -148,6 +152,7 @@ def _gres_counts(gres: str | None) -> Counter[str]:
 
 
 def _split_commas(text: str | None) -> tuple[str, ...]:
+    """Split a comma-separated list, dropping empty items. None gives an empty tuple."""
     return tuple(item for item in (text or "").split(",") if item)
 
 
@@ -240,9 +245,10 @@ Converter = Callable[[PartitionInfo], object]
 def convert_partition(
     info: PartitionInfo, cluster: Cluster, set_features: Mapping[str, str | None]
 ) -> tuple[Partition, list[str]]:
-    """Return the partition as reported and the names of the fields that differ from slurm.conf.
+    """Return slurmctld's partition and the names of its fields that differ from slurm.conf.
 
-    For a partition that is not in slurm.conf, the list is `["all settings"]`.
+    For a partition that is not in slurm.conf, the list is `["all settings"]`. `set_features` maps the name of each
+    NodeSet to its Feature.
     """
     configured = cluster.partitions.get(info.name or "")
     base = configured or Partition(name=info.name or "", nodes=info.nodes or "")
@@ -273,29 +279,33 @@ def _changed_partition_fields(info: PartitionInfo, expected: PartitionInfo, *, i
 
 
 def _copied(wire_name: str) -> Converter:
-    """Return a converter that copies a wire field unchanged."""
+    """Return a function that reads the named field of a `PartitionInfo` unchanged."""
     return lambda info: getattr(info, wire_name)
 
 
 def _text(wire_name: str) -> Converter:
-    """Return a converter for a string field that maps "" and "ALL" to None."""
+    """Return a function that reads a string field of a `PartitionInfo`, with None for "" and "ALL"."""
     return lambda info: None if getattr(info, wire_name) in (None, "", "ALL") else getattr(info, wire_name)
 
 
 def _optional(wire_name: str, *unset: int) -> Converter:
-    """Return a converter that maps a field's `unset` values to None."""
+    """Return a function that reads a field of a `PartitionInfo`, with None for its `unset` values."""
     return lambda info: None if getattr(info, wire_name) in unset else getattr(info, wire_name)
 
 
 def _flag(flag: PartitionFlag) -> Converter:
-    """Return a converter that tests one partition flag."""
+    """Return a function that tests whether a `PartitionInfo` has this flag."""
     return lambda info: bool(info.flags & flag)
 
 
 def _memory(wire_name: str, *, per_cpu: bool) -> Converter:
-    """Return a converter that extracts the per-CPU or per-node value of a memory field, or None."""
+    """Return a function that reads a `PartitionInfo` memory field as MiB per CPU or per node.
+
+    The function returns None if the field is unset or has the other unit.
+    """
 
     def convert(info: PartitionInfo) -> object:
+        """Return the partition's memory setting in MiB, or None if it is unset or `per_cpu` differs."""
         value = getattr(info, wire_name)
         if value in (0, NO_VAL64) or bool(value & MEM_PER_CPU) is not per_cpu:
             return None
@@ -305,17 +315,22 @@ def _memory(wire_name: str, *, per_cpu: bool) -> Converter:
 
 
 def _job_default(kind: int) -> Converter:
-    """Return a converter that extracts one JobDefaults value, or 0 if it is not set."""
+    """Return a function that reads one JobDefaults value of a `PartitionInfo`, or 0 if it is not set.
+
+    `kind` is 1 for DefCpuPerGPU and 2 for DefMemPerGPU.
+    """
     return lambda info: next((item.value for item in info.job_defaults_list or () if item.type == kind), 0)
 
 
 def _over_subscribe(info: PartitionInfo) -> str:
+    """Decode a partition's `max_share` as its OverSubscribe mode: FORCE, EXCLUSIVE, NO or YES."""
     if info.max_share & SHARED_FORCE:
         return "FORCE"
     return "EXCLUSIVE" if info.max_share == 0 else "NO" if info.max_share == 1 else "YES"
 
 
 def _preempt_mode(info: PartitionInfo) -> str | None:
+    """Decode a partition's PreemptMode mask as comma-separated names, or None if it is not set."""
     if info.preempt_mode == NO_VAL16:
         return None
     names = [str(mode.name) for mode in PreemptMode if mode and info.preempt_mode & mode]

@@ -21,7 +21,10 @@ FIRST_ID = 1_000_000
 
 
 def convert_reservation(info: ReservationInfo, index: int, now_s: int) -> Reservation:
-    """Build a reservation in the state that it had at `now_s`, when it was fetched."""
+    """Convert a reservation that was fetched from slurmctld at `now_s`, in the state it had then.
+
+    slurmctld reports no ID, so one is derived from `index`, the reservation's position in the list.
+    """
     lists = {field: tuple(filter(None, (getattr(info, name) or "").split(","))) for field, name in LIST_FIELDS.items()}
     uids = {name: name_service.uid_of(name) for name in (item.removeprefix("-") for item in lists["users"])}
     ranges = {item.core_spec_node_name or "": parse_array(item.core_spec_core_id or "") for item in info.core_spec}

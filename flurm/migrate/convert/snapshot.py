@@ -36,6 +36,7 @@ class ImportNote(NamedTuple):
     text: str
 
     def __str__(self) -> str:
+        """Format the note as a line of the import report, such as `job 12: text`."""
         return f"{self.about}: {self.text}"
 
 

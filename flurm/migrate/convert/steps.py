@@ -28,7 +28,7 @@ _SHARING = StepFlag.EXCLUSIVE | StepFlag.OVERLAP_FORCE | StepFlag.EXT_LAUNCHER
 
 
 def convert_steps(cluster: Cluster, snapshot: SlurmSnapshot) -> Map[int, JobSteps]:
-    """Return the steps of the jobs that are running in `cluster`, by job ID."""
+    """Convert slurmctld's steps of the imported jobs that are running in `cluster`, keyed by job ID."""
     by_job = defaultdict(list)
     for step in sorted(snapshot.steps, key=lambda step: (step.start_time, step.step_id.step_id)):
         if step.step_id.step_id <= INTERACTIVE:
@@ -62,10 +62,15 @@ def _convert_job_steps(
 
 
 def _saved_step_id(record: LoadStepState) -> int:
+    """Pack the number and heterogeneous component of a `job_state` step record into FLURM's step ID."""
     return step_ids.from_wire(StepId(step_id=record.step_id, step_het_comp=record.step_het_comp))
 
 
 def _convert_step(cluster: Cluster, job: JobInfo, info: StepInfo, record: LoadStepState | None) -> Step:
+    """Convert a running step from slurmctld, with details from its `job_state` `record` if it has one.
+
+    Without that record, its tasks are assumed to be spread evenly over its nodes.
+    """
     names, is_interactive = parse_node_list(info.nodes), info.step_id.step_id == INTERACTIVE
     spec = StepSpec(
         srun=Srun(info.srun_host, info.srun_pid, protocol_version=info.start_protocol_ver),
@@ -89,6 +94,7 @@ def _convert_step(cluster: Cluster, job: JobInfo, info: StepInfo, record: LoadSt
 
 
 def _distribute_evenly(count: int, nodes: int) -> list[int]:
+    """Split `count` into one amount per node, giving the remainder to the first nodes."""
     return [count // nodes + (index < count % nodes) for index in range(nodes)]
 
 

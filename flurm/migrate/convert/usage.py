@@ -15,7 +15,7 @@ __all__ = ["import_usage"]
 
 
 def import_usage(cluster: Cluster, snapshot: SlurmSnapshot) -> tuple[Cluster, list[ImportNote]]:
-    """Return the cluster with its imported usage, and notes on the TRES that could not be imported.
+    """Return the cluster with slurmctld's fair-share usage, and notes on the TRES not imported.
 
     Only user associations and QOS are imported; an account's usage is the sum over its users. Running jobs are charged
     from the time of the snapshot.
@@ -37,7 +37,10 @@ def import_usage(cluster: Cluster, snapshot: SlurmSnapshot) -> tuple[Cluster, li
 
 
 def _convert_usage(usage: DbAssocUsage | DbQosUsage, ids: list[int | None]) -> TresSeconds:
-    """Convert a wire usage record to nonzero TRES-seconds by TRES ID."""
+    """Convert slurmctld's usage of an association or QOS to nonzero TRES-seconds by TRES ID.
+
+    `ids` gives the TRES ID for each position in the usage arrays, or None if it is unknown.
+    """
     charges = {key: float(text or 0) for key, text in zip(ids, usage.usage_tres_raw, strict=False) if key is not None}
     raw = float(usage.usage_raw or 0)
     charges |= {FRACTION: raw - charges.setdefault(BILLING, raw), WALL: float(usage.grp_used_wall)}

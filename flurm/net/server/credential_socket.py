@@ -87,6 +87,7 @@ class LookupPendingError(Exception):
     """
 
     def __init__(self, future: Future[Any]) -> None:
+        """Record the name service lookup after which the credential request must be retried."""
         self.future = future
 
 
@@ -101,6 +102,7 @@ class PeerProcess:
     """The PID, UID and GID of the client process at the time it connected."""
 
     def __init__(self, connection: socket.socket) -> None:
+        """Ask the kernel for the PID, UID and GID of the client of a Unix socket connection."""
         self._connection = connection
         self.pid, self.uid, self.gid = peer_credentials(connection)
 
@@ -114,11 +116,12 @@ class PeerProcess:
 
 
 class _ClientSession:
-    """The state of one connection: its request, a pending lookup if any, and the unsent response."""
+    """One connection to a credential socket: its request, any pending user lookup and the response."""
 
     __slots__ = ("deadline_s", "future", "outgoing", "peer", "reader", "request", "socket")
 
     def __init__(self, connection: socket.socket, reader: SingleMessageReader, timeout_s: float) -> None:
+        """Identify a new credential socket client, which has `timeout_s` for its request and response."""
         self.socket = connection
         self.peer = PeerProcess(connection)
         self.reader = reader
@@ -129,15 +132,21 @@ class _ClientSession:
 
 
 class CredentialSocket(ABC):
-    """A credential server that listens on the Unix socket `path` until it is closed.
+    """A server that creates and verifies MUNGE or auth/slurm credentials on a Unix socket.
 
-    The constructor raises SocketInUseError, NotASocketError, UnsafeSocketPathError, SocketPathTooLongError or OSError.
+    It listens on `path` until it is closed. The constructor raises SocketInUseError, NotASocketError,
+    UnsafeSocketPathError, SocketPathTooLongError or OSError.
     """
 
     NAME: str
     """The service name used in log messages."""
 
     def __init__(self, path: str, *, max_connections: int = MAX_CONNECTIONS, timeout_s: float = TIMEOUT_S) -> None:
+        """Bind the Unix socket at `path` and start the thread that serves credential requests.
+
+        Each connection has `timeout_s` for its request and response. Raises SocketInUseError, NotASocketError,
+        UnsafeSocketPathError, SocketPathTooLongError or OSError.
+        """
         self.path = path
         self.counters = CredentialSocketStats()
         self._max_connections = max_connections
@@ -182,6 +191,7 @@ class CredentialSocket(ABC):
             resource.close()
 
     def _serve(self) -> None:
+        """Run the event loop that accepts, answers and times out credential requests, until closed."""
         while not self._closed:
             for key, _ in self._selector.select(_TICK_S if self._sessions else None):
                 if key.fileobj is self._socket:
@@ -193,6 +203,7 @@ class CredentialSocket(ABC):
             self._drop_expired()
 
     def _wake_up(self) -> None:
+        """Interrupt the serving thread's wait, so that it notices a finished lookup or a shutdown."""
         with contextlib.suppress(OSError):  # A wakeup is already pending, or the socket is closed.
             self._wakeup_writer.send(b"x")
 
@@ -210,6 +221,7 @@ class CredentialSocket(ABC):
             self._advance(session)
 
     def _accept(self) -> None:
+        """Accept one client and start serving it, evicting another connection if the limit is reached."""
         try:
             connection, _ = self._socket.accept()
         except BlockingIOError:
@@ -243,6 +255,7 @@ class CredentialSocket(ABC):
             self._drop(session, TRUNCATED, error.strerror or str(error))
 
     def _receive(self, session: _ClientSession) -> None:
+        """Read more of a client's request, storing it once complete. Close the session at end of stream."""
         data = session.socket.recv(_RECV_BYTES)
         if not data:
             if session.reader.buffered_bytes:
@@ -275,6 +288,7 @@ class CredentialSocket(ABC):
         self._selector.modify(session.socket, selectors.EVENT_WRITE, session)
 
     def _send(self, session: _ClientSession) -> None:
+        """Write as much of a client's response as the socket takes, and close the session when it is sent."""
         assert session.outgoing is not None
         sent = session.socket.send(session.outgoing, NO_SIGNAL)
         session.outgoing = session.outgoing[sent:]
@@ -297,12 +311,14 @@ class CredentialSocket(ABC):
             self._drop(oldest, DISPLACED, f"the limit of {self._max_connections} waiting connections was reached")
 
     def _drop(self, session: _ClientSession, kind: str, reason: str) -> None:
+        """Close a client's connection unanswered, counting it under `kind` and logging `reason`."""
         self.counters.dropped[kind] += 1
         peer = session.peer
         log.info(f"{self.NAME.lower()} connection dropped", uid=peer.uid, pid=peer.pid, kind=kind, reason=reason)
         self._close_session(session)
 
     def _close_session(self, session: _ClientSession) -> None:
+        """Stop tracking and polling a client's connection, and close it."""
         if self._sessions.pop(session.socket.fileno(), None) is not None and session.future is None:
             self._selector.unregister(session.socket)
         session.socket.close()

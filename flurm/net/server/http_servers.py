@@ -47,6 +47,7 @@ class LimitedHttpConnection(H11Protocol):
     connected_s: float
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Register a new HTTP connection, and abort the oldest one if there are now too many."""
         self.connected_s = self.loop.time()
         super().connection_made(transport)
         if len(self.connections) > MAX_CONNECTIONS:
@@ -56,9 +57,10 @@ class LimitedHttpConnection(H11Protocol):
 
 
 class UserSocketConnection(LimitedHttpConnection):
-    """A connection to the users' socket, which attaches the peer's credentials to each request."""
+    """An HTTP connection on the Unix socket open to all users, which tags requests with the peer's IDs."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Attach the client process's PID, UID and GID to the state of this connection's HTTP requests."""
         self.app_state = {PEER: peer_credentials(transport.get_extra_info("socket"))}
         super().connection_made(transport)
 
@@ -67,6 +69,7 @@ class ControlSocketConnection(LimitedHttpConnection):
     """A control socket connection, restricted to root and the controller's user regardless of the file mode."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Admit a client that is root or the controller's user, and answer any other with HTTP 403."""
         owner, application = os.geteuid(), self.app
         self.app = _forbidden_app(owner)
         super().connection_made(transport)
@@ -110,6 +113,7 @@ class HttpServerGroup:
     """HTTP servers that are stopped together."""
 
     def __init__(self, servers: Iterable[HttpServer]) -> None:
+        """Group HTTP servers that are already running."""
         self._servers = tuple(servers)
 
     @property

@@ -91,6 +91,12 @@ class Listener:
         idle_s: float = IDLE_TIMEOUT_S,
         waits: bool = True,
     ) -> None:
+        """Bind `ports` consecutive TCP ports for Slurm RPCs, and start watching for incomplete requests.
+
+        `max_message` limits one request's bytes, and `max_memory` those of all requests. At most `max_connections`
+        clients may be waiting, and each has `idle_s` to send its request. Until `open` is called, clients wait in the
+        backlog, or are refused if `waits` is false. `in_each_family` binds both IPv4 and IPv6.
+        """
         self.counters = ListenerStats()
         self.memory = RequestMemory(max_memory)
         self.max_message = max_message
@@ -109,6 +115,7 @@ class Listener:
         self._watcher = self._make_watcher(max_connections, idle_s)
 
     def _make_watcher(self, max_connections: int, idle_s: float) -> PartialRequestWatcher:
+        """Start the watcher that reads up to `max_connections` incomplete requests, for `idle_s` each."""
         return PartialRequestWatcher(self, max_connections, idle_s)
 
     def _update_accepting(self) -> None:
@@ -122,6 +129,7 @@ class Listener:
             self._update_accepting()
 
     def _listen(self) -> None:
+        """Put the bound sockets into the listening state, so that the kernel queues new connections."""
         self._is_listening = True
         for sock in self._sockets.values():
             sock.listen(BACKLOG)
@@ -170,7 +178,7 @@ class Listener:
         return self.memory.used_bytes > 0 or self._watcher.has_new_connections()
 
     def _accept_backlog(self, listening: socket.socket) -> None:
-        """Accept the connections in a socket's backlog and hand them to the watcher."""
+        """Accept the connections in a socket's backlog, and have their requests read in the background."""
         for _ in range(BACKLOG):
             try:
                 connection, peer = accept_connection(listening)
@@ -242,6 +250,7 @@ class Listener:
         return sorted(ready, key=lambda fd: fd == last)
 
     def _take_completed(self) -> IncomingRequest | None:
+        """Return the oldest queued complete request, or None if another handler has claimed the wakeup."""
         return self._ready.popleft() if self._ready_signal.consume() else None
 
     def _accept(self, listening: socket.socket) -> IncomingRequest | None:

@@ -34,6 +34,10 @@ class MungeService:
     """A MUNGE socket server that stands by while another process serves it. `start` and `close` never raise."""
 
     def __init__(self, path: str, key: MungeKey, *, standby_s: float = STANDBY_S) -> None:
+        """Prepare to serve MUNGE credentials with `key` at the socket `path`, once `start` is called.
+
+        While another process serves the socket, it is checked every `standby_s`.
+        """
         self.path = path
         self.socket: MungeSocket | None = None
         self._key = key
@@ -69,6 +73,7 @@ class MungeService:
             self.socket.close()
 
     def _serve(self) -> None:
+        """Bind the MUNGE socket and serve it in the background. Raises SocketInUseError if it is taken."""
         self.socket = MungeSocket(self.path, self._key)
         log.info("serving the MUNGE socket", path=self.path)
 

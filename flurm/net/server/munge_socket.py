@@ -18,13 +18,16 @@ class MungeSocket(CredentialSocket):
     NAME = "MUNGE"
 
     def __init__(self, path: str, key: MungeKey, *, timeout_s: float = TIMEOUT_S) -> None:
+        """Start serving munged's protocol with `key` at the Unix socket `path`, with `timeout_s` per client."""
         self._munged = Munged(key, addr=_local_ipv4_address())
         super().__init__(path, timeout_s=timeout_s)
 
     def make_reader(self) -> MungeReader:
+        """Return a new parser for the munged request of one connection."""
         return MungeReader()
 
     def handle_request(self, request: bytes, peer: PeerProcess) -> bytes:
+        """Encode or decode a MUNGE credential for the process `peer`, count it, and return the response."""
         decoded = decode_request(request)
         response = self._munged.handle(decoded, peer, time.time())
         label = ("encode" if isinstance(decoded, EncodeRequest) else "decode", MungeErrno(response.error).name.lower())

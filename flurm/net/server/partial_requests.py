@@ -38,6 +38,7 @@ class PartialRequest(MemoryAccount):
     __slots__ = ("accepted_s", "peer", "reader", "socket")
 
     def __init__(self, connection: socket.socket, peer: tuple[str, int], limit: int) -> None:
+        """Start buffering a Slurm request of at most `limit` bytes from a newly accepted connection."""
         super().__init__()
         self.socket = connection
         self.peer = peer
@@ -46,7 +47,7 @@ class PartialRequest(MemoryAccount):
 
 
 class RequestReader(Protocol):
-    """The listener interface that a `PartialRequestWatcher` needs."""
+    """The operations that a listener offers for reading and dropping incomplete client requests."""
 
     memory: RequestMemory
 
@@ -57,13 +58,20 @@ class RequestReader(Protocol):
         """Queue a completed frame for a handler."""
 
     def drop_connection(self, partial: PartialRequest, kind: str, reason: str) -> None:
-        """Close a connection for one of the `DROP_REASONS`."""
+        """Close a connection with an incomplete request, counting it under `kind` and logging `reason`.
+
+        `kind` is one of the `DROP_REASONS`, such as "timed_out".
+        """
 
 
 class PartialRequestWatcher:
     """A bounded set of connections with incomplete frames, polled by one thread."""
 
     def __init__(self, listener: RequestReader, max_connections: int, idle_s: float) -> None:
+        """Start the thread that has `listener` read connections whose request is still incomplete.
+
+        At most `max_connections` are kept, each for up to `idle_s` after it was accepted.
+        """
         self.partials: dict[int, PartialRequest] = {}
         self._listener = listener
         self._max_connections = max_connections
@@ -92,13 +100,16 @@ class PartialRequestWatcher:
         self._enforce_limit()
 
     def _enforce_limit(self) -> None:
+        """Evict the oldest incomplete request if the watched and queued connections exceed the limit."""
         if len(self.partials) + self._queued > self._max_connections:
             self.drop_oldest()
 
     def _watch(self, fd: int, partial: PartialRequest, rearm: bool) -> None:
+        """Poll the connection `fd` until it is next readable. `rearm` means it is already registered."""
         (self._epoll.modify if rearm else self._epoll.register)(fd, POLL_ONESHOT)
 
     def _unwatch(self, fd: int) -> None:
+        """Stop polling the connection `fd` for the rest of its request."""
         self._epoll.unregister(fd)
 
     def remove(self, partial: PartialRequest) -> None:
@@ -140,10 +151,12 @@ class PartialRequestWatcher:
         self._epoll.close()
 
     def _read(self, partial: PartialRequest) -> None:
+        """Read more of an incomplete request, and pass it to the listener once it is complete."""
         if not partial.closed and (frame := self._listener.read(partial)) is not None:
             self._listener.on_frame_complete(partial, frame)
 
     def _run(self) -> None:
+        """Read the watched connections as data arrives, and drop those that time out, until closed."""
         swept_s = time.monotonic()
         while not self._closed:
             for fd, _ in self._epoll.poll(SWEEP_INTERVAL_S):

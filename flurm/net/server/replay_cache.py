@@ -16,6 +16,7 @@ class SharedReplayCache(ReplayCache):
     """A credential replay cache shared by all connection handlers of a daemon."""
 
     def __init__(self) -> None:
+        """Create an empty cache of seen credentials, with a lock for use by several threads."""
         super().__init__()
         self._lock = threading.Lock()
 

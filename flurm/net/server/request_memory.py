@@ -20,6 +20,7 @@ class MemoryAccount:
     __slots__ = ("closed", "used_bytes")
 
     def __init__(self) -> None:
+        """Start a connection's open account with no request bytes charged."""
         self.used_bytes = 0
         self.closed = False
 
@@ -28,13 +29,17 @@ class RequestMemory:
     """The thread-safe total of request bytes over all connections, and its limit."""
 
     def __init__(self, limit_bytes: int) -> None:
+        """Start with no request bytes in use. `limit_bytes` applies to all connections together."""
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
         self.peak_bytes = 0
         self._lock = threading.Lock()
 
     def add(self, account: MemoryAccount, size: int) -> bool:
-        """Charge received bytes to an account unless it is closed, and return whether the total exceeds the limit."""
+        """Charge received bytes to a connection, and return whether all requests now exceed the limit.
+
+        Nothing is charged if the connection's account is closed.
+        """
         with self._lock:
             if not account.closed:
                 account.used_bytes += size
@@ -43,7 +48,7 @@ class RequestMemory:
             return self.used_bytes > self.limit_bytes
 
     def release(self, account: MemoryAccount) -> None:
-        """Close an account and release its bytes. Idempotent."""
+        """Release the request bytes charged to a connection, and ignore later charges. Idempotent."""
         with self._lock:
             self.used_bytes -= account.used_bytes
             account.used_bytes = 0
@@ -51,6 +56,6 @@ class RequestMemory:
 
 
 def largest_account(accounts: Iterable[MemoryAccount]) -> MemoryAccount | None:
-    """Return the account that holds the most bytes, or None if all requests are small."""
+    """Return the connection's account with the most request bytes, or None if all requests are small."""
     candidate = max(accounts, key=lambda account: account.used_bytes, default=None)
     return candidate if candidate is not None and candidate.used_bytes > SMALL_REQUEST_BYTES else None

@@ -76,9 +76,11 @@ def compute_gres_access(
 def _bind_tasks(
     allocation: _GresAllocation, task_cores: Sequence[int], tres_bind: str | None, *, renumber: bool
 ) -> Iterator[tuple[dict[int, int], str]]:
-    """Yield each task's devices, as {node device index: number that the task sees}, and its notice or "".
+    """Apply --tres-bind to one GRES, yielding each task's devices and a message for the user or "".
 
-    A task whose binding matches none of the step's devices gets the first one.
+    The devices are {node device index: number that the task sees}; `renumber` counts the step's devices from 0.
+    `task_cores` holds each task's core mask. A task whose binding matches none of the step's devices gets the first
+    one.
     """
     bind_spec, indexes = binding.bind_spec_for(allocation.name, tres_bind), allocation.indexes
     device_cores = [allocation.devices[index].cores for index in indexes]

@@ -19,7 +19,7 @@ def bind_spec_for(name: str, text: str | None) -> str:
 def bind_devices(
     bind_spec: str, device_cores: Sequence[int], task_cores: Sequence[int], numbers: Sequence[int]
 ) -> list[list[int]]:
-    """Return the indexes of the devices that each task is bound to.
+    """Return the indexes of the GRES devices that --gpu-bind or --tres-bind gives to each task.
 
     `device_cores` and `task_cores` are core masks, with 0 for any core. `numbers` are the device numbers that maps and
     masks refer to. A task whose entry names none of the step's devices gets none.
@@ -57,7 +57,11 @@ def _parse_numbers(text: str, task_count: int) -> list[int]:
 
 
 def _assign_balanced(near: list[list[int]], count: int, per_task: int, tasks_per_device: int) -> list[list[int]]:
-    """Give each task `per_task` devices, preferring the least used and then the nearest."""
+    """Give each task `per_task` of `count` GRES devices, preferring the least used, then the nearest.
+
+    `near` lists the devices close to each task's cores. Use is counted in groups of `tasks_per_device` tasks. Return
+    each task's device indexes.
+    """
     uses, assigned = [0] * count, []
     for nearby in near:
         ranked = sorted((uses[index] // tasks_per_device, index not in nearby, index) for index in range(count))

@@ -115,6 +115,7 @@ def gres_conf_lines(node: str, devices: Sequence[GresDevice]) -> Iterator[str]:
 
 
 def _file_sort_key(device: GresDevice) -> str:
+    """Return a key that sorts GRES devices by file name, with /dev/nvidia2 before /dev/nvidia10."""
     return re.sub(r"[0-9]+", lambda number: number[0].zfill(9), ",".join(device.files))
 
 
@@ -131,6 +132,7 @@ def _read_node_lines(path: Path, node: str) -> list[ConfLine]:
 
 
 def _record_lines(parsed: ParsedFile) -> list[ConfLine]:
+    """Return each Name or NodeName line of gres.conf as a dict of its settings, including the first."""
     return [{kind: entry.name, **entry.settings} for kind, records in parsed.records.items() for entry in records]
 
 

@@ -37,6 +37,7 @@ def detect_gpus(host: GpuHost, mode: str = "full") -> list[GresDevice]:
 
 
 def _read_text(path: Path) -> str:
+    """Return the stripped text of a /proc or /sys file, or "" if it cannot be read."""
     try:
         return path.read_text(errors="replace").strip()
     except OSError:
@@ -44,6 +45,7 @@ def _read_text(path: Path) -> str:
 
 
 def _model_to_type(model: str) -> str:
+    """Convert a GPU model name to a GRES type, such as "Tesla V100" to "tesla_v100"."""
     return re.sub(r"[^a-z0-9.+-]+", "_", model.lower()).strip("_")
 
 
@@ -63,10 +65,12 @@ def _nvidia_by_bus(host: GpuHost) -> dict[str, GresDevice]:
 
 
 def _detect_nvidia(host: GpuHost) -> Iterator[GresDevice]:
+    """Yield the NVIDIA GPUs listed in /proc, without using NVML (AutoDetect=nvidia)."""
     yield from _nvidia_by_bus(host).values()
 
 
 def _detect_nvml(host: GpuHost) -> Iterator[GresDevice]:
+    """Yield the NVIDIA GPUs, with NVLinks or as MIG instances if NVML is available (AutoDetect=nvml)."""
     if by_bus := _nvidia_by_bus(host):
         yield from nvml.add_nvml_details(by_bus, host.root)
 
@@ -91,6 +95,7 @@ def _detect_drm(vendor_id: str, vendor_name: str, host: GpuHost) -> Iterator[Gre
 
 
 def _detect_neuron(host: GpuHost) -> Iterator[GresDevice]:
+    """Yield the AWS Neuron accelerators listed in sysfs, in numeric order (AutoDetect=nrt)."""
     directories = host.root.glob("sys/devices/virtual/neuron_device/neuron[0-9]*")
     for entry in sorted(directories, key=lambda entry: (len(entry.name), entry.name)):
         model = _read_text(entry / "info/architecture/device_name")

@@ -60,6 +60,10 @@ def _query_gpus(
 
 
 def _mig_instances(query: Callable[..., Any], handle: object, gpu: GresDevice, root: Path) -> Iterator[GresDevice]:
+    """Yield a GRES device for each MIG instance of `gpu`, whose NVML handle is `handle`.
+
+    `query` calls an nvmlDevice function by name, and `root` is the directory that contains /proc and /dev.
+    """
     table = root / "proc/driver/nvidia-caps/mig-minors"
     minors = dict(re.findall(r"(\S+)/access (\d+)", table.read_text() if table.exists() else ""))
     for number in range(query("GetMaxMigDeviceCount", handle) or 0):

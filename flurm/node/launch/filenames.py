@@ -71,7 +71,7 @@ def default_output_pattern(*, is_array_task: bool) -> str:
 
 
 def _specifier_values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], dict[str, str]]:
-    """Return the numeric values and the string values of the % specifiers, by letter."""
+    """Return the numeric and the string values of filename pattern specifiers such as %j, by letter."""
     numbers = {
         "A": spec.array_job_id if spec.is_array_task else spec.job_id,
         "a": spec.array_task_id,

@@ -115,7 +115,8 @@ def job_info_from_credential(
 ) -> PrologJobInfo:  # fmt: skip
     """Build the job information for a prolog or epilog from a job credential.
 
-    `version` is the credential's protocol version. It can be newer than flurmd's only if srun sent the credential.
+    `devices` are the GRES devices of `node`, and `control` is the SPANK job control environment. `version` is the
+    credential's protocol version. It can be newer than flurmd's only if srun sent the credential.
     """
     identity = credential.id
     uid, gid = credential_owner(credential)
@@ -153,7 +154,10 @@ def job_info_from_credential(
 
 
 def _with_sharing(info: PrologJobInfo, credential: CredentialBody, version: int) -> PrologJobInfo:
-    """Add the oversubscribe, exclusive and core specialization values, which scripts get after 22.05."""
+    """Add the credential's oversubscribe, exclusive and core specialization values to `info`.
+
+    Prolog and Epilog get these after Slurm 22.05.
+    """
     sharing, exclusive = _SHARING.get(credential.job_oversubscribe, ("OK", "NO"))
     if version >= Version.V26_05:
         exclusive = _EXCLUSIVE.get(credential.job_exclusive, "NO")
@@ -194,6 +198,7 @@ def _primary_gid(uid: int) -> int:
 
 
 def _user_name(uid: int) -> str:
+    """Return the user's login name, or the UID as text if this node does not know the user."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

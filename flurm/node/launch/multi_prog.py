@@ -35,12 +35,16 @@ def multi_prog_task_count(text: str) -> int:
 
 
 def _tokenize_lines(text: str) -> list[list[str]]:
+    """Split a --multi-prog file into the words of each non-empty line, joining continued lines.
+
+    The words keep their quotes and escapes.
+    """
     joined = re.sub(r"\\(\r\n?|\n)", " ", text.removeprefix("\ufeff"))
     return [tokens for line in joined.splitlines() if (tokens := _TOKEN.findall(line))]
 
 
 def _expand_token(token: str, task_id: int, offset: int) -> str:
-    """Remove the quoting from a token and substitute %t and %o."""
+    """Unquote a word of a --multi-prog file, replacing %t with `task_id` and %o with `offset`."""
 
     def substitute(match: re.Match[str]) -> str:
         """Return the replacement for one escape, quoted string or % specifier."""

@@ -59,6 +59,7 @@ class LaunchRefusedError(Exception):
     """This node cannot run the step. `slurm_rc` is the error code for the reply."""
 
     def __init__(self, message: str, slurm_rc: int = ESLURMD_UID_NOT_FOUND) -> None:
+        """Describe why this node cannot run a step. `slurm_rc` is the error code for the launch reply."""
         super().__init__(message)
         self.slurm_rc = slurm_rc
 
@@ -136,6 +137,7 @@ def common_plan(
 
 
 def _site_section(settings: StepdSettings) -> SiteSection:
+    """Convert the site's stepd settings to the dict stored under "programs" in a step's launch plan."""
     return {
         "task_prolog": settings.task_prolog,
         "task_epilog": settings.task_epilog,

@@ -15,7 +15,10 @@ from flurm.config.plugstack import PluginLine
 
 
 class SiteSection(TypedDict, total=False):
-    """The stored form of `plan.StepdSettings`, which documents the values. Older releases wrote only some keys."""
+    """The site's stepd settings in a step's launch plan: TaskProlog, timeouts, memory limits and more.
+
+    `plan.StepdSettings` documents the values. Older releases wrote only some keys.
+    """
 
     task_prolog: str
     task_epilog: str
@@ -164,7 +167,10 @@ class UserIdentity(TypedDict):
 
 
 class CommonPlan(UserIdentity):
-    """The entries that are built in the same way for all kinds of step: owner, resources and site settings."""
+    """The part of a stepd's JSON launch plan that is built in the same way for all kinds of step.
+
+    It holds the owner, the resources and the site settings.
+    """
 
     name: str
     """The name of the step's spool directory and cgroup."""
@@ -205,7 +211,7 @@ class CommonPlan(UserIdentity):
 
 
 class _ExecutablePlan(CommonPlan):
-    """The entries that every complete plan has."""
+    """The entries that every complete stepd launch plan has, including environment and directory."""
 
     environment: dict[str, str]
     job_memory_mib: NotRequired[int]
@@ -216,7 +222,7 @@ class _ExecutablePlan(CommonPlan):
 
 
 class _ScriptPlan(_ExecutablePlan):
-    """A plan with a batch script's arguments and expanded file names."""
+    """A stepd's launch plan with a batch script's arguments and expanded file names."""
 
     arguments: list[str]
     stdin: str
@@ -227,12 +233,18 @@ class _ScriptPlan(_ExecutablePlan):
 
 @final
 class BatchPlan(_ScriptPlan):
-    """The plan of a batch step. Its only task is the script, which is stored next to the plan."""
+    """The JSON document in flurmd's spool that tells a stepd how to run a batch step.
+
+    Its only task is the script, which is stored next to it.
+    """
 
 
 @final
 class ExternPlan(_ScriptPlan):
-    """The plan of an extern step. `tasks` is empty, and the entries for a script are unused."""
+    """The JSON document in flurmd's spool that tells a stepd how to run an extern step.
+
+    `tasks` is empty, and the entries for a script are unused.
+    """
 
     tasks: list[TaskPlan]
     node_id: int
@@ -242,7 +254,7 @@ class ExternPlan(_ScriptPlan):
 
 @final
 class SrunPlan(_ExecutablePlan):
-    """The plan of an srun step's tasks on this node."""
+    """The JSON document in flurmd's spool that tells a stepd how to run an srun step's local tasks."""
 
     het_job_id: int
     """The ID of the heterogeneous job's leader, or 0."""

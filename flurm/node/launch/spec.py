@@ -67,7 +67,7 @@ class StepKey(NamedTuple):
 
     @property
     def step(self) -> str:
-        """The step ID as shown to users: '0', 'batch' or 'interactive'."""
+        """The step ID as shown to users: a number, 'batch', 'extern' or 'interactive'."""
         return _NAMED_STEPS.get(self.step_id, str(self.step_id))
 
     @property
@@ -238,7 +238,7 @@ PROLOG_STAGE = "prolog"
 class StepFailedToStart(msgspec.Struct, frozen=True):
     """The event that a step was never executed. `stage` and `error` describe the failure.
 
-    `wait_status` and `slurm_rc` are as in `StepEnded`.
+    `wait_status` is the status to report, in waitpid format. `slurm_rc` is 0 or an error of the node itself.
     """
 
     key: StepKey
@@ -252,7 +252,10 @@ StepEvent = StepStarted | TaskEvent | StepAbortRequested | StepEnded | StepFaile
 
 
 class WaitingStep(msgspec.Struct, frozen=True):
-    """A recovered step whose prolog is not known to have finished. `prolog` is the prolog's environment."""
+    """A step found in the spool after a flurmd restart whose prolog is not known to have finished.
+
+    `prolog` is the prolog's environment.
+    """
 
     key: StepKey
     prolog: dict[str, str]

@@ -91,7 +91,10 @@ def _step_nodes(message: LaunchTasks, credential: CredentialBody, node_name: str
 
 
 def _credential_fields(credential: CredentialBody, index: int, node_name: str) -> dict[str, Any]:
-    """Return the `SrunSpec` fields from the credential: IDs, user and this node's resources."""
+    """Return the `SrunSpec` fields from the credential: IDs, user and this node's resources.
+
+    `index` is this node's position in the job's node list.
+    """
     identity, (uid, gid) = credential.id, credential_owner(credential)
     job_mib = _run_length_value(credential.job_mem_alloc, credential.job_mem_alloc_rep_count, index)
     step_mib = _run_length_value(
@@ -124,7 +127,10 @@ def _binding_fields(
     core_cpus: Sequence[Sequence[int]],
     node_gres: NodeGres,
 ) -> dict[str, Any]:
-    """Return the `SrunSpec` fields for the tasks' CPU, memory and GRES binding."""
+    """Return the `SrunSpec` fields for the tasks' CPU, memory and GRES binding.
+
+    `index` is this node's position in the job's node list, and `core_cpus` lists the logical CPUs of each core.
+    """
     cpu_ids = allocated_cpus(credential, index, core_cpus, for_step=True)
     is_launcher = credential.step_id.step_id == SpecialStep.INTERACTIVE or message.flags & LaunchFlag.EXT_LAUNCHER
     binds = cpu_ids and not is_launcher  # A nested srun would mistake an inherited binding for a request.
@@ -216,6 +222,10 @@ def _step_node_index(credential: CredentialBody, node_name: str) -> int:
 
 
 def _pmix_layout(message: LaunchTasks, nodes: list[str], addresses: Mapping[str, tuple[str, int]]) -> PmixLayout:
+    """Return a step's nodes and ranks for PMIx, with its first node's address and a shared secret.
+
+    `addresses` maps node names to (host, port). The secret is derived from the step's credential.
+    """
     return PmixLayout(
         nodes=nodes,
         ranks=[node.global_task_ids for node in message.node_tasks],
@@ -225,6 +235,7 @@ def _pmix_layout(message: LaunchTasks, nodes: list[str], addresses: Mapping[str,
 
 
 def _mem_bind(message: LaunchTasks) -> MemBindRequest:
+    """Decode srun's --mem-bind option from a task launch request."""
     flags = message.mem_bind_type
     return MemBindRequest(
         kind=next((kind for flag, kind in _MEMORY_KINDS.items() if flags & flag), "NONE"),
@@ -244,6 +255,7 @@ def _cpus_on_node(credential: CredentialBody, index: int) -> int:
 
 
 def _io_filenames(message: LaunchTasks) -> list[str]:
+    """Return a launch request's stdin, stdout and stderr filename patterns, with "" for unset ones."""
     return [name or "" for name in (message.ifname, message.ofname, message.efname)]
 
 

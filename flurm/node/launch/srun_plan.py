@@ -156,7 +156,10 @@ def _task_plan(spec: SrunSpec, filename_spec: LaunchSpec, local_id: int, host: s
 
 
 def _label_entries(spec: SrunSpec, local_id: int) -> TaskPlan:
-    """Return the plan entries for labelling a task's output files. srun labels the other streams."""
+    """Return a task's `srun --label` prefix and the descriptors of its output files that need it.
+
+    The result is empty if none does. srun itself labels the streams that are sent to it.
+    """
     files = enumerate((spec.std_out[local_id], spec.std_err[local_id]), 1)
     labelled = [fd for fd, name in files if spec.label_width and name not in (None, "/dev/null")]
     return (

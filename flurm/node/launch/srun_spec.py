@@ -32,7 +32,7 @@ class Terminal(msgspec.Struct, frozen=True, kw_only=True):
     port: int = 0
 
     def to_plan(self) -> TerminalSection:
-        """Return this record as it is stored in a step's plan."""
+        """Return the `srun --pty` window size and resize port as a dict for the stepd's JSON launch plan."""
         return {"columns": self.columns, "rows": self.rows, "port": self.port}
 
 
@@ -53,7 +53,7 @@ class PmixLayout(msgspec.Struct, frozen=True, kw_only=True):
     secret: str
 
     def to_plan(self) -> PmixSection:
-        """Return this record as it is stored in a step's plan."""
+        """Return the PMIx nodes, ranks, first node's address and secret for the stepd's JSON launch plan."""
         return {"nodes": self.nodes, "ranks": self.ranks, "hub": self.hub, "secret": self.secret}
 
 
@@ -64,7 +64,7 @@ class Display(msgspec.Struct, frozen=True):
     cookie: str
 
     def to_plan(self) -> DisplaySection:
-        """Return this record as it is stored in a step's plan."""
+        """Return the X11 display number and cookie as a dict for the stepd's JSON launch plan."""
         return {"number": self.number, "cookie": self.cookie}
 
 
@@ -77,7 +77,7 @@ class MemBindRequest(msgspec.Struct, frozen=True, kw_only=True):
     is_verbose: bool
 
     def to_plan(self) -> MemBindSection:
-        """Return this record as it is stored in a step's plan."""
+        """Return the --mem-bind option as a dict for the stepd's JSON launch plan."""
         return {"kind": self.kind, "listed": self.listed, "prefers": self.prefers, "is_verbose": self.is_verbose}
 
 

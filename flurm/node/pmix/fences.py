@@ -37,7 +37,10 @@ _DIGEST_BYTES = 32
 
 
 def hub_ports(secret: bytes) -> list[int]:
-    """Return the candidate ports of a step's hub, in the order in which they are tried."""
+    """Return the ports on which a step's first node may serve PMIx fences, in the order to try them.
+
+    They are derived from the step's shared secret.
+    """
     return [PORTS[number % len(PORTS)] for number in struct.unpack_from(">4I", _hmac(secret, b"ports"))]
 
 
@@ -48,6 +51,11 @@ class FenceHub:
     """
 
     def __init__(self, secret: bytes, host: str = "") -> None:
+        """Listen for the PMIx fence data of a step's nodes, and start accepting them in a thread.
+
+        The step's shared `secret` selects the port and authenticates the nodes. An empty `host` means all addresses.
+        Raises OSError if no port is free.
+        """
         self._secret = secret
         self._listener = listen_on_first_free(hub_ports(secret), host)
         self._auth_slots = threading.Semaphore(MAX_UNAUTHENTICATED)
@@ -56,10 +64,15 @@ class FenceHub:
         _start_thread(self._accept)
 
     def _accept(self) -> None:
+        """Accept PMIx fence connections forever, with a thread for each.
+
+        Accepting pauses while too many connections are unauthenticated.
+        """
         while self._auth_slots.acquire():
             _start_thread(self._serve, self._listener.accept()[0])
 
     def _serve(self, node: socket.socket) -> None:
+        """Authenticate one node's connection, then collect its PMIx fence data until it disconnects."""
         with node, contextlib.suppress(OSError):
             try:
                 self._authenticate(node)
@@ -70,6 +83,7 @@ class FenceHub:
                     self._add_contribution(node, *message)
 
     def _authenticate(self, node: socket.socket) -> None:
+        """Run a mutual HMAC challenge to prove that both ends belong to the PMIx step. Raises OSError."""
         node.settimeout(AUTH_TIMEOUT_S)
         node.sendall(nonce := os.urandom(_DIGEST_BYTES))
         peer_nonce = _read_exactly(node, _DIGEST_BYTES)
@@ -88,24 +102,36 @@ class FenceHub:
 
 
 class FenceClient:
-    """A node's connection to the fence hub, opened at its first fence.
+    """A node's connection to the step's first node, which combines all nodes' PMIx fence data.
 
-    `on_failure` is called with the reason if a fence cannot complete.
+    It is opened at the first fence. `on_failure` is called with the reason if a fence cannot complete.
     """
 
     def __init__(self, host: str, secret: bytes, on_failure: Callable[[str], None]) -> None:
+        """Start the thread that sends this node's PMIx fence data to `host`, the step's first node.
+
+        It connects at the first fence and authenticates with `secret`. `on_failure` is called with the reason if a
+        fence cannot complete.
+        """
         self._host, self._secret, self._on_failure = host, secret, on_failure
         self._unsent: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._waiting: dict[bytes, deque[Callable[[bytes], None]]] = defaultdict(deque)
         _start_thread(self._send_loop)
 
     def enter(self, ranks: list[int], node_count: int, data: bytes, on_complete: Callable[[bytes], None]) -> None:
-        """Join the fence of these ranks without blocking. `on_complete` receives the data of all their nodes."""
+        """Contribute this node's `data` to the PMIx fence of these ranks, without blocking.
+
+        `on_complete` receives the data of all `node_count` participating nodes.
+        """
         fence_id = hashlib.sha256(repr(sorted(ranks)).encode()).digest()
         self._waiting[fence_id].append(on_complete)
         self._unsent.put(_HEADER.pack(fence_id, node_count, len(data)) + data)
 
     def _send_loop(self) -> None:
+        """Wait for the first PMIx fence, connect to the step's first node and send all queued fence data.
+
+        This also starts the receiving thread. A connection error is reported to the failure callback.
+        """
         message = self._unsent.get()
         try:
             hub = self._connect()
@@ -117,6 +143,10 @@ class FenceClient:
             self._on_failure(f"PMIx fence with node {self._host} failed: {error}")
 
     def _receive_loop(self, hub: socket.socket) -> None:
+        """Complete waiting PMIx fences with the combined data from `hub`, the step's first node.
+
+        Report a failure if the connection closes while a fence is pending.
+        """
         with hub, contextlib.suppress(OSError):
             for fence_id, _, combined in _read_messages(hub):
                 self._waiting[fence_id].popleft()(combined)
@@ -124,7 +154,10 @@ class FenceClient:
             self._on_failure(f"node {self._host} disconnected during a PMIx fence")
 
     def _connect(self) -> socket.socket:
-        """Connect and authenticate to the hub, retrying its candidate ports until the timeout."""
+        """Connect and authenticate to the PMIx fence server on the step's first node.
+
+        Its candidate ports are retried until the timeout.
+        """
         deadline_s, ports = time.monotonic() + CONNECT_TIMEOUT_S, hub_ports(self._secret)
         while time.monotonic() < deadline_s:
             for port in ports:
@@ -138,6 +171,7 @@ class FenceClient:
 
 
 def _hmac(secret: bytes, message: bytes) -> bytes:
+    """Return the HMAC-SHA256 digest of a message."""
     return hmac.digest(secret, message, "sha256")
 
 
@@ -150,13 +184,14 @@ def _verify_peer(peer: socket.socket, proof: bytes) -> None:
 
 
 def _read_messages(peer: socket.socket) -> Iterator[tuple[bytes, int, bytes]]:
-    """Yield (fence ID, node count, data) for each message from a peer."""
+    """Yield (fence ID, node count, data) for each PMIx fence message. Raises OSError at end of file."""
     while True:
         fence_id, node_count, length = _HEADER.unpack(_read_exactly(peer, _HEADER.size))
         yield fence_id, node_count, _read_exactly(peer, length)
 
 
 def _read_exactly(peer: socket.socket, length: int) -> bytes:
+    """Block until `length` bytes arrive from a PMIx peer. Raises ConnectionError if it closes first."""
     data = bytearray()
     while len(data) < length:
         if not (chunk := peer.recv(min(length - len(data), 1 << 20))):
@@ -166,4 +201,5 @@ def _read_exactly(peer: socket.socket, length: int) -> bytes:
 
 
 def _start_thread(work: Callable[..., None], *arguments: object) -> None:
+    """Run `work(*arguments)` in a new background thread for the exchange of PMIx fence data."""
     background_thread("exchanges PMIx fence data between nodes", lambda: work(*arguments)).start()

@@ -40,10 +40,14 @@ class UInt16(int):
 
 
 class _Process(ctypes.Structure):
+    """libpmix's pmix_proc_t: a process identified by its namespace and rank."""
+
     _fields_ = (("namespace", ctypes.c_char * 256), ("rank", c_uint32))
 
 
 class _Array(ctypes.Structure):
+    """libpmix's pmix_data_array_t: an element type, a length and a pointer to the elements."""
+
     _fields_ = (("type", c_uint16), ("size", c_size_t), ("items", c_void_p))
 
 
@@ -69,6 +73,11 @@ class PmixLibrary:
         abort: Callable[[int, int, str], None],
         on_client_state: Callable[[int, bool], None],
     ) -> None:
+        """Load libpmix and start its server in this process with the attributes `info`. Raises PmixError.
+
+        The library's thread calls `fence(ranks, data, on_complete)`, `abort(rank, status, text)` and
+        `on_client_state(rank, is_connected)`.
+        """
         try:
             self._c = ctypes.CDLL(NAME, ctypes.RTLD_GLOBAL)
             self._c.PMIx_Info_list_start.restype = c_void_p
@@ -110,14 +119,20 @@ class PmixLibrary:
         return dict(os.fsdecode(entry).split("=", 1) for entry in entries)
 
     def _on_client(self, is_connected: bool, process: Any, *rest: object) -> int:
+        """Handle libpmix's callback that a task connected or finalized, and return a PMIx success code."""
         self._on_client_state(process[0].rank, is_connected)
         return _OPERATION_SUCCEEDED
 
     def _on_abort(self, process: Any, _: int, status: int, text: bytes | None, *rest: object) -> int:
+        """Pass a task's PMIx_Abort from libpmix to the abort handler, and return a PMIx success code."""
         self._abort(process[0].rank, status, (text or b"").decode(errors="replace"))
         return _OPERATION_SUCCEEDED
 
     def _on_fence(self, processes: Any, count: int, *rest: Any) -> int:
+        """Pass a fence's ranks and local data from libpmix to the fence handler, and return PMIX_SUCCESS.
+
+        The handler completes the fence through a callback.
+        """
         _, _, data, size, gathered, handle = rest
 
         def on_complete(combined: bytes) -> None:
@@ -137,6 +152,7 @@ class PmixLibrary:
         return c_void_p(array.items), c_size_t(array.size)
 
     def _to_info_array(self, info: PmixInfo) -> _Array:
+        """Convert (attribute, value) pairs to a libpmix array of pmix_info_t."""
         info_list, array = c_void_p(self._c.PMIx_Info_list_start()), _Array()
         for key, value in info:
             self._call("Info_list_add", info_list, key.encode(), *self._to_pmix_value(value))
@@ -158,5 +174,6 @@ class PmixLibrary:
         return value, _REGEX
 
     def _call(self, name: str, *arguments: object) -> None:
+        """Call the libpmix function `PMIx_<name>`, and raise PmixError unless it succeeds."""
         if (status := getattr(self._c, f"PMIx_{name}")(*arguments)) not in (0, _OPERATION_SUCCEEDED):
             raise PmixError(f"PMIx_{name} has failed with status {status}")

@@ -45,6 +45,10 @@ class PmixServer:
     def __init__(
         self, loop: EventLoop, plan: SrunPlan, cgroup: Cgroup | None, abort_step: Callable[[str], None]
     ) -> None:
+        """Fork a step's PMIx server process as the job's user, and watch its messages on `loop`.
+
+        `abort_step` is called with the reason if the server fails or a task aborts.
+        """
         self.variables: list[dict[str, str]] = []
         self._connected_tasks: set[int] = set()
         self._is_listening = True
@@ -67,10 +71,16 @@ class PmixServer:
         return self._is_listening and task_id in self._connected_tasks
 
     def _read_messages(self, events: int = 0) -> None:
+        """Handle all pending messages from the PMIx server process without blocking. `events` is unused."""
         while self._is_listening and wait_readable([self._channel.fileno()], 0):
             self._read_message()
 
     def _read_message(self) -> None:
+        """Handle one message from the PMIx server process: a task's variables or state, or a failure.
+
+        A failure, an invalid message or end of file ends the reading. The step is aborted if the server reported a
+        failure or was not ready yet.
+        """
         message = None
         with contextlib.suppress(OSError, ValueError):
             message = json.loads(self._channel.recv(task.MESSAGE_BYTES))
@@ -97,9 +107,11 @@ def _run_server(plan: SrunPlan, channel: socket.socket) -> None:
     os.environ.update({name: value for name, value in plan["environment"].items() if name.startswith("PMIX_MCA_")})
 
     def report_failure(text: str) -> None:
+        """Send the stepd a PMIx error message, which makes it abort the step."""
         channel.send(json.dumps({"fault": text[:1000]}).encode())
 
     def report_client_state(rank: int, is_connected: bool) -> None:
+        """Tell the stepd that a task has connected to the PMIx server, or has finalized if False."""
         channel.send(json.dumps({"task": rank, "takes_part": is_connected}).encode())
 
     try:
@@ -114,7 +126,11 @@ def _run_server(plan: SrunPlan, channel: socket.socket) -> None:
 def _start_library(
     plan: SrunPlan, fail: Callable[[str], None], on_client_state: Callable[[int, bool], None]
 ) -> PmixLibrary:
-    """Start libpmix for the step, and the fence hub if this is the first of several nodes."""
+    """Start libpmix for the step. On the first of several nodes, also serve the other nodes' fences.
+
+    `fail` receives the reason to abort the step. `on_client_state` receives a rank and whether it connected or
+    finalized.
+    """
     layout, directory = plan["srun"]["pmix"], scratch.path_of(plan)
     assert layout is not None
     secret = bytes.fromhex(layout["secret"])
@@ -126,7 +142,7 @@ def _start_library(
     client = FenceClient(layout["hub"], secret, fail)
 
     def fence(ranks: list[int], data: bytes, on_complete: Callable[[bytes], None]) -> None:
-        """Complete a single-node fence immediately, or send it to the hub."""
+        """Complete a single-node PMIx fence immediately, or send a wider one to the step's first node."""
         node_ids = {node_of.get(rank) for rank in ranks}
         nodes = len(layout["nodes"]) if None in node_ids else len(node_ids)  # An unknown rank is the wildcard.
         if nodes == 1:
@@ -150,7 +166,7 @@ def _start_library(
 
 
 def _send_abort_status(plan: SrunPlan, status: int) -> None:
-    """Send an abort's exit status to Slurm's srun, which echoes it and exits with it."""
+    """Send the exit status of a PMIx_Abort to Slurm's srun, which echoes it and exits with it."""
     with contextlib.suppress(OSError, KeyError, ValueError, OverflowError):
         address = plan["srun"]["host"], int(plan["environment"]["SLURM_PMIXP_ABORT_AGENT_PORT"])
         with socket.create_connection(address, SRUN_TIMEOUT_S) as srun:

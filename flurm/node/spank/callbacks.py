@@ -47,6 +47,7 @@ class SpankState:
     """
 
     def __init__(self, context: SpankContext) -> None:
+        """Create empty job items, environments and option values for SPANK plugins running in `context`."""
         self.context = context
         self.hook = ""
         self.items: dict[str, Any] = {}
@@ -87,6 +88,10 @@ class SpankCallbacks:
     def __init__(
         self, state: SpankState, plugins: list[Plugin], register: Callable[[Plugin, OptionStruct], bool]
     ) -> None:
+        """Serve the `spank_*` calls of `plugins`, which read and modify the job `state`.
+
+        `register` adds a plugin's command-line option and returns whether it is valid.
+        """
         self._state, self._plugins, self._register = state, plugins, register
 
     def __call__(self, function: bytes, handle: int, *args: int) -> int:
@@ -135,12 +140,15 @@ class SpankCallbacks:
         return self._check_remote_context() or _unset_variable(self._state.environment, name)
 
     def _job_control_getenv(self, plugin: Plugin, name: int, buffer: int, size: int) -> int:
+        """Implement spank_job_control_getenv: copy a job control variable to a C buffer."""
         return self._check_local_context() or _get_variable(self._state.control, name, buffer, size)
 
     def _job_control_setenv(self, plugin: Plugin, name: int, value: int, overwrite: int) -> int:
+        """Implement spank_job_control_setenv: set a variable for the job's prolog and epilog."""
         return self._check_local_context() or _set_variable(self._state.control, name, value, overwrite)
 
     def _job_control_unsetenv(self, plugin: Plugin, name: int, *_: int) -> int:
+        """Implement spank_job_control_unsetenv: remove a variable from the job control environment."""
         return self._check_local_context() or _unset_variable(self._state.control, name)
 
     def _prepend_task_argv(self, plugin: Plugin, count: int, args: int, _: int) -> int:
@@ -181,7 +189,11 @@ class SpankCallbacks:
         return 0
 
     def _convert_task_id(self, item: str, value: int, target: int) -> int:
-        """Convert between a task's PID, local ID and global ID, writing the result to the address `target`."""
+        """Convert between a task's PID, local ID and global ID for spank_get_item.
+
+        `item` names the conversion, such as "pid>local_id". Write the result to the address `target`, and return 0 or a
+        SPANK error code.
+        """
         from_key, to_key = item.split(">")
         if from_key == "pid" and not all("pid" in task for task in self._state.tasks):
             return _NOT_EXECD
@@ -220,10 +232,12 @@ def _version_items(plugin: Plugin) -> dict[str, Any]:
 
 
 def _read_c_string(address: int) -> str:
+    """Decode the NUL-terminated string at a memory address with the file system encoding."""
     return os.fsdecode(ctypes.string_at(address))
 
 
 def _write_c_value(c_type: Any, address: int, value: int) -> None:
+    """Store `value` as the ctypes type `c_type` at a memory address that a SPANK plugin passed."""
     c_type.from_address(address).value = value
 
 

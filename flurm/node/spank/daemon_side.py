@@ -41,9 +41,9 @@ class PluginCrashError(Exception):
 
 
 def run_hook(stack: SpankStackSettings, hook: str, environment: dict[str, str], timeout_s: float | None) -> bool:
-    """Run job_prolog or job_epilog in a helper process. Return False if a required plugin fails.
+    """Run the SPANK hook job_prolog or job_epilog in a subprocess.
 
-    Raises PluginCrashError.
+    Return False if a required plugin fails. Raises PluginCrashError.
     """
     helper = retry_on_shortage(lambda: _HelperProcess({**stack, "hook": hook, "environment": environment}))
     try:
@@ -53,7 +53,10 @@ def run_hook(stack: SpankStackSettings, hook: str, environment: dict[str, str], 
 
 
 def check_plugins_load(stack: SpankStackSettings) -> None:
-    """Raise ConfigError if a required plugin cannot be loaded. A crash does not prevent startup."""
+    """Raise ConfigError if a required SPANK plugin cannot be loaded in a trial subprocess.
+
+    A crash is ignored and does not prevent startup.
+    """
     helper = _HelperProcess({**stack, "only_loads": True})
     try:
         with contextlib.suppress(PluginCrashError):
@@ -64,6 +67,7 @@ def check_plugins_load(stack: SpankStackSettings) -> None:
 
 
 def _required_plugin_error(reason: str) -> ConfigError:
+    """Return the plugstack.conf error that says why a required SPANK plugin failed."""
     return ConfigError(f"a required SPANK plugin failed ({reason})", file="plugstack.conf")
 
 
@@ -71,6 +75,7 @@ class SlurmdPlugins:
     """The long-lived SPANK plugins of the slurmd context. `hooks` lists the hooks that they implement."""
 
     def __init__(self) -> None:
+        """Start with no SPANK plugins in the slurmd context. `reload` loads them in a subprocess."""
         self.hooks: list[str] = []
         self._stack: SpankStackSettings = {}
         self._fingerprints: list[object] = []
@@ -79,7 +84,7 @@ class SlurmdPlugins:
         self._lock = threading.RLock()
 
     def reload(self, stack: SpankStackSettings) -> None:
-        """Replace the running plugins if the stack or its files have changed.
+        """Restart the slurmd context's SPANK plugins if their settings or files have changed.
 
         If a required plugin fails, restart the previous stack and raise ConfigError.
         """
@@ -97,14 +102,14 @@ class SlurmdPlugins:
             self._fingerprints = fingerprints
 
     def stop(self) -> None:
-        """Call the slurmd_exit hook and stop the helper process."""
+        """Call the SPANK plugins' slurmd_exit hook and stop the subprocess that runs them."""
         with self._lock:
             if self._helper is not None:
                 self._helper.stop(TIMEOUT_S)
             self._helper, self._stack, self.hooks = None, {}, []
 
     def _start(self, stack: SpankStackSettings) -> bool:
-        """Start a helper process and call the init hook. Return False if a required plugin fails."""
+        """Load the SPANK plugins in a subprocess and call init. Return False if a required one fails."""
         if not stack:
             return True
         helper, succeeded = _HelperProcess(stack), True
@@ -133,6 +138,10 @@ class _HelperProcess:
     """A subprocess that loads SPANK plugins and runs their hooks for flurmd."""
 
     def __init__(self, request: Mapping[str, object]) -> None:
+        """Start a subprocess that loads SPANK plugins, and send it `request` without waiting for a result.
+
+        The request holds the plugin stack and, optionally, a job hook with its environment, or "only_loads".
+        """
         self.hooks = ["job_prolog", "job_epilog"]
         """Assumed until the helper reports the actual hooks."""
         self.errors = ""
@@ -151,9 +160,9 @@ class _HelperProcess:
             self._requests.write(json.dumps(request).encode() + b"\n")
 
     def wait_for_result(self, hook: str, timeout_s: float) -> bool:
-        """Wait for a hook and return False if a required plugin failed.
+        """Wait for the subprocess to run a SPANK hook, and return False if a required plugin failed.
 
-        On a crash or timeout, stop the helper and raise PluginCrashError.
+        On a crash or timeout, stop the subprocess and raise PluginCrashError.
         """
         deadline_s, poller = time.monotonic() + timeout_s, select.poll()
         poller.register(self._replies, select.POLLIN)
@@ -170,7 +179,7 @@ class _HelperProcess:
         raise PluginCrashError(f"a SPANK plugin has not returned from {hook}() within {timeout_s:g} s")
 
     def stop(self, timeout_s: float) -> None:
-        """Close the helper's input and wait for it to exit, killing its process group after the timeout.
+        """Close the SPANK subprocess's input and wait for it to exit; kill its group after the timeout.
 
         Background processes of plugins survive a normal exit.
         """

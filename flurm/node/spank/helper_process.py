@@ -22,7 +22,10 @@ from protocol.spank import CONTROL_PREFIX, NO_ARGUMENT
 
 
 def main() -> None:
-    """Load the plugins and run the requested hook, keeping stdin and stdout away from the plugins."""
+    """Load SPANK plugins and run the hook that flurmd requests on stdin, replying on stdout.
+
+    Both streams carry JSON lines and are kept away from the plugins.
+    """
     requests, replies = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)
@@ -41,11 +44,15 @@ def main() -> None:
 
 
 def _make_slurmd_stack(request: dict[str, Any]) -> PluginStack:
+    """Return an empty SPANK plugin stack for the slurmd context, logging to stderr at flurmd's level."""
     return PluginStack(SpankContext.SLURMD, LogTarget(), LogTarget(2, request["level"], "spank: "))
 
 
 def _make_job_script_stack(request: dict[str, Any]) -> PluginStack:
-    """Replace this process's environment with the job's and return a stack for the job_script context."""
+    """Return an empty SPANK plugin stack for the job_script context of the job in `request`.
+
+    This process's environment is replaced with that of the job's prolog or epilog.
+    """
     environment: dict[str, str] = request["environment"]
     os.environ.clear()
     os.environ.update({name: value.partition("\0")[0] for name, value in environment.items()})

@@ -60,6 +60,11 @@ class PluginHost:
         self, plan: StepPlan, tasks: list[TaskPlan], cgroup: Cgroup | None, channel: socket.socket,
         output_fd: int,
     ) -> None:  # fmt: skip
+        """Prepare a forked child of the stepd to run a step's SPANK plugins, without loading them yet.
+
+        `channel` is the socket to the stepd, and `output_fd` is the pipe for messages to the user. Other inherited
+        descriptors, except stderr, are closed.
+        """
         self._plan, self._cgroup, self._channel, self._output_fd = plan, cgroup, channel, output_fd
         self._tasks = tasks
         self._prefix = task.message_prefix(plan)
@@ -79,7 +84,7 @@ class PluginHost:
         state.items |= {"tasks_here": len(tasks), "argv": argv, "environment": True}
 
     def run(self) -> None:
-        """Run the step's hooks from init to exit, forking and reaping its tasks in between."""
+        """Run the step's SPANK hooks from init to exit, forking and reaping its tasks in between."""
         signal.set_wakeup_fd(-1)
         process_setup.reset_signals()
         signal.signal(signal.SIGPIPE, lambda signum, frame: None)
@@ -100,7 +105,7 @@ class PluginHost:
         self._send({"over": True})
 
     def _initialise(self) -> bool:
-        """Load the plugins, run init and init_post_opt, and return whether they succeeded.
+        """Load the SPANK plugins, run init and init_post_opt, and return whether they succeeded.
 
         Their output is not shown to the user.
         """
@@ -121,7 +126,7 @@ class PluginHost:
         return True
 
     def _user_init(self) -> bool:
-        """Run the user_init hook as the user and return whether it succeeded."""
+        """Run the SPANK user_init hook as the job's user and return whether it succeeded."""
         if self._stack.has_hook("user_init"):
             with self._as_user():
                 enter_directory(self._plan["work_dir"])
@@ -175,7 +180,7 @@ class PluginHost:
             pids.append(pid)
 
     def _post_fork(self) -> bool:
-        """Run task_post_fork for each task and return whether it succeeded."""
+        """Run the SPANK task_post_fork hook for each task and return whether it succeeded."""
         for task_items in self._state.tasks:
             self._state.task = task_items
             if not self._stack.call("task_post_fork"):
@@ -185,7 +190,7 @@ class PluginHost:
         return True
 
     def _await_tasks(self) -> None:
-        """Reap each task, report its exit to the stepd and run its task_exit hook."""
+        """Reap each task, report its exit to the stepd and run its SPANK task_exit hook."""
         living, meter = {task_items["pid"]: task_items for task_items in self._state.tasks}, UsageMeter()
         while living:
             os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
@@ -198,14 +203,16 @@ class PluginHost:
         self._send({"idle": True})
 
     def _fail(self, hook: str, slurm_rc: int) -> bool:
-        """Report a failed hook to the stepd and return False."""
+        """Report a failed SPANK hook or fork to the stepd and return False."""
         self._send({"fails": hook, "slurm_rc": slurm_rc})
         return False
 
     def _send(self, message: dict[str, Any], *fds: int) -> None:
+        """Send the stepd a JSON message, with any file descriptors, from the SPANK plugins' process."""
         send_message(self._channel, json.dumps(message).encode(), fds)
 
     def _receive(self) -> tuple[dict[str, Any], list[int]]:
+        """Wait for the stepd's next JSON command and its descriptors. The command is empty at end of file."""
         data, fds = receive_message(self._channel, task.MESSAGE_BYTES, 4)
         return json.loads(data or "{}"), fds
 
@@ -214,11 +221,16 @@ class _SpankTaskHooks:
     """The implementation of `task.TaskHooks`, which runs SPANK hooks inside a forked task."""
 
     def __init__(self, stack: PluginStack, plan: StepPlan, task_items: dict[str, int], channel: socket.socket) -> None:
+        """Prepare to run SPANK hooks in one task, saving the current groups for the privileged hook.
+
+        `task_items` holds the task's IDs for spank_get_item. `channel` is the parent's socket to the stepd, which the
+        task must close.
+        """
         self._stack, self._plan, self._task_items, self._channel = stack, plan, task_items, channel
         self._root_groups = os.getgid(), os.getgroups()
 
     def close_inherited_fds(self) -> None:
-        """Close the host's socket to the stepd and make this process the plugins' current task."""
+        """Close the parent's socket to the stepd, and make this process the SPANK plugins' current task."""
         self._channel.close()
         self._stack.before_call = lambda plugin, hook: None
         self._stack.state.task = self._task_items | {"pid": os.getpid()}
@@ -245,6 +257,7 @@ class _SpankTaskHooks:
         return self._stack.state.argv_prefix
 
     def _call_or_exit(self, hook: str, environment: dict[str, str], failure: str) -> None:
+        """Call a SPANK hook, which may edit `environment`. If it fails, log `failure` and exit with 1."""
         self._stack.state.environment = environment
         if not self._stack.call(hook):
             self._stack.log_error(failure)

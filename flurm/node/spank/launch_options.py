@@ -22,7 +22,7 @@ __all__ = ["batch_spank_section", "srun_spank_section"]
 
 
 def batch_spank_section(stack: SpankStackSettings, spec: LaunchSpec, credential: CredentialBody) -> SpankSection:
-    """Return the "spank" plan section for a batch step.
+    """Return the SPANK plugin stack and spank_get_item values for a batch step's launch plan.
 
     Its options travel in its environment, and its node count is 0, as in Slurm.
     """
@@ -42,7 +42,7 @@ def batch_spank_section(stack: SpankStackSettings, spec: LaunchSpec, credential:
 def srun_spank_section(
     stack: SpankStackSettings, spec: SrunSpec, launch: LaunchTasks, credential: CredentialBody, node: str
 ) -> SpankSection:
-    """Return the "spank" plan section for an srun step."""
+    """Return the SPANK plugin stack, options and spank_get_item values for an srun step's launch plan."""
     hosts, variables = expand(credential.job_hostlist or node), parse_submitted_environment(spec.environment).variables
     index = hosts.index(node) if node in hosts else 0
     job_cores, step_cores = (
@@ -64,6 +64,7 @@ def srun_spank_section(
 
 
 def _parse_int(text: str | None, default: int) -> int:
+    """Return the value of up to ten ASCII digits, or `default` for any other text."""
     return int(text) if text and text.isascii() and text.isdecimal() and len(text) < 11 else default
 
 

@@ -48,7 +48,7 @@ class OptionStruct(ctypes.Structure):
 
 
 class _LogTargetStruct(ctypes.Structure):
-    """The C record of a message destination: file descriptor, log level and line prefix."""
+    """The C record of a destination for SPANK plugin messages: descriptor, log level and line prefix."""
 
     _fields_ = (("file", c_int), ("level", c_int), ("name", ctypes.c_char * 256))
 
@@ -66,6 +66,10 @@ class SpankInterface:
     """
 
     def __init__(self, context: SpankContext, callback: Callable[[bytes, int, int, int, int], int]) -> None:
+        """Load libspank.so and route the plugins' `spank_*` calls to `callback`. Raises PluginLoadError.
+
+        `callback` receives the function's name without "spank_", the plugin's handle and three arguments.
+        """
         if not os.access(PATH, os.F_OK):
             raise PluginLoadError(
                 "FLURM was installed without SPANK support, which requires Linux and a C compiler: install a "
@@ -87,6 +91,10 @@ class Plugin:
     """A loaded SPANK plugin, from one line of plugstack.conf. Raises PluginLoadError."""
 
     def __init__(self, line: PluginLine, slurm_conf: str = "") -> None:
+        """Load and validate the SPANK plugin on one plugstack.conf line, without calling any hook.
+
+        If libslurm is in use, it is initialized with the file `slurm_conf`. Raises PluginLoadError.
+        """
         self.is_required: bool = line["required"]
         self.file: str = line["path"].rpartition("/")[2]
         self._library = _dlopen_plugin(line["path"])
@@ -104,23 +112,26 @@ class Plugin:
             _init_libslurm(slurm_conf)
 
     def address_of(self, symbol: str) -> int:
-        """Return the address of a symbol in the plugin, or 0 if it is missing."""
+        """Return the address of a symbol in the SPANK plugin's shared library, or 0 if it is missing."""
         try:
             return ctypes.addressof(ctypes.c_char.in_dll(self._library, symbol))
         except ValueError:
             return 0
 
     def has_hook(self, hook: str) -> bool:
-        """Return whether the plugin implements a hook."""
+        """Return whether the SPANK plugin defines `slurm_spank_<hook>`."""
         return bool(self.address_of(f"slurm_spank_{hook}"))
 
     def call(self, hook: str, handle: int) -> int:
-        """Call a hook that the plugin implements and return its return code."""
+        """Call the plugin's `slurm_spank_<hook>`, which must exist, and return its return code.
+
+        `handle` is passed as its spank_t argument.
+        """
         return int(_HOOK(self.address_of(f"slurm_spank_{hook}"))(handle, self._count, self._arguments))
 
 
 def _dlopen_plugin(path: str) -> ctypes.CDLL:
-    """Load a plugin's shared library. Raises PluginLoadError.
+    """Load a SPANK plugin's shared library. Raises PluginLoadError.
 
     A plugin may rely on libslurm being loaded, as in Slurm's programs. If symbols are undefined, load the host's
     libslurm and retry with lazy binding.
@@ -139,6 +150,7 @@ def _dlopen_plugin(path: str) -> ctypes.CDLL:
 
 
 def _load_libslurm(mode: int) -> ctypes.CDLL | None:
+    """Return the newest libslurm that opens with the dlopen(3) flags `mode`, or None."""
     for name in _LIBSLURM:
         with contextlib.suppress(OSError):
             return ctypes.CDLL(name, mode)
@@ -146,6 +158,7 @@ def _load_libslurm(mode: int) -> ctypes.CDLL | None:
 
 
 def _has_libslurm() -> bool:
+    """Return whether libslurm's symbols are globally visible in this process."""
     return hasattr(ctypes.CDLL(None), "slurm_init")
 
 

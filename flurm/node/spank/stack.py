@@ -24,7 +24,7 @@ _JOB_FAILURE = 3012
 
 
 class LogTarget(NamedTuple):
-    """A destination for plugin messages: a file descriptor, the highest log level and a line prefix."""
+    """A destination for SPANK plugin messages: a descriptor, the highest log level and a line prefix."""
 
     fd: int = -1
     level: int = ERROR
@@ -44,7 +44,7 @@ class PluginOption(NamedTuple):
 
     @property
     def variable(self) -> str:
-        """The name of the environment variable that carries the option."""
+        """The name of the environment variable that carries this SPANK option to the job's nodes."""
         return option_env_name(self.plugin, self.name)
 
 
@@ -56,6 +56,10 @@ class PluginStack:
     """
 
     def __init__(self, context: SpankContext, user: LogTarget, log: LogTarget) -> None:
+        """Create an empty SPANK plugin stack, to be filled by `load`.
+
+        `user` and `log` are the destinations of plugin messages for the user and for the daemon's log.
+        """
         self.plugins: list[Plugin] = []
         self.options: list[PluginOption] = []
         self.state = SpankState(context)
@@ -80,7 +84,7 @@ class PluginStack:
         return True
 
     def call(self, hook: str) -> bool:
-        """Call a hook in each plugin until a required one fails, and return whether the caller may continue."""
+        """Call a hook in each SPANK plugin until a required one fails; return whether to continue."""
         self.state.hook = hook
         for handle, plugin in enumerate(self.plugins, 1):
             if plugin.has_hook(hook):
@@ -95,16 +99,16 @@ class PluginStack:
         return True
 
     def has_hook(self, hook: str) -> bool:
-        """Return whether any plugin implements a hook."""
+        """Return whether any loaded SPANK plugin defines `slurm_spank_<hook>`."""
         return any(plugin.has_hook(hook) for plugin in self.plugins)
 
     def is_job_failure(self) -> bool:
-        """Return whether the plugin that failed in init attributes the failure to the job instead of the node."""
+        """Return whether the SPANK plugin that failed in init blames the job instead of the node."""
         mode = self.failed.address_of("slurm_spank_init_failure_mode") if self.failed else 0
         return bool(mode) and ctypes.c_int.from_address(mode).value == _JOB_FAILURE
 
     def apply_option(self, option: PluginOption, argument: str | None) -> bool:
-        """Pass an option that the user gave to its plugin, and return whether the plugin accepts it."""
+        """Pass an option that the user gave to its SPANK plugin, and return whether the plugin accepts it."""
         self.state.option_values[option.variable] = argument
         if not option.callback:
             return True
@@ -114,19 +118,22 @@ class PluginStack:
         return not option.callback(option.value, ctypes.c_char_p(address), is_remote)
 
     def apply_options(self, arguments: Mapping[str, str | None]) -> None:
-        """Apply a job's options, keyed by variable name. Failures are only logged; the client checked them."""
+        """Pass a job's options, keyed by environment variable name, to their SPANK plugins.
+
+        Failures are only logged, because the submitting command has checked the options.
+        """
         for option in self.options:
             if option.variable in arguments and not self.apply_option(option, arguments[option.variable]):
                 self.log_error(f"spank: failed to process option {option.name}={arguments[option.variable] or ''}")
 
     def set_log_target(self, audience: str, target: LogTarget) -> None:
-        """Set the destination of plugin messages for the audience "user" or "log"."""
+        """Set the destination of SPANK plugin messages for the audience "user" or "log"."""
         self._log_targets[audience] = target
         if self._interface is not None:
             self._interface.set_log_target(audience, *target)
 
     def log_error(self, text: str) -> None:
-        """Record an error and write it to all log targets."""
+        """Append a SPANK error to `errors`, and write it to the destinations for the user and the log."""
         self.errors.append(text)
         for target in self._log_targets.values():
             with contextlib.suppress(OSError):
@@ -148,7 +155,10 @@ class PluginStack:
             table += ctypes.sizeof(OptionStruct)
 
     def _register_option(self, plugin: Plugin, row: OptionStruct) -> bool:
-        """Register a plugin's option and return whether it is valid. For duplicate names, the first one wins."""
+        """Register a SPANK plugin's command-line option and return whether it is valid.
+
+        For duplicate names, the first one wins.
+        """
         name, argument, usage = (os.fsdecode(entry or b"") for entry in (row.name, row.arginfo, row.usage))
         if not name or len(name) > _MAX_OPTION_LENGTH or row.has_arg not in (0, 1, 2):
             self.log_error(f'spank: option "{name}" provided by {plugin.file} is invalid. Ignoring.')

@@ -44,16 +44,19 @@ _FLUSH_TIMEOUT_S = 5.0
 
 
 class _HostSparingTerminator(StepTerminator):
-    """A step terminator that spares the plugin host until its grace period expires."""
+    """A step terminator that gives the process running the SPANK plugins time to finish its hooks."""
 
     def __init__(self, plan: StepPlan, cgroup: Cgroup | None) -> None:
+        """Set up the termination of a step. The caller sets `host_pid` to the SPANK process to spare."""
         super().__init__(plan, cgroup)
         self.host_pid = 0
 
     def all_pids(self) -> list[int]:
+        """Return the step's processes, except the one that runs its SPANK plugins."""
         return [pid for pid in super().all_pids() if pid != self.host_pid]
 
     def kill_all(self) -> None:
+        """Send SIGKILL to the step, sparing the SPANK plugins' process until its grace period expires."""
         self.killed_s = self.killed_s or time.monotonic()
         if self.host_pid and self.can_spare_epilog:
             self.kill(self.all_pids())
@@ -61,7 +64,7 @@ class _HostSparingTerminator(StepTerminator):
             super().kill_all()
 
     def kill(self, pids: list[int]) -> None:
-        """Kill these processes and the step's cgroup, which does not contain the plugin host."""
+        """Kill these processes and the step's cgroup, which does not contain the SPANK plugins' process."""
         if self._cgroup:
             self._cgroup.kill()
         processes.signal_all(pids, signal.SIGKILL)
@@ -71,6 +74,10 @@ class SpankStepd(Stepd):
     """The stepd of a batch step with SPANK plugins, and the base class for such srun steps."""
 
     def __init__(self, plan: StepPlan, directory: Path, channel: socket.socket | None) -> None:
+        """Set up the stepd of a step with SPANK plugins. Their process starts with the first task.
+
+        `directory` is the step's spool directory, and `channel` is the connection to flurmd.
+        """
         super().__init__(plan, directory, channel)
         self.terminator: _HostSparingTerminator = _HostSparingTerminator(plan, self.cgroup)
         self._host = TaskProcess({})
@@ -82,12 +89,13 @@ class SpankStepd(Stepd):
         self._pending_output = b""
 
     def _start(self) -> None:
+        """Start the step's tasks, and tell the SPANK plugins' process to exit unless it forked them all."""
         super()._start()
         if not self._host_status.get("forked"):
             self._send_to_host({"exit": True})
 
     def _spawn(self, child: TaskProcess, streams: task.StdioFds = task.NO_STREAMS) -> None:
-        """Have the plugin host fork a task, starting the host for the first task."""
+        """Have the SPANK plugins' process fork a task, starting that process for the first task."""
         open_streams = [number for number, fd in enumerate(streams) if fd >= 0]
         fds = [*(streams[number] for number in open_streams), *([child.plan["pmi"]] if "pmi" in child.plan else [])]
         ok = self._start_host() if child is self.tasks[0] else "fails" not in self._host_status
@@ -108,7 +116,7 @@ class SpankStepd(Stepd):
             self.terminator.kill(self._task_pids())
 
     def _start_host(self) -> bool:
-        """Fork the plugin host and return whether it became ready to fork tasks."""
+        """Fork the process that runs the SPANK plugins, and return whether it became ready to fork tasks."""
         self._record_started()
         try:
             self._host_channel, host_end = message_pair()
@@ -134,17 +142,24 @@ class SpankStepd(Stepd):
         return self._wait_for_message("ready")
 
     def _send_to_host(self, command: dict[str, Any], *fds: int) -> None:
+        """Send a JSON command and descriptors to the SPANK plugins' process, ignoring errors."""
         if self._host_channel is not None:
             with contextlib.suppress(OSError):  # A dead host is detected when it is reaped.
                 send_message(self._host_channel, json.dumps(command).encode(), fds)
 
     def _wait_for_message(self, key: str) -> bool:
-        """Wait for a host message with this key. Return False if the host fails or exits first."""
+        """Wait for a message with this key from the SPANK plugins' process.
+
+        Return False if that process fails or exits first.
+        """
         self._wait_for_host(lambda: key in self._host_status or "fails" in self._host_status)
         return self._host_status.pop(key, None) is not None
 
     def _wait_for_host(self, is_done: Callable[[], bool] = bool) -> None:
-        """Run the event loop until `is_done()` is true, the host exits or the step is unkillable."""
+        """Run the event loop until `is_done()` is true or the SPANK plugins' process exits.
+
+        The wait also ends if the step becomes unkillable.
+        """
         while self._host.is_alive and not (is_done() or self.terminator.is_unkillable):
             self._run_once()
 
@@ -160,6 +175,7 @@ class SpankStepd(Stepd):
         return {"stage": "spank", "error": error, "wait_status": 256, "slurm_rc": self._host_status.get("slurm_rc", 0)}
 
     def _read_host_messages(self, events: int = 0) -> None:
+        """Handle pending messages from the SPANK plugins' process: hook progress, task forks and exits."""
         while self._host_channel is not None:
             try:
                 data, fds = receive_message(self._host_channel, task.MESSAGE_BYTES, 1)
@@ -181,7 +197,7 @@ class SpankStepd(Stepd):
                 self._record_exit(message["ended"], message["wait_status"], UsageSample(*message["used"]))
 
     def _record_exit(self, pid: int, wait_status: int, usage: UsageSample) -> None:
-        """Record the exit of a task or of the plugin host, reporting a host that exited prematurely."""
+        """Record the exit of a task or of the SPANK plugins' process, reporting the latter if premature."""
         if pid != self._host.pid or not self._host.is_alive:
             super()._record_exit(pid, wait_status, usage)
             return
@@ -199,6 +215,7 @@ class SpankStepd(Stepd):
             self._forward_plugin_output(f"{task.message_prefix(self.plan)}: error: {text}\n".encode(errors="replace"))
 
     def _read_plugin_output(self, events: int = 0) -> None:
+        """Read the SPANK plugins' messages for the user without blocking, and forward them to stderr."""
         if self._output_fd < 0:
             return
         with contextlib.suppress(BlockingIOError):
@@ -215,13 +232,15 @@ class SpankStepd(Stepd):
             self._pending_output = b""
 
     def _read_task_messages(self, child: TaskProcess, events: int = 0) -> None:
+        """Read a task's setup messages, then write buffered SPANK output if the job's stderr is now open."""
         super()._read_task_messages(child)
         self._forward_plugin_output()
 
     def _task_pids(self) -> list[int]:
-        """Return the step's processes, except those that plugins started in the host.
+        """Return the step's processes, except the SPANK plugins' process and those that plugins started.
 
-        Tasks are listed explicitly because a scan misses them if the host exits meanwhile, as after a failed hook.
+        Tasks are listed explicitly because a scan misses them if the plugins' process exits meanwhile, as after a
+        failed hook.
         """
         task_pids = {child.pid for child in self.tasks if child.is_alive}
         plugin_pids = set(processes.descendants(self._host.pid)) - task_pids if self._host.is_alive else set()
@@ -231,6 +250,7 @@ class SpankStepd(Stepd):
         ]
 
     def _clean_up(self) -> None:
+        """Wait for the SPANK task_exit hooks and forward their output, then clean up the step."""
         self._wait_for_host(lambda: "idle" in self._host_status)
         self._read_plugin_output()
         super()._clean_up()
@@ -268,7 +288,10 @@ class SpankStepd(Stepd):
             self._run_once(200)
 
     def close(self) -> bool:
-        """Close the channels to the plugin host and the step, and return whether this process can be reused."""
+        """Close the step and the channels to the SPANK plugins' process.
+
+        Return whether this stepd can be reused.
+        """
         if self._output_fd >= 0:
             os.close(self._output_fd)
         if self._host_channel is not None:
@@ -287,10 +310,12 @@ class SpankSrunStepd(SpankStepd, SrunStepd):
         return failure | {"slurm_rc": failure["slurm_rc"] or ESLURMD_EXECVE_FAILED}
 
     def _launch_error(self) -> int:
+        """Forward pending SPANK plugin output, then return the launch error code for srun, or 0."""
         self._read_plugin_output()
         return super()._launch_error()
 
     def _forward_plugin_output(self, data: bytes = b"") -> None:
+        """Send SPANK plugin output to the first task's stderr, which is either a file or srun."""
         first = self.tasks[0].plan
         if first["stderr"] is not None:
             super()._forward_plugin_output(data)

@@ -37,6 +37,7 @@ class AdoptedLogins:
     """The SSH login processes adopted into one job. `adopted` lists known ones as (pid, start time)."""
 
     def __init__(self, plan: StepPlan, cgroup: Cgroup | None, adopted: Iterable[list[int]] = ()) -> None:
+        """Track a job's SSH logins, starting with the [pid, start time] pairs in `adopted`."""
         self.adopted = [Process.create(*process) for process in adopted]
         self._plan, self._cgroup = plan, cgroup
         self._known = list(self.adopted)
@@ -116,10 +117,12 @@ class AdoptedLogins:
 
 
 def _is_alive(process: Process) -> bool:
+    """Return whether a process is still running: it is not a zombie, and its PID was not reused."""
     return processes.start_time(process) == process.start
 
 
 def _sample_process(pid: int) -> _ProcessSample | None:
+    """Return one process's parent PID and CPU, memory and I/O usage, or None if it is gone."""
     info, usage = table.get_process_info(pid), table.get_process_usage(pid)
     if info is None or usage is None:
         return None
@@ -130,10 +133,12 @@ def _sample_process(pid: int) -> _ProcessSample | None:
 
 
 def _ancestors(pid: int, parents: dict[int, int]) -> Iterator[int]:
+    """Yield a process's ancestors, nearest first, as far as the PID-to-parent map `parents` goes."""
     with contextlib.suppress(KeyError):
         for _ in parents:
             yield (pid := parents[pid])
 
 
 def _add_samples(first: UsageSample, second: UsageSample) -> UsageSample:
+    """Return the field-by-field sum of two resource usage samples."""
     return UsageSample(*map(operator.add, first, second))

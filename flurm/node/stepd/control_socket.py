@@ -25,12 +25,13 @@ CommandHandler = Callable[[dict[str, Any]], None]
 
 
 class ControlServer:
-    """The stepd's end of its control connections, which publishes events and receives commands.
+    """The stepd's end of its connections to flurmd, which publishes events and receives commands.
 
     `events` holds every event published so far.
     """
 
     def __init__(self, loop: EventLoop, on_command: CommandHandler) -> None:
+        """Create the stepd's socket for flurmd, not yet listening. `on_command` receives each command."""
         self.events: list[dict[str, Any]] = []
         self._loop = loop
         self._on_command = on_command
@@ -39,11 +40,11 @@ class ControlServer:
 
     @property
     def is_connected(self) -> bool:
-        """Whether a daemon is connected."""
+        """Whether a flurmd is connected to this stepd."""
         return bool(self._clients)
 
     def listen(self) -> None:
-        """Listen on the control socket in the current directory, which is the step's spool directory."""
+        """Listen for a restarted flurmd on a Unix socket in the current directory, the step's spool."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(spool.CONTROL)  # noqa: PTH108
         self._listener.bind(spool.CONTROL)
@@ -52,14 +53,14 @@ class ControlServer:
         self._loop.watch(self._listener.fileno(), select.POLLIN, self._accept)
 
     def add_client(self, connection: socket.socket) -> None:
-        """Add a connection and replay all earlier events to it."""
+        """Add a connection from flurmd and replay all of the step's earlier events to it."""
         client = _ControlClient(connection, self._loop, self._on_command, self._clients.discard)
         self._clients.add(client)
         for event in self.events:
             client.send_event(event)
 
     def publish(self, event: dict[str, Any]) -> None:
-        """Send an event to all clients unless it was already published."""
+        """Send a step event to every connected flurmd, and keep it for later ones. Repeats are ignored."""
         if event in self.events:
             return
         self.events.append(event)
@@ -71,7 +72,7 @@ class ControlServer:
         self.publish({"event": "started", "pid": pid, "manager": os.getpid()})
 
     def close(self, keep: socket.socket | None) -> bool:
-        """Close the listener and all connections except `keep`.
+        """Close the stepd's listener and all its connections to flurmd except `keep`.
 
         Return whether `keep` is reusable: still open, with no partial line in either direction.
         """
@@ -85,6 +86,7 @@ class ControlServer:
         return is_reusable
 
     def _accept(self, events: int) -> None:
+        """Accept a connection from a restarted flurmd and replay the step's events to it."""
         with contextlib.suppress(OSError):
             self.add_client(self._listener.accept()[0])
 
@@ -99,6 +101,10 @@ class _ControlClient:
         on_command: CommandHandler,
         on_close: Callable[[_ControlClient], None],
     ) -> None:
+        """Make a stepd's connection to flurmd non-blocking and start polling it on `loop`.
+
+        `on_command` receives each JSON command, and `on_close` is called when flurmd disconnects.
+        """
         connection.setblocking(False)
         self.connection, self._loop, self._on_command, self._on_close = connection, loop, on_command, on_close
         self._received = b""
@@ -107,31 +113,35 @@ class _ControlClient:
 
     @property
     def is_drained(self) -> bool:
-        """Whether all events are sent and no command is partly received."""
+        """Whether all step events were sent to flurmd and no command from it is partly received."""
         return not (self._received or self._unsent)
 
     def send_event(self, event: dict[str, Any]) -> None:
-        """Queue an event and send as much as the socket accepts."""
+        """Queue a step event for flurmd as a JSON line, and send as much as the socket accepts."""
         self._unsent += json.dumps(event).encode() + b"\n"
         self._flush()
 
     def _update_poll_events(self) -> None:
+        """Poll the connection to flurmd for commands, and for writability while events are unsent."""
         events = select.POLLIN | (select.POLLOUT if self._unsent else 0)
         self._loop.watch(self.connection.fileno(), events, self._on_ready)
 
     def _on_ready(self, events: int) -> None:
+        """Send buffered step events to flurmd and read its commands, as the poll mask `events` allows."""
         if events & select.POLLOUT:
             self._flush()
         if events & ~select.POLLOUT:
             self._receive()
 
     def _flush(self) -> None:
+        """Send buffered step events to flurmd without blocking, and poll for writability if some remain."""
         with contextlib.suppress(OSError):  # A disconnect is detected by the next read.
             while self._unsent:
                 del self._unsent[: self.connection.send(self._unsent, NO_SIGNAL)]
         self._update_poll_events()
 
     def _receive(self) -> None:
+        """Read from flurmd and dispatch each complete JSON command. Close the connection at end of file."""
         try:
             data = self.connection.recv(65536)
         except BlockingIOError:

@@ -45,6 +45,10 @@ class ExternStepd(Stepd):
     needs_durable_status = False
 
     def __init__(self, plan: ExternPlan, directory: Path, channel: socket.socket | None) -> None:
+        """Set up an extern step's stepd, which tracks and terminates adopted SSH logins instead of tasks.
+
+        `directory` is the step's spool directory, and `channel` is the connection to flurmd.
+        """
         super().__init__(plan, directory, channel)
         self.sessions = AdoptedLogins(plan, self.cgroup)
         self.terminator = _LoginTerminator(plan, self.cgroup, self.sessions)
@@ -150,6 +154,7 @@ class ExternStepd(Stepd):
         return self.meter.peaks[_PLACEHOLDER_PID]
 
     def _handle_command(self, command: dict[str, Any]) -> None:
+        """Execute a command from flurmd, sampling usage before a termination and ignoring "notify"."""
         if command.get("do") == "terminate":
             self._sample_usage()
         if command.get("do") != "notify":
@@ -159,10 +164,12 @@ class ExternStepd(Stepd):
         """Do nothing: an extern step has no output for a termination message."""
 
     def _outcome(self) -> dict[str, Any]:
+        """Return the extern step's final status fields: success, with the adopted logins' resource usage."""
         used = self._sample_usage()
         return {"wait_status": 0, "user_s": used.cpu_ms / 1000, "system_s": 0.0, "used": [(self.plan["node_id"], used)]}
 
     def _log_error(self, text: str) -> None:
+        """Write an error, prefixed with the step's name, to the stderr that the stepd shares with flurmd."""
         print(f"flurm stepd: {self.plan['name']}: {text}", file=sys.stderr, flush=True)
 
 
@@ -170,10 +177,12 @@ class _LoginTerminator(StepTerminator):
     """A step terminator that acts on adopted logins instead of the stepd's descendants."""
 
     def __init__(self, plan: StepPlan, cgroup: Cgroup | None, sessions: AdoptedLogins) -> None:
+        """Set up the signalling and termination of the SSH logins that an extern step has adopted."""
         super().__init__(plan, cgroup)
         self._sessions = sessions
 
     def all_pids(self) -> list[int]:
+        """Scan for and return all processes of the job's adopted SSH logins."""
         return list(self._sessions.scan())
 
     def kill_all(self) -> None:
@@ -183,6 +192,7 @@ class _LoginTerminator(StepTerminator):
             super().kill_all()
 
     def next_timeout_ms(self) -> int | None:
+        """Return the time until the next signal or memory check, or None if none is due or no login runs."""
         return super().next_timeout_ms() if self._sessions.has_processes else None
 
 

@@ -77,6 +77,7 @@ def run_epilogs(plan: StepPlan, task_env: dict[str, str], stderr: int) -> None:
 
 
 def _run_epilog(path: str, plan: StepPlan, environment: dict[str, str]) -> None:
+    """Run one task epilog, writing an error to stderr if it cannot be executed."""
     try:
         task_prolog.run_task_epilog(path, environment, plan["programs"]["slurm_conf"])
     except OSError as error:

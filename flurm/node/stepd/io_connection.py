@@ -25,6 +25,11 @@ class IoConnection:
     """
 
     def __init__(self, loop: EventLoop, on_input: Callable[[int, bytes], None], on_change: Callable[[], None]) -> None:
+        """Create a step's I/O connection to srun or sattach, not yet connected.
+
+        `on_input` receives a task ID (or ALL_TASKS) and data for its stdin. `on_change` is called after every socket
+        event.
+        """
         self.is_connected = self.is_closed = False
         self.was_reset = False
         """Whether the connection was reset, which a firewall can also cause."""
@@ -45,7 +50,10 @@ class IoConnection:
         return has_unsent(self._connection)
 
     def connect(self, address: tuple[str, int], init_message: bytes) -> None:
-        """Start connecting and queue the first message. `is_connected` or `is_closed` later shows the outcome."""
+        """Start connecting to srun or sattach, and queue the I/O init message.
+
+        `is_connected` or `is_closed` later shows the outcome.
+        """
         self._connection = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
         self._connection.setblocking(False)
         self.unsent += init_message
@@ -55,7 +63,7 @@ class IoConnection:
             self.close()
 
     def send(self, packets: bytes) -> None:
-        """Send as much as the socket accepts and buffer the rest."""
+        """Send output packets to srun or sattach as far as the socket accepts, and buffer the rest."""
         if self.is_closed:
             return
         was_idle = self.is_connected and not self.unsent
@@ -78,11 +86,13 @@ class IoConnection:
         self.unsent.clear()
 
     def _on_connect(self, events: int) -> None:
+        """Finish connecting to srun or sattach: send the queued data, or close the socket on failure."""
         self.is_connected = not self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._on_ready(select.POLLOUT if self.is_connected else select.POLLERR)
 
     def _on_ready(self, events: int) -> None:
+        """Exchange data with srun or sattach as the poll mask allows, then call the `on_change` callback."""
         self._transfer(events)
         self._on_change()
 

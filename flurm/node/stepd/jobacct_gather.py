@@ -57,6 +57,7 @@ class UsageMeter:
     """
 
     def __init__(self) -> None:
+        """Start measuring a step's resource usage: zero the totals and read the node's energy baseline."""
         self.peaks: dict[int, UsageSample] = {}
         self.user_s = self.system_s = 0.0
         self.peak_bytes = 0

@@ -24,7 +24,10 @@ _LIFTED_RLIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
 
 
 def start_labeller(label: str, fds: list[int], *, whole_lines: bool) -> int:
-    """Redirect `fds` through a new process that prefixes each line with `label`, and return its PID."""
+    """Redirect `fds` through a new process that prefixes each line with `label`, and return its PID.
+
+    This implements `srun --label` for files. With `whole_lines`, a partial line is held until it is complete.
+    """
     files = {}
     for fd in fds:
         reader, writer = os.pipe()
@@ -53,7 +56,11 @@ def start_labeller(label: str, fds: list[int], *, whole_lines: bool) -> int:
 
 
 def _copy_with_labels(label: bytes, files: dict[int, int], task_exit_fd: int, max_partial_bytes: int) -> None:
-    """Copy labelled lines from each pipe to its file until the task exits."""
+    """Copy a task's output from pipes to files until it exits, prefixing each line with `label`.
+
+    `files` maps each pipe's descriptor to its file's. An unfinished line is written once it exceeds
+    `max_partial_bytes`.
+    """
     partial_lines = dict.fromkeys(files, b"")
     while partial_lines:
         ready = wait_readable([task_exit_fd, *partial_lines])

@@ -23,20 +23,23 @@ _TIMEOUT_S = 60
 
 
 def build_fallback_request(reply: bytes) -> str:
-    """Return the zygote request for a fallback reply. Send it with srun's socket and a channel to flurmd."""
+    """Return the request to fork a process that answers srun's launch with `reply` if flurmd dies.
+
+    Send it to the stepd fork server (zygote) with srun's socket and a channel to flurmd.
+    """
     return json.dumps({"do": FALLBACK_REPLY_OP, "answer": base64.b64encode(reply).decode()})
 
 
 def cancel_fallback(channel: socket.socket) -> None:
-    """Notify the fallback process that flurmd will reply itself."""
+    """Tell the process that stands by to answer srun's launch request that flurmd will reply itself."""
     with contextlib.suppress(OSError):
         channel.send(b"\0", NO_SIGNAL)
 
 
 def run_reply_fallback(request: dict[str, Any], connection: int, channel: socket.socket) -> None:
-    """Send the prepared reply to srun if flurmd closes `channel` without cancelling.
+    """Answer srun's launch request on the descriptor `connection` if flurmd dies before doing so.
 
-    Call it in a dedicated process.
+    The reply in `request` is sent if flurmd closes `channel` without cancelling. Call this in a dedicated process.
     """
     close_fds_except(connection, channel.fileno())
     reset_signals()

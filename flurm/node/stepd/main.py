@@ -89,7 +89,7 @@ def _run_step(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
 
 
 def _create_stepd(plan: StepPlan, directory: Path, daemon: socket.socket) -> Stepd:
-    """Return the stepd for this kind of plan."""
+    """Create the supervisor for a batch, srun or extern step, with SPANK support if the plan needs it."""
     if "spank" in plan:
         from flurm.node.spank.steps import SpankSrunStepd, SpankStepd
 
@@ -126,7 +126,7 @@ def _wait_for_next_step(daemon: socket.socket) -> str:
 
 
 def _read_line(daemon: socket.socket) -> bytes:
-    """Read exactly one line, leaving later data for the step. Return empty bytes at EOF."""
+    """Read exactly one command line from flurmd, leaving later data unread. Return b"" at EOF."""
     line = b""
     while not line.endswith(b"\n"):
         if not (peeked := daemon.recv(4096, socket.MSG_PEEK)):

@@ -63,6 +63,10 @@ class Stepd:
     """Whether the step's result must survive a power failure."""
 
     def __init__(self, plan: StepPlan, directory: Path, channel: socket.socket | None) -> None:
+        """Create a step's cgroup, event loop and usage meters, without starting its tasks.
+
+        `directory` is the step's spool directory, and `channel` is the connection to the flurmd that launched it.
+        """
         self.plan = plan
         self.spool_dir = directory.parent
         self.loop = EventLoop()
@@ -118,7 +122,7 @@ class Stepd:
         return self.control.close(self._channel) and not (self.unkillable or self._reap_children())
 
     def _listen(self) -> None:
-        """Open the control and step sockets and install the signal handlers."""
+        """Open the stepd's sockets for flurmd and for Slurm's programs, and install its signal handlers."""
         self.control.listen()
         try:
             self.step_socket.open()
@@ -165,7 +169,10 @@ class Stepd:
             self._read_task_messages(child)
 
     def _restart_without_starter(self, declined: TaskProcess) -> None:
-        """Start a script that the native starter declined from Python, unless the job was cancelled."""
+        """Start a batch script with a Python fork after the C helper (`starter.c`) refused to run it.
+
+        Nothing is started if the job was cancelled.
+        """
         if declined.is_alive and not self.cancel_notice_written:
             if declined.stderr >= 0:
                 os.close(declined.stderr)
@@ -201,6 +208,7 @@ class Stepd:
                 self._restart_without_starter(child)
 
     def _on_task_started(self, child: TaskProcess) -> None:
+        """Tell flurmd that the step has started, now that its batch script has completed its setup."""
         self.control.publish_started(child.pid)
 
     def _on_task_exited(self, child: TaskProcess) -> None:
@@ -221,6 +229,7 @@ class Stepd:
         self.terminator.run_timers()
 
     def _on_signal_wakeup(self, events: int = 0) -> None:
+        """Drain the signal wakeup socket and reap any children that have exited."""
         with contextlib.suppress(BlockingIOError):
             self.wakeup.recv(4096)
         self._reap_children()
@@ -235,6 +244,7 @@ class Stepd:
         return True
 
     def _record_exit(self, pid: int, wait_status: int, usage: UsageSample) -> None:
+        """Record a reaped child's exit. For a task, store its status and usage and queue its epilogs."""
         if pid == self.terminator.epilog_pid:
             self.terminator.epilog_pid = 0
         for child in self.tasks:
@@ -270,6 +280,10 @@ class Stepd:
                 self._log_error(f"unknown command {command!r}")
 
     def _terminate(self, grace_s: float) -> None:
+        """Send the step SIGCONT and SIGTERM, and SIGKILL after `grace_s`.
+
+        The running tasks are marked as terminated by request.
+        """
         self._mark_termination_requested()
         self.terminator.terminate(grace_s)
 
@@ -296,6 +310,7 @@ class Stepd:
         )
 
     def _display_name(self) -> str:
+        """Return "JOB <id>", the name of a batch step in Slurm's CANCELLED notice."""
         return f"JOB {self.plan['job_id']}"
 
     def _run_epilog(self, child: TaskProcess) -> None:
@@ -420,6 +435,7 @@ class Stepd:
                 return
 
     def _publish_ended(self, status: dict[str, Any]) -> None:
+        """Send flurmd the step's "ended" event with its final status record."""
         self.control.publish({"event": "ended", "status": status})
 
     def _log_error(self, text: str) -> None:
@@ -427,6 +443,10 @@ class Stepd:
         self._write_stderr(f"{task.message_prefix(self.plan)}: error: {text}\n".encode(errors="surrogateescape"))
 
     def _write_stderr(self, data: bytes) -> None:
+        """Write to the first task's stderr as the user, if it is open, ignoring errors.
+
+        After a write has blocked, further data is dropped for `MUTE_S` seconds.
+        """
         stderr = self.tasks[0].stderr
         if stderr >= 0 and time.monotonic() >= self.mute_until_s:
             with contextlib.suppress(OSError):

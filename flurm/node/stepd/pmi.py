@@ -40,6 +40,10 @@ class PmiServer:
     """The PMI server for a step's tasks on this node. `settings` is the PMI section of the step's plan."""
 
     def __init__(self, loop: EventLoop, settings: PmiSection, abort_step: Callable[[str], None]) -> None:
+        """Set up a step's PMI-1 and PMI-2 server on `loop`, with no tasks and an empty key-value store.
+
+        `abort_step` is called with the reason if a task aborts, the store exceeds its limit or srun is unreachable.
+        """
         self._loop = loop
         self._settings = settings
         self._abort_step = abort_step
@@ -100,6 +104,10 @@ class PmiServer:
             self._clients.remove(client)
 
     def _handle_request(self, client: _PmiClient, request: dict[str, str]) -> None:
+        """Execute one PMI-1 or PMI-2 command from a task, replying with an error if it is unsupported.
+
+        Replies to fences and to waiting lookups are deferred. Raises KeyError if a required field is missing.
+        """
         match request["cmd"]:
             case "init":
                 client.handle_init(request)
@@ -162,7 +170,7 @@ class PmiServer:
             client.reply_to_lookup("info-getnodeattr-response", self._node_attributes.get(key))
 
     def _put(self, key: str, value: str, store: dict[str, str]) -> None:
-        """Store a value unless that exceeds the size limit."""
+        """Set a key in a PMI store, or abort the step if that would exceed the storage limit."""
         if self._reserve_bytes(len(key) + len(value)):
             store[key] = value
 
@@ -174,9 +182,11 @@ class PmiServer:
         return self._stored_bytes <= MAX_KVS_BYTES
 
     def _job_attribute(self, key: str) -> str | None:
+        """Return the job attribute PMI_process_mapping or universeSize, or None for any other key."""
         return {"PMI_process_mapping": self._settings["mapping"], "universeSize": self._universe_size()}.get(key)
 
     def _universe_size(self) -> str:
+        """Return the step's task count over all nodes, as text for a PMI reply."""
         return str(self._settings["size"])
 
     def _send_fence_if_ready(self) -> None:
@@ -202,6 +212,7 @@ class _PmiClient:
     """One task's PMI connection. `waits_for` is "fence", "key K" for a node attribute, or empty."""
 
     def __init__(self, connection: socket.socket, rank: int) -> None:
+        """Wrap the PMI socket of the task with this rank. Its init request later sets the PMI version."""
         self.socket = connection
         self.rank = rank
         self.version = 0
@@ -258,11 +269,13 @@ class _PmiClient:
 
 
 def _pack_string(text: str) -> bytes:
+    """Encode a string for srun's PMI server: a 32-bit length, then the text with a terminating NUL."""
     data = text.encode(errors="surrogateescape") + b"\0"
     return struct.pack(">I", len(data)) + data
 
 
 def _unpack_strings(data: bytes) -> Iterator[str]:
+    """Yield the length-prefixed, NUL-terminated strings in a PMI message from srun."""
     offset = 0
     while offset + 4 <= len(data):
         (length,) = struct.unpack_from(">I", data, offset)

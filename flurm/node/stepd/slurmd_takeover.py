@@ -25,9 +25,10 @@ _GRACE_S_BY_SIGNAL = {signal.SIGTERM: _MAX_GRACE_S, _TERM_KILL: _MAX_GRACE_S, si
 
 
 def slurmd_request_handlers(on_command: CommandHandler, is_terminating: Callable[[], bool]) -> dict[int, SocketHandler]:
-    """Return the step socket handlers for slurmd's state, signal and terminate requests.
+    """Return a stepd's handlers for a slurmd that has replaced flurmd, keyed by request type.
 
-    `on_command` receives commands in flurmd's format.
+    They answer the state, signal and terminate requests on the step's socket. `on_command` receives commands in
+    flurmd's format.
     """
 
     def handle_signal(signum: int) -> bytes:

@@ -55,6 +55,10 @@ class SrunStepd(Stepd):
     needs_durable_status = False
 
     def __init__(self, plan: SrunPlan, directory: Path, channel: socket.socket | None) -> None:
+        """Set up an srun step's I/O forwarding and PMI server, without contacting srun or starting tasks.
+
+        `directory` is the step's spool directory, and `channel` is the connection to flurmd.
+        """
         super().__init__(plan, directory, channel)
         self.srun = plan["srun"]
         self.streams = IoForwarder(
@@ -116,6 +120,7 @@ class SrunStepd(Stepd):
         from flurm.node.pmix.server import PmixServer  # Imported late to keep other steps' forks fast.
 
         def on_server_failure(reason: str) -> None:
+            """Abort the step after a PMIx failure, unless the step has already been killed."""
             if self.terminator.killed_s is None:  # Otherwise the server was killed with the step.
                 self._abort(reason)
 
@@ -131,6 +136,7 @@ class SrunStepd(Stepd):
         return self._has_lost_srun() or self.terminator.is_terminating
 
     def _has_lost_srun(self) -> bool:
+        """Return whether the I/O connection to srun has closed. False for a step launched without one."""
         return bool(self.streams.srun.is_closed and self.srun["io_port"])
 
     def _launch_error(self) -> int:
@@ -240,6 +246,7 @@ class SrunStepd(Stepd):
         self.report_at_s = self.report_at_s or time.monotonic() + EXIT_BATCH_DELAY_S if others_alive else None
 
     def _report_task_exits(self) -> None:
+        """Send the task exits collected so far to flurmd, which forwards them to srun."""
         for event in self._pending_exit_events():
             self._send_task_event(event)
         self.unreported_exits.clear()
@@ -296,6 +303,7 @@ class SrunStepd(Stepd):
         return child.wait_status or 0
 
     def _publish_ended(self, status: dict[str, Any]) -> None:
+        """Send flurmd the remaining task exits for srun, and then the step's "ended" event."""
         self._report_task_exits()
         super()._publish_ended(status)
 
@@ -306,6 +314,11 @@ class SrunStepd(Stepd):
         self._terminate(0)
 
     def _handle_command(self, command: dict[str, Any]) -> None:
+        """Execute a command from flurmd, including sattach connections and PMI data from srun.
+
+        Suspension is deferred until the tasks are launched, and SIGKILL for all processes becomes an immediate
+        termination.
+        """
         if command["do"] == "attach":
             self.streams.attach((command["host"], command["port"]), base64.b64decode(command["opening"]))
             return
@@ -321,6 +334,7 @@ class SrunStepd(Stepd):
         super()._handle_command(command)
 
     def _on_srun_disconnect(self) -> None:
+        """Check whether srun has exited after its I/O connection closed; after a reset, check later."""
         if self.streams.srun.was_reset:
             self.probe_at_s = time.monotonic() + PROBE_DELAY_AFTER_RESET_S
         else:
@@ -343,9 +357,11 @@ class SrunStepd(Stepd):
             super()._write_cancel_notice(reason)
 
     def _display_name(self) -> str:
+        """Return "STEP <job>.<step>", with any heterogeneous suffix, for Slurm's CANCELLED notice."""
         return f"STEP {self.plan['job_id']}.{self.plan['step']}{self.plan.get('plus_part', '')}"
 
     def _log_error(self, text: str) -> None:
+        """Write a slurmstepd-style error line to the first task's stderr, which is srun or a file."""
         first = self.tasks[0].plan
         if first["stderr"] is None:
             self.streams.send_stderr_line(f"{task.message_prefix(self.plan)}: error: {text}", first["id"], 0)
@@ -353,6 +369,7 @@ class SrunStepd(Stepd):
             super()._log_error(text)
 
     def _write_stderr(self, data: bytes) -> None:
+        """Write to the first task's stderr file, prefixing each line with its `--label` if it has one."""
         label = self.tasks[0].plan.get("label", "").encode()
         super()._write_stderr(b"".join(label + line for line in data.splitlines(keepends=True)))
 

@@ -34,7 +34,7 @@ MAX_CLIENTS = 128
 
 
 class AccessLevel(enum.Enum):
-    """The users who may make a request on the step socket."""
+    """The users who may make a request on a stepd's slurmstepd-compatible Unix socket."""
 
     ANYBODY = "any user, since the process table shows the same"
     OWNER = "the job's owner, root or flurmd's own user"
@@ -58,9 +58,10 @@ class SocketHandler(NamedTuple):
 
 
 class _Client:
-    """One connection to the step socket, with the peer's UID and its buffers."""
+    """One connection to a stepd's slurmstepd-compatible socket, with the peer's UID and its buffers."""
 
     def __init__(self, connection: socket.socket) -> None:
+        """Wrap an accepted connection to a stepd's Unix socket and read the peer's UID from it."""
         self.connection, self.uid = connection, get_peer_ids(connection)[1]
         self.handshake_done = self.is_done = False
         self.received = b""
@@ -76,6 +77,10 @@ class StepSocket:
     def __init__(
         self, loop: EventLoop, plan: StepPlan, tasks: Sequence[TaskProcess], pids: Callable[[], list[int]]
     ) -> None:
+        """Register the default handlers of a step's slurmstepd-compatible socket, without listening yet.
+
+        They report the owner, the `tasks` and the processes that `pids` returns, and refuse to adopt processes.
+        """
         self.handlers: dict[int, SocketHandler] = {
             StepSocketRequest.UID: SocketHandler(AccessLevel.ANYBODY, lambda: wire.pack_uint32s(plan["uid"])),
             StepSocketRequest.TASKS: SocketHandler(AccessLevel.ANYBODY, partial(_encode_tasks, tasks)),
@@ -92,7 +97,7 @@ class StepSocket:
         """Ordered by last activity, oldest first."""
 
     def open(self) -> None:
-        """Start listening. Raises OSError."""
+        """Listen on the step's slurmstepd-compatible socket in the spool, open to all. Raises OSError."""
         # Plans written by the first release have no socket.
         if "socket" not in self._plan:
             return
@@ -127,6 +132,10 @@ class StepSocket:
             self._drop(self._clients[0])
 
     def _accept(self, listener: socket.socket, events: int) -> None:
+        """Accept a client on the step's socket.
+
+        If there are too many, the user with the most connections loses the one that has been idle longest.
+        """
         with contextlib.suppress(OSError):
             client = _Client(listener.accept()[0])
             client.connection.setblocking(False)
@@ -137,11 +146,13 @@ class StepSocket:
             self._drop(next(other for other in self._clients if other.uid == busiest_uid))
 
     def _drop(self, client: _Client) -> None:
+        """Disconnect a client of the step's socket and stop polling it."""
         self._clients.remove(client)
         self._loop.unwatch(client.connection.fileno())
         client.connection.close()
 
     def _on_ready(self, client: _Client, events: int) -> None:
+        """Send a client its pending reply, or else read its next request. Disconnect it on an error."""
         self._clients.remove(client)
         self._clients.append(client)
         try:
@@ -204,6 +215,7 @@ def remove_stale_socket(path: Path) -> None:
 
 
 def _encode_tasks(tasks: Sequence[TaskProcess]) -> bytes:
+    """Encode slurmstepd's task info reply: each started task's IDs, PID and whether it has exited."""
     started = ((local_id, child) for local_id, child in enumerate(tasks) if child.pid)
     return wire.pack_tasks(
         [wire.TaskInfo(local_id, task.plan.get("id", 0), task.pid, not task.is_alive) for local_id, task in started]

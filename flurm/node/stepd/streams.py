@@ -35,6 +35,11 @@ class IoForwarder:
     def __init__(
         self, loop: EventLoop, on_srun_lost: Callable[[], None], uid: int, *, whole_lines: bool = True
     ) -> None:
+        """Set up the forwarding of a step's standard streams, with no tasks and srun not yet connected.
+
+        `on_srun_lost` is called once if srun's connection closes. The tasks' pipes will belong to `uid`. With
+        `whole_lines`, output is line-buffered.
+        """
         self._uid = uid
         self.srun = IoConnection(loop, self._queue_input, self._update_flow_control)
         self._attached: list[IoConnection] = []
@@ -81,7 +86,7 @@ class IoForwarder:
         self._loop.watch(fd, select.POLLIN if self._has_buffer_space else 0, partial(self._read_output, fd))
 
     def open_input_pipe(self, gtaskid: int) -> int:
-        """Create an input pipe and return the task's end."""
+        """Create the pipe that carries srun's input to a task's stdin, and return the task's end."""
         reader, writer = self._create_pipe()
         self.add_input(writer, gtaskid)
         return reader
@@ -102,19 +107,20 @@ class IoForwarder:
         self._broadcast(pack_lines(PacketType.STDERR, gtaskid, ltaskid, data, flush=True))
 
     def abort(self) -> None:
-        """Close all outputs and connections, discarding unsent data."""
+        """Close the tasks' output pipes and the connections to srun and sattach, discarding unsent data."""
         for fd in list(self._outputs):
             self._close(fd, self._outputs)
         for connection in (self.srun, *self._attached):
             connection.close()
 
     def close(self) -> None:
-        """Close all pipes and connections."""
+        """Close the tasks' input and output pipes and the connections to srun and sattach."""
         self.abort()
         for fd in list(self._inputs):
             self._close(fd, self._inputs)
 
     def _broadcast(self, packets: bytes) -> None:
+        """Send output packets to srun and every sattach, disconnecting an sattach that lags too far."""
         self.srun.send(packets)
         for connection in self._attached:
             connection.send(packets)
@@ -123,6 +129,7 @@ class IoForwarder:
         self._update_flow_control()
 
     def _save_for_replay(self, packets: bytes) -> None:
+        """Keep output packets for a later sattach, dropping the oldest beyond `REPLAY_BYTES`."""
         self._recent.append(packets)
         self._recent_bytes += len(packets)
         while self._recent_bytes > REPLAY_BYTES:
@@ -171,6 +178,7 @@ class IoForwarder:
         return reader, writer
 
     def _read_output(self, fd: int, events: int) -> None:
+        """Forward a task's available output on `fd` to srun and sattach. At EOF, end the stream."""
         try:
             data = os.read(fd, READ_BYTES)
         except BlockingIOError:
@@ -188,6 +196,7 @@ class IoForwarder:
             self._broadcast(end)
 
     def _write_input(self, fd: int, events: int) -> None:
+        """Write buffered input to a task's stdin without blocking, closing `fd` if the task closed it."""
         stdin = self._inputs[fd]
         try:
             del stdin.buffer[: os.write(fd, stdin.buffer)]
@@ -200,6 +209,7 @@ class IoForwarder:
         self._update_flow_control()
 
     def _close(self, fd: int, streams: dict[int, _Output] | dict[int, _Input]) -> None:
+        """Stop polling a task's input or output descriptor, close it and remove it from `streams`."""
         self._loop.unwatch(fd)
         os.close(fd)
         del streams[fd]
@@ -210,6 +220,7 @@ class _Output:
     """One output stream of a task: its packet header fields and any incomplete line."""
 
     def __init__(self, kind: PacketType, gtaskid: int, ltaskid: int) -> None:
+        """Start an empty buffer for the stdout or stderr of the task with these global and local IDs."""
         self.header = (int(kind), gtaskid, ltaskid)
         self.buffer = bytearray()
 
@@ -218,6 +229,7 @@ class _Input:
     """One task's input stream: the data not yet written to it, and whether EOF was received."""
 
     def __init__(self, gtaskid: int) -> None:
+        """Start an empty stdin buffer for the task with this global ID."""
         self.gtaskid = gtaskid
         self.buffer = bytearray()
         self.eof = False

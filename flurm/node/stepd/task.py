@@ -69,10 +69,10 @@ class TaskHooks(Protocol):
         """Close the descriptors that do not belong to the task, except those opened by plugins."""
 
     def run_privileged(self, environment: dict[str, str]) -> None:
-        """Run the privileged task hooks as root, then drop privileges permanently."""
+        """Run the SPANK task_init_privileged hooks as root, then drop privileges permanently."""
 
     def run_unprivileged(self, environment: dict[str, str]) -> list[str]:
-        """Run the task hooks as the user and return the arguments to prepend to the task's command."""
+        """Run the SPANK task_init hooks as the user; return the arguments to prepend to the command."""
 
 
 def task_plans(plan: StepPlan, script: Path) -> list[TaskPlan]:
@@ -116,6 +116,10 @@ class _TaskSetup:
     """The setup of a forked task up to exec. It never returns to the stepd's code."""
 
     def __init__(self, plan: StepPlan, task_plan: TaskPlan, channel: socket.socket, plugins: TaskHooks | None) -> None:
+        """Store what a forked task needs before exec.
+
+        `channel` is the socket for progress reports to the stepd, and `plugins` runs any SPANK hooks.
+        """
         self.plan, self.task_plan, self.channel, self.plugins = plan, task_plan, channel, plugins
         self.stage, self.program = "setup", ""
         """The current stage and the program to execute, for error messages."""
@@ -225,6 +229,10 @@ class _TaskSetup:
         return argv_prefix, environment
 
     def _execute(self, argv_prefix: list[str], environment: dict[str, str]) -> None:
+        """Replace this process with the task's program, in its container if it has one.
+
+        `argv_prefix` holds the arguments that SPANK plugins put before the command. Raises OSError if exec fails.
+        """
         plan = self.plan
         command, *arguments = _task_argv(plan, self.task_plan)
         argv = [*argv_prefix, resolve_bcast_path(command, plan["job_id"], plan["step"], plan["node"]), *arguments]
@@ -276,6 +284,7 @@ def _exit_with_error(plan: StepPlan, text: str) -> NoReturn:
 
 
 def _close(streams: tuple[int, ...]) -> None:
+    """Close each distinct file descriptor in `streams`, skipping -1."""
     for fd in {*streams} - {-1}:
         os.close(fd)
 
@@ -328,10 +337,15 @@ def _load_login_environment(plan: StepPlan, channel: socket.socket) -> dict[str,
 
 
 def _send_to_stepd(channel: socket.socket, message: dict[str, Any], *fds: int) -> None:
+    """Send the stepd a JSON progress message, with any descriptors, from a task that is setting up."""
     send_message(channel, json.dumps(message).encode(), fds)
 
 
 def _report_failure(channel: socket.socket, stage: str, error: str, **codes: int | None) -> None:
+    """Tell the stepd that a task's setup failed in `stage`, ignoring errors in sending.
+
+    `codes` may set the `wait_status` and `slurm_rc` to report.
+    """
     with contextlib.suppress(OSError):
         _send_to_stepd(channel, {"stage": stage, "error": error[:_MAX_ERROR_LENGTH], **codes})
 
@@ -354,6 +368,10 @@ def _apply_task_prolog(name: str, path: str, plan: StepPlan, environment: dict[s
 
 
 def _format_setup_error(stage: str, program: str, error: OSError) -> str:
+    """Return the user's message for an OSError in a task's setup `stage` or in executing `program`.
+
+    If a script's interpreter is missing, the message names it.
+    """
     if stage != "exec":
         return f"{stage}: {error.strerror}"
     if error.errno == errno.ENOENT:

@@ -36,6 +36,11 @@ class SetupError(Exception):
     """
 
     def __init__(self, stage: str, message: str, wait_status: int | None = None, slurm_rc: int = 0) -> None:
+        """Describe a failure in one `stage` of a task's setup, such as "io" or "cgroup".
+
+        `wait_status` replaces the task's own exit status unless it is None. `slurm_rc` is 0 or the Slurm error code to
+        report.
+        """
         super().__init__(message)
         self.stage = stage
         self.wait_status = wait_status
@@ -138,6 +143,11 @@ def _open_output(plan: StepPlan, stream: str, path: str) -> int:
 
 
 def _open(plan: StepPlan, stream: str, path: str, flags: int) -> int:
+    """Open the file for a task's standard stream and return its descriptor. Raises SetupError.
+
+    `path` refers to the host's files, even if the job has a private /tmp. `stream` names the stream in the error
+    message.
+    """
     try:
         return os.open(host_path(plan, path), flags | os.O_CLOEXEC | os.O_NOCTTY, 0o666)
     except (OSError, ValueError) as error:

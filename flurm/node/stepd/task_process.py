@@ -23,6 +23,7 @@ class TaskProcess:
     """
 
     def __init__(self, plan: TaskPlan) -> None:
+        """Create the stepd's record of a task that has no process yet. `plan` says what it will run."""
         self.plan = plan
         self.pid = 0
         self.channel: socket.socket | None = None

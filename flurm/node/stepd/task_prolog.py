@@ -70,5 +70,9 @@ def run_task_epilog(path: str, environment: Mapping[str, str], slurm_conf: str =
 
 
 def _environment(environment: Mapping[str, str], context: str, slurm_conf: str) -> dict[str, str]:
+    """Return a task prolog's or epilog's environment: the task's, plus two Slurm variables.
+
+    `context` becomes SLURM_SCRIPT_CONTEXT, and a non-empty `slurm_conf` becomes SLURM_CONF.
+    """
     added = {"SLURM_SCRIPT_CONTEXT": context} | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
     return {**environment, **added}

@@ -47,6 +47,7 @@ class WindowResizer:
     """A connection to `srun --pty` that applies its window size changes to a task's terminal."""
 
     def __init__(self, loop: EventLoop, terminal: int, address: tuple[str, int]) -> None:
+        """Connect to `srun --pty` at `address`, and apply its window sizes to the pty `terminal`."""
         self._loop = loop
         self._terminal = os.dup(terminal)
         self._received = b""
@@ -56,6 +57,7 @@ class WindowResizer:
         loop.watch(self._connection.fileno(), select.POLLIN, self._read)
 
     def _read(self, events: int) -> None:
+        """Apply the window sizes that srun has sent to the task's terminal. Disconnect at end of file."""
         try:
             data = self._connection.recv(4096)
         except BlockingIOError:

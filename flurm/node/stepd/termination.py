@@ -25,6 +25,10 @@ class StepTerminator:
     """The signals and timers that terminate, suspend and memory-limit the descendants of a stepd."""
 
     def __init__(self, plan: StepPlan, cgroup: Cgroup | None) -> None:
+        """Read a step's memory limit and UnkillableStepTimeout from its plan.
+
+        Periodic memory checks are scheduled if the step has a limit that `cgroup` does not enforce.
+        """
         self.killed_s: float | None = None
         self._oom_kills = 0
         self.helper_pids: set[int] = set()
@@ -115,7 +119,7 @@ class StepTerminator:
         processes.kill_descendants()
 
     def next_timeout_ms(self) -> int | None:
-        """Return the time until the next timer is due, or None if no timer is set."""
+        """Return the time until the step's next SIGKILL, SIGSTOP or memory check, or None if none is set."""
         deadlines = [at_s for at_s in (self._kill_at_s, self._stop_at_s, self._memory_check_s) if at_s is not None]
         return max(0, int((min(deadlines) - time.monotonic()) * 1000) + 1) if deadlines else None
 

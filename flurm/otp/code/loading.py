@@ -39,7 +39,7 @@ _MISSING = object()
 
 
 class ModuleChange(NamedTuple):
-    """The compiled changes to one module, ready to be executed."""
+    """The compiled changes to one module, ready to be executed in a hot code load."""
 
     name: str
     path: Path
@@ -68,6 +68,7 @@ class AppliedChanges:
     """The record of a hot code load: the changed modules, the swapped classes and how to undo it."""
 
     def __init__(self) -> None:
+        """Start the record of a hot code load, with no changes and nothing to undo."""
         self.changed: dict[str, ModuleDiff] = {}
         self.swapped: dict[type, type] = {}
         """Maps each old actor class to its replacement."""
@@ -90,6 +91,11 @@ class Loader:
     """
 
     def __init__(self, packages: Iterable[str], is_swapped: Callable[[type], bool]) -> None:
+        """Set up hot code loading for the modules of the given top-level packages.
+
+        `is_swapped` identifies actor classes, which are replaced by their new version instead of being patched in
+        place.
+        """
         self.packages = tuple(packages)
         self._is_swapped = is_swapped
         self._sources: dict[str, str | None] = {}
@@ -162,6 +168,7 @@ class Loader:
         return load
 
     def _is_reloadable(self, name: str) -> bool:
+        """Return whether a module belongs to one of the top-level packages that may be hot-loaded."""
         return name.partition(".")[0] in self.packages
 
     def _diff_sources(self, sources: Mapping[str, tuple[Path, str]]) -> dict[str, ModuleDiff]:
@@ -233,7 +240,7 @@ class Loader:
     def _patch_or_swap(
         self, module: ModuleType, name: str, kind: StatementKind, old: Any, load: AppliedChanges
     ) -> None:
-        """Patch a redefined function or class in place, or record an actor class as swapped."""
+        """Patch a redefined function or class in place, or record an actor class's replacement in `load`."""
         new = vars(module).get(name)
         if old is _MISSING or old is new:
             return
@@ -280,7 +287,10 @@ def _may_import(source: str, module: str) -> bool:
 
 
 def _rebind_import(binding: ImportBinding, load: AppliedChanges) -> None:
-    """Point an imported name at its new object: a constant, a decorated function or a swapped class."""
+    """Point an imported name at its new object after a hot code load, and register the undo in `load`.
+
+    The object is a constant, a decorated function or a replaced actor class.
+    """
     module, namespace = sys.modules[binding.module], vars(sys.modules[binding.source_module])
     old = vars(module).get(binding.name, _MISSING)
     if binding.source_name in namespace and old is not namespace[binding.source_name]:
@@ -292,6 +302,7 @@ def _make_attribute_undo(module: ModuleType, name: str, value: Any) -> Undo:
     """Return a function that resets a module attribute to `value`, or deletes it for `_MISSING`."""
 
     def undo() -> None:
+        """Restore the module attribute's earlier value, or delete it if it did not exist."""
         if value is _MISSING:
             vars(module).pop(name, None)
         else:

@@ -34,6 +34,7 @@ def patch_function(old: FunctionType, new: FunctionType) -> Undo:
         setattr(old, attr, getattr(new, attr))
 
     def undo() -> None:
+        """Restore the patched function's previous code, defaults and other attributes."""
         for attr, value in before.items():
             setattr(old, attr, value)
 
@@ -58,6 +59,7 @@ def patch_class(old: type, new: type) -> Undo:
         _rebind_class_cell(value, new, old)
 
     def undo() -> None:
+        """Restore the patched class's previous methods and attributes."""
         _replace_attributes(old, after, before)
 
     return undo

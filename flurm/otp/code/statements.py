@@ -31,6 +31,7 @@ class ModuleDiff(msgspec.Struct, frozen=True):
     """Whether there are new statements that define no name, such as imports, registrations or checks."""
 
     def __bool__(self) -> bool:
+        """Return whether the new version of the module differs in any way that hot loading must apply."""
         return bool(self.changed or self.removed or self.has_side_effects)
 
 
@@ -56,9 +57,10 @@ def diff_source(module: str, old: str, new: str) -> ModuleDiff:
 
 
 def _add_dependent_values(statements: dict[str, ast.stmt], changed_keys: set[str]) -> None:
-    """Add to `changed_keys` the values that are computed from a changed value.
+    """Add to `changed_keys` the top-level assignments that are computed from a changed value.
 
-    Examples are tables of constants or of decorated functions.
+    Examples are tables of constants or of decorated functions. `statements` maps keys to a module's statements, in
+    source order.
     """
     stale = {
         name
@@ -109,6 +111,7 @@ def imported_names(source: str, module: str) -> Iterator[tuple[str, str]]:
 
 
 def _parse(module: str, source: str) -> ast.Module:
+    """Parse Python source, raising a CodeError that names `module` if it is invalid."""
     try:
         return ast.parse(source)
     except SyntaxError as error:
@@ -130,6 +133,7 @@ def _keyed_statements(tree: ast.Module) -> Iterator[tuple[str, ast.stmt]]:
 
 
 def _all_bound_names(statements: dict[str, ast.stmt]) -> set[str]:
+    """Return the names that these function definitions, class definitions and assignments bind."""
     return {name for statement in statements.values() for name in _bound_names(statement)}
 
 
@@ -146,6 +150,7 @@ def _bound_names(statement: ast.stmt) -> list[str]:
 
 
 def _dump_ast(statement: ast.stmt) -> str:
+    """Return a statement as text for comparison, independent of its position, formatting and comments."""
     return ast.dump(statement, annotate_fields=False)
 
 

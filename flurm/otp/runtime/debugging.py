@@ -67,6 +67,7 @@ class DebugState:
     """The tracing, logging, statistics and hooks that are enabled for one process."""
 
     def __init__(self) -> None:
+        """Start with all of an actor's tracing, event logs, statistics and debug hooks disabled."""
         self.trace = False
         self.file: Any = None
         self.log: deque[Any] | None = None
@@ -123,7 +124,10 @@ class DebugState:
 
 
 class SysRequestsMixin:
-    """The `Process` methods that serve `sys` requests. `_sys_KIND` handles the request named KIND."""
+    """The actor process methods that serve debug and control requests, like those of OTP's `sys`.
+
+    `_sys_KIND` handles the request named KIND.
+    """
 
     pid: Pid
     name: str | None
@@ -138,7 +142,10 @@ class SysRequestsMixin:
     system: Any
 
     def handle_sys_request(self, kind: str, sender: Any, payload: Any) -> None:
-        """Execute one `sys` request and reply with its result, or with the exception if it fails."""
+        """Execute one debug or control request in an actor, and reply with its result or its exception.
+
+        `kind` names the request, as in OTP's `sys` module. "terminate" replies and then raises ProcessExit.
+        """
         if kind == "terminate":
             sender.reply(None)
             raise ProcessExit(payload)
@@ -154,16 +161,20 @@ class SysRequestsMixin:
             self.debug.record(self, event)
 
     def _trace_incoming(self, kind: int, message: Any, sender: Any) -> None:
+        """Record an actor's incoming message as a debug event; `kind` is CALL, CAST, INFO or COALESCED."""
         self.trace_event(("in", _KINDS[kind], message, sender.pid if sender is not None else None))
 
     def _sys_get_state(self, _payload: Any) -> Any:
+        """Return the actor's current state, not a copy, for `debug.get_state`."""
         return self.module.system_get_state(self.state)
 
     def _sys_replace_state(self, change: Callable[[Any], Any]) -> Any:
+        """Replace the actor's state with `change(state)` and return the new state."""
         self.state = self.module.system_replace_state(change, self.state)
         return self.module.system_get_state(self.state)
 
     def _sys_get_status(self, _payload: Any) -> Status:
+        """Return the actor's identity, message counts, debug settings and `format_status` view of its state."""
         debug = self.debug
         return Status(
             pid=self.pid,
@@ -179,9 +190,11 @@ class SysRequestsMixin:
         )
 
     def _sys_suspend(self, _payload: Any) -> None:
+        """Make the actor defer ordinary messages until it is resumed; signals are still handled."""
         self.suspended = True
 
     def _sys_resume(self, _payload: Any) -> None:
+        """Let a suspended actor handle ordinary messages again, starting with the deferred ones."""
         self.suspended = False
 
     def _sys_statistics(self, command: Any) -> Any:
@@ -194,6 +207,7 @@ class SysRequestsMixin:
         return self._drop_unused_debug_state()
 
     def _sys_trace(self, on: bool) -> None:
+        """Enable or disable logging of each of the actor's debug events."""
         self._ensure_debug_state().trace = on
         self._drop_unused_debug_state()
 
@@ -206,6 +220,7 @@ class SysRequestsMixin:
         return self._drop_unused_debug_state()
 
     def _sys_log_to_file(self, path: Any) -> None:
+        """Append the actor's debug events to the file `path`, or stop doing so if no path is given."""
         debug = self._ensure_debug_state()
         debug.close()
         if path:
@@ -223,14 +238,15 @@ class SysRequestsMixin:
         self._drop_unused_debug_state()
 
     def _sys_no_debug(self, _payload: Any) -> None:
+        """Disable all of the actor's tracing, event logs, statistics and debug hooks."""
         if self.debug is not None:
             self.debug.close()
             self.debug = None
 
     def _sys_change_code(self, payload: tuple[Any, Any, Any]) -> None:
-        """Migrate the state with the newer class's `code_change`, then switch to the target class.
+        """Migrate a suspended actor's state with the newer class's `code_change`, then switch its class.
 
-        Nothing changes if `code_change` raises.
+        `payload` is (the target class or None to keep it, `old_vsn`, `extra`). Nothing changes if `code_change` raises.
         """
         if not self.suspended:
             raise NotSuspended(f"cannot upgrade the code of a running actor: {self!r} is not suspended")
@@ -242,11 +258,13 @@ class SysRequestsMixin:
         self.trace_event(("code_change", old_vsn))
 
     def _ensure_debug_state(self) -> DebugState:
+        """Return the actor's debug settings, creating them with everything disabled if there are none."""
         if self.debug is None:
             self.debug = DebugState()
         return self.debug
 
     def _drop_unused_debug_state(self) -> None:
+        """Discard the actor's debug settings if nothing is enabled, so that messages skip the debug path."""
         if self.debug is not None and not self.debug.active:
             self.debug = None
 

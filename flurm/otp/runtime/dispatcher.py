@@ -30,9 +30,10 @@ MAX_MESSAGES_PER_TURN: Final = 32
 
 
 class _Inbox:
-    """The non-blocking mailbox of a dispatched process, with the SimpleQueue methods that it needs."""
+    """The non-blocking mailbox of an actor that shares a thread, with the SimpleQueue methods it needs."""
 
     def __init__(self) -> None:
+        """Create an empty actor mailbox, marked as scheduled so that no message runs it before its start."""
         self._items: deque[Any] = deque()
         self.qsize = self._items.__len__
         self.budget = 0
@@ -43,35 +44,40 @@ class _Inbox:
         self.schedule: Callable[[], None]
 
     def put(self, item: Any) -> None:
-        """Queue a message, and schedule the process unless it is already scheduled."""
+        """Queue a message, and put the actor on the shared run queue unless it is already there or running."""
         self._items.append(item)
         if self.scheduled.acquire(False):
             self.schedule()
 
     def get(self) -> Any:
-        """Return the next message, or PAUSE if the inbox is empty or this turn's budget is spent."""
+        """Return the next message, or PAUSE if there is none or the actor must yield the shared thread."""
         if not (self._items and self.budget):
             return PAUSE
         self.budget -= 1
         return self._items.popleft()
 
     def empty(self) -> bool:
+        """Return whether no message is queued for the actor."""
         return not self._items
 
     def end_turn(self) -> None:
-        """End the process's turn, and schedule it again if messages remain."""
+        """End the actor's turn on the shared thread, and schedule it again if messages remain."""
         self.scheduled.release()
         if self._items and self.scheduled.acquire(False):
             self.schedule()
 
 
 class DispatchedProcess(ThreadProcess):
-    """A process that runs on the dispatcher's shared thread."""
+    """An actor process that takes turns with others on the dispatcher's shared thread."""
 
     actor_inbox: Any
     cpu_s: float = 0.0
 
     def __init__(self, run_queue: RunQueue, alarms: Timers, *args: Any) -> None:
+        """Create an unstarted actor that takes turns on `run_queue` instead of having its own thread.
+
+        `alarms` wakes it for its idle timeout. `args` are those of `Process`.
+        """
         super().__init__(*args)
 
         self._alarms = alarms
@@ -81,9 +87,11 @@ class DispatchedProcess(ThreadProcess):
 
     @staticmethod
     def _create_actor_inbox() -> Any:
+        """Give pykka a non-blocking mailbox that schedules the actor when a message arrives."""
         return _Inbox()
 
     def _start_actor_loop(self) -> None:
+        """Queue the actor's first turn on the shared run queue instead of starting a thread."""
         self.actor_inbox.schedule()
 
     def _run_turn(self) -> None:
@@ -123,6 +131,7 @@ class DispatchedProcess(ThreadProcess):
 
 
 def _is_dispatched(module: GenServer[Any]) -> bool:
+    """Return whether an actor asks to run on the shared dispatcher thread instead of its own."""
     return module.dispatched
 
 
@@ -134,13 +143,17 @@ class Dispatcher(System[E]):
     """
 
     def __init__(self, env: E | None = None, dispatches: Callable[[GenServer[Any]], bool] = _is_dispatched) -> None:
+        """Create an actor system in which the actors that `dispatches` selects share one thread.
+
+        `env` holds the dependencies that the application shares with its actors.
+        """
         super().__init__(env)
         self.turns = RunQueue()
         self._dispatches = dispatches
         self._timers = Timers(self._deliver)
 
     def _deliver(self, target: Any, message: Any) -> None:
-        """Deliver an expired timer's message, or wake a dispatched process to check its deadline."""
+        """Deliver an expired timer's message, or wake an actor on the shared thread to check its timeout."""
         if message is WAKE:
             target.put(WAKE)
         else:
@@ -149,7 +162,7 @@ class Dispatcher(System[E]):
     def new_process(
         self, module: GenServer[Any], args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
-        """Create a dispatched process if `dispatches` selects the module, otherwise a threaded one."""
+        """Create an unstarted process for the actor `module`, on the shared thread if selected for it."""
         if not self._dispatches(module):
             return super().new_process(module, args, pid, name, parent)
         return DispatchedProcess(self.turns, self._timers, self, module, args, pid, name, parent)
@@ -172,6 +185,7 @@ class Dispatcher(System[E]):
         return super().await_exit(process, timeout_s)
 
     def _await_reply(self, sender: Sender, caller: Process | None, target: Target, timeout_s: float) -> Any:
+        """Wait for a call's reply, first handing the run queue to another thread so other actors can run."""
         hand_off_dispatcher()
         return super()._await_reply(sender, caller, target, timeout_s)
 

@@ -83,6 +83,7 @@ class GroupsMixin:
                     self.demonitor_group(ref)
 
     def _notify_group_monitors(self, group: Any, kind: str, pids: tuple[Pid, ...]) -> None:
+        """Tell the actors that monitor a process group that `pids` joined or left, as `kind` says."""
         if not pids:
             return
         for ref, watcher in list(self._group_monitors.get(group, {}).items()):

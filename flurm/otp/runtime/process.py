@@ -58,6 +58,10 @@ class Process(SysRequestsMixin):
         name: str | None,
         parent: Process | None,
     ) -> None:
+        """Set up an unstarted actor process, and bind `module`, which has its callbacks, to it.
+
+        `args` are for the module's `init`. The subclass must already have created `actor_inbox`.
+        """
         self.system, self.module, self.pid, self.name, self.parent = system, module, pid, name, parent
         self.put = self.actor_inbox.put
         self.args = args
@@ -276,7 +280,7 @@ class Process(SysRequestsMixin):
         self.finish(reason)
 
     def _serve(self) -> None:
-        """Handle signals and messages until ProcessExit, a kill, or `PAUSE` from the inbox."""
+        """Handle an actor's signals and messages until it exits, is killed or must yield a shared thread."""
         inbox, signals, deferred = self.actor_inbox, self.signals, self._deferred
         item: Any = WAKE
         try:
@@ -325,6 +329,7 @@ class Process(SysRequestsMixin):
         self._apply_result(result, sender)
 
     def _handle_coalesced(self, key: tuple[int, type]) -> Any:
+        """Pass the merged message for a (CAST or INFO, message type) key to its handler; return the result."""
         with self._coalesce_lock:
             message = self._coalesced_messages.pop(key)
         handle = self.module.handle_cast if key[0] == CAST else self.module.handle_info
@@ -373,7 +378,7 @@ class Process(SysRequestsMixin):
             return TIMED_OUT
 
     def _handle_signal(self, kind: str, *args: Any) -> None:
-        """Handle an exit signal, an injected crash or a `sys` request."""
+        """Handle an actor's exit signal, injected crash, or debug or control request such as "suspend"."""
         if kind == "exit":
             self._handle_exit_signal(*args)
         elif kind == "crash":

@@ -39,9 +39,13 @@ _log = structlog.get_logger(__name__)
 
 
 class _Runner(ProcessThread):
-    """A dispatcher thread: the active runner, a replaced one or a spare."""
+    """An actor dispatcher thread: the one serving the run queue, one replaced while blocked, or a spare."""
 
     def __init__(self, main: Callable[[_Runner], None], replace_runner: Callable[[_Runner], None]) -> None:
+        """Create an unstarted actor dispatcher thread that runs `main(self)`.
+
+        `replace_runner` moves the run queue to another thread when this one is about to block.
+        """
         super().__init__(target=main, args=(self,), name=format_thread_name(RUNNER_PURPOSE, APPLICATION), daemon=True)
         self.callbacks_run = 0
         self.is_polling = False
@@ -61,6 +65,7 @@ class RunQueue:
     """A thread-safe queue of callbacks and watched file descriptors. Its threads start on first use."""
 
     def __init__(self) -> None:
+        """Create an empty callback queue with its poller and wake-up descriptor; threads start on first use."""
         self.overruns = 0
         """How many times the watchdog has replaced a blocked runner."""
         self._ready: deque[Work] = deque()
@@ -114,7 +119,7 @@ class RunQueue:
         self._waker.notify()
 
     def _wake(self) -> None:
-        """Wake the runner if it is polling, or start it if there is none."""
+        """Wake the thread that runs the callbacks if it is polling, or start it if there is none."""
         runner = self._runner
         if runner is None:
             self._start_threads()
@@ -123,7 +128,7 @@ class RunQueue:
             self._waker.notify()
 
     def _start_threads(self) -> None:
-        """Start the first runner and the watchdog, unless they are running."""
+        """Start the thread that runs the callbacks and its watchdog, unless they are running."""
         with self._lock:
             if self._runner is None:
                 self._runner = _Runner(self._thread_main, self._replace_runner)
@@ -142,7 +147,7 @@ class RunQueue:
                 return
 
     def _wake_successor(self) -> None:
-        """Wake the new runner, in case the replaced one consumed its wake-up, which is sent only once."""
+        """Wake the thread that took over the queue, in case this one consumed its only wake-up."""
         runner = self._runner
         if runner is not None and runner.is_polling and not runner.needs_wakeup:
             self._waker.notify()
@@ -182,7 +187,10 @@ class RunQueue:
                 self._ready.append(work)
 
     def _wait_as_spare(self, thread: _Runner) -> bool:
-        """Wait to become the runner. Return False if the queue is closed or the idle timeout expires."""
+        """Park an idle thread until it is needed to run the queue's callbacks.
+
+        Return False if the queue is closed or the idle timeout expires.
+        """
         with self._lock:
             if self._closed:
                 return False
@@ -196,7 +204,7 @@ class RunQueue:
             return False
 
     def _replace_runner(self, runner: _Runner) -> None:
-        """Make a spare or new thread the runner, unless `runner` has already been replaced."""
+        """Move the queue from the thread `runner` to a spare or new thread, unless it has already moved."""
         if self._runner is not runner:
             return
         with self._lock:
@@ -217,7 +225,7 @@ class RunQueue:
                 )
 
     def _run_watchdog(self) -> None:
-        """Replace the runner whenever it spends a whole watchdog interval in one callback."""
+        """Move the queue to another thread whenever one callback runs for a whole watchdog interval."""
         while not self._closed:
             runner = self._runner
             assert runner is not None

@@ -24,12 +24,16 @@ class Outcome:
     __slots__ = ("_lock", "_results")
 
     def __init__(self) -> None:
+        """Create an unset one-shot result, on which `wait` blocks until `settle` is called."""
         self._lock: Any = _thread.allocate_lock()
         self._lock.acquire()
         self._results: list[tuple[int, Any]] = []
 
     def settle(self, kind: int, value: Any) -> None:
-        """Set the result and wake the waiter, unless a result is already set."""
+        """Set the result and wake the waiter, unless a result is already set.
+
+        `kind` is REPLIED, DOWN (the other side failed) or EXITING (the waiter must exit).
+        """
         self._results.append((kind, value))
         try:
             self._lock.release()
@@ -51,6 +55,7 @@ class Sender(Outcome):
     __slots__ = ("callee", "pid")
 
     def __init__(self, callee: ProcessPort, pid: Pid | None) -> None:
+        """Create the reply handle of a call to the actor `callee`; `pid` is the calling actor's, if any."""
         super().__init__()
         self.callee = callee
         self.pid = pid
@@ -67,6 +72,7 @@ class AsyncSender(Sender):
     __slots__ = ("process", "tag")
 
     def __init__(self, callee: ProcessPort, process: ProcessPort, tag: Any) -> None:
+        """Create a handle that sends the reply of `callee` to the actor `process`, labelled with `tag`."""
         super().__init__(callee, process.pid)
         self.process = process
         self.tag = tag

@@ -47,11 +47,15 @@ class Livelock(OtpError):
 
 
 class Task:
-    """A greenlet that runs a process or a background function. It is terminated with its owner."""
+    """A simulator greenlet that runs an actor or a background function, and ends with its owning host."""
 
     __slots__ = ("greenlet", "owner", "process", "ready")
 
     def __init__(self, process: Process | None, owner: Any) -> None:
+        """Create a simulated task, not yet runnable, for the actor `process` or None for background work.
+
+        `owner` is the simulated host or other object whose tasks are terminated together.
+        """
         self.process = process
         self.owner = owner
         self.greenlet: Any = None
@@ -62,6 +66,7 @@ class SimClock:
     """The clocks of one simulated host, which run at `rate` with a wall-clock offset of `ahead_s`."""
 
     def __init__(self, scheduler: Scheduler, rate: float = 1.0, ahead_s: float = 0.0) -> None:
+        """Create a host clock that runs at `rate` times simulation time, its wall clock `ahead_s` ahead."""
         self._scheduler = scheduler
         self.rate = rate
         self.ahead_s = ahead_s
@@ -83,6 +88,10 @@ class Scheduler:
     """The simulator's seeded task scheduler and virtual clock."""
 
     def __init__(self, seed: int) -> None:
+        """Start a simulation at virtual time 0, with the order of its tasks determined by `seed`.
+
+        The calling greenlet becomes the test driver: tasks run only while it waits.
+        """
         self.random = random.Random(seed)  # noqa: S311  # must be reproducible from the seed
         self.now_s = 0.0
         self.running: Task | None = None
@@ -98,7 +107,7 @@ class Scheduler:
         self._countdowns: list[list[Any]] = []  # [steps left, action]
 
     def spawn(self, function: Callable[[], Any], process: Process | None = None, owner: Any = None) -> Task:
-        """Create a runnable task for `function`. It never runs if its owner is terminated first."""
+        """Create a runnable simulated task for `function`; it never runs if `owner` is terminated first."""
         task = Task(process, owner)
         task.greenlet = greenlet.greenlet(function, parent=self._driver)
         if not self._unwinding:
@@ -113,7 +122,7 @@ class Scheduler:
             self._ready.append(task)
 
     def kill_tasks(self, owner: Any) -> None:
-        """Terminate all tasks of `owner` immediately. Only the driver may call this, between steps."""
+        """Terminate all simulated tasks of `owner` at once; call this only from the test, outside any task."""
         assert self.running is None, "a simulated task cannot terminate its own owner; do this from the test driver"
         tasks = self._tasks.pop(owner, {})
         self._ready = [task for task in self._ready if task.owner is not owner]
@@ -127,11 +136,11 @@ class Scheduler:
             self._unwinding = False
 
     def after_steps(self, steps: int, action: Callable[[], None]) -> None:
-        """Schedule `action` to run in the driver after the given number of further task steps."""
+        """Schedule `action` to run outside any simulated task after `steps` further task switches."""
         self._countdowns.append([steps, action])
 
     def _count_down(self) -> None:
-        """Count one step for each `after_steps` action, and run those that are due."""
+        """Count one simulated task switch for each action scheduled by `after_steps`, and run those due."""
         for countdown in list(self._countdowns):
             countdown[0] -= 1
             if countdown[0] <= 0:
@@ -170,10 +179,10 @@ class Scheduler:
             raise ProcessExit(process.reason)
 
     def wait_for(self, condition: Callable[[], Any], timeout_s: float | None, waiters: list[Task]) -> bool:
-        """Wait until `condition` is true. Return False on timeout.
+        """Wait in virtual time until `condition` is true, and return False on timeout.
 
-        A task adds itself to `waiters` and parks. The driver runs other tasks instead. Raises ProcessExit in a process
-        that has been killed.
+        A simulated task adds itself to `waiters` and is suspended. Test code outside any task runs other tasks instead.
+        Raises ProcessExit in a process that has been killed.
         """
         if self._unwinding:
             raise greenlet.GreenletExit
@@ -210,7 +219,7 @@ class Scheduler:
         return True
 
     def step(self) -> bool:
-        """Run one randomly chosen task until it parks. Return False if no task is runnable."""
+        """Run one randomly chosen simulated task until it waits or ends; return False if none is runnable."""
         ready = self._ready
         if not ready:
             return False
@@ -257,12 +266,15 @@ class SimLock:
     """A simulated lock that disables preemption while it is held, so it is never contended."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Create a lock that stops the simulator's `scheduler` from preempting tasks while it is held."""
         self._scheduler = scheduler
 
     def __enter__(self) -> None:
+        """Disable preemption of simulated tasks; this never blocks and may be nested."""
         self._scheduler.locked += 1
 
     def __exit__(self, *_exc: object) -> None:
+        """Allow preemption of simulated tasks again, unless another hold remains."""
         self._scheduler.locked -= 1
 
 
@@ -270,6 +282,7 @@ class SimInbox:
     """The mailbox of a simulated process, with the SimpleQueue methods that `Process` uses."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Create an empty actor mailbox whose reader waits in the virtual time of `scheduler`."""
         self._scheduler = scheduler
         self._items: deque[Any] = deque()
         self._waiters: list[Task] = []
@@ -301,6 +314,7 @@ class SimEvent:
     """A simulated `threading.Event` that cannot be cleared."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Create an unset event that is awaited in the virtual time of `scheduler`."""
         self._scheduler = scheduler
         self._is_set = False
         self._waiters: list[Task] = []
@@ -321,7 +335,10 @@ class SimEvent:
 
 
 class _SimOutcomeMixin:
-    """Overrides that make Outcome and Sender use a SimEvent instead of a lock. It must be the first base."""
+    """Overrides that make one-shot results and reply handles wait in virtual time instead of on a lock.
+
+    It must be the first base.
+    """
 
     __slots__ = ()
 
@@ -342,6 +359,7 @@ class SimOutcome(_SimOutcomeMixin, Outcome):
     __slots__ = ()
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Create an unset one-shot result that is awaited in the virtual time of `scheduler`."""
         self._lock = SimEvent(scheduler)
         self._results = []
 
@@ -352,6 +370,7 @@ class SimSender(_SimOutcomeMixin, Sender):
     __slots__ = ()
 
     def __init__(self, scheduler: Scheduler, callee: Any, pid: Pid | None) -> None:
+        """Create the reply handle of a simulated call to `callee`; `pid` is the calling actor's, if any."""
         self._lock = SimEvent(scheduler)
         self._results = []
         self.callee = callee
@@ -359,9 +378,10 @@ class SimSender(_SimOutcomeMixin, Sender):
 
 
 class SimTimers:
-    """The simulated counterpart of `Timers`, driven by one host's clock."""
+    """The delayed actor messages of one simulated host, driven by that host's virtual clock."""
 
     def __init__(self, scheduler: Scheduler, clock: SimClock, deliver: Callable[[Any, Any], None]) -> None:
+        """Set up virtual timers on a host's `clock` that call `deliver(target, message)` when they expire."""
         self._scheduler = scheduler
         self._clock = clock
         self._deliver = deliver
@@ -388,9 +408,11 @@ class SimTimers:
             self.cancel(ref)
 
     def __len__(self) -> int:
+        """Return the number of timers that have neither fired nor been cancelled."""
         return len(self._armed)
 
     def _fire(self, ref: TimerRef) -> None:
+        """Mark an expired timer as fired and deliver its message to the target actor."""
         del self._armed[ref]
         ref.state = "fired"
         self._deliver(ref.target, ref.message)
@@ -402,6 +424,7 @@ class SimProcess(Process):
     task: Task | None = None
 
     def __init__(self, scheduler: Scheduler, *args: Any) -> None:
+        """Create an unstarted actor that waits in virtual time; `args` are those of `Process`."""
         self._scheduler = scheduler
         self.actor_inbox = SimInbox(scheduler)
         self.actor_stopped = SimEvent(scheduler)
@@ -412,6 +435,7 @@ class SimProcess(Process):
         self.task = self._scheduler.spawn(self._run, self, self.system)
 
     def _run(self) -> None:
+        """Run the actor's `init` and message loop, unless it was already killed, then drop its state."""
         try:
             if not self.exited:
                 self._init_and_run()
@@ -440,6 +464,11 @@ class Simulation(SystemCore[E]):
         scheduler: Scheduler | None = None,
         clock: SimClock | None = None,
     ) -> None:
+        """Create a simulated actor system whose actors share the dependencies in `env`.
+
+        `seed` determines the order of tasks unless a `scheduler` is given. Systems that share a scheduler act as
+        separate hosts, each with its own `clock`.
+        """
         self.scheduler = scheduler or Scheduler(seed)
         self.clock = clock or SimClock(self.scheduler)
         self.seed = seed

@@ -62,6 +62,10 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
     _timers: Any
 
     def __init__(self, env: E | None, lock: Any) -> None:
+        """Set up an actor system with no processes.
+
+        `env` holds the dependencies that the application shares with its actors. `lock` guards spawns, exits and links.
+        """
         self.env: E = env if env is not None else {}  # type: ignore[assignment]
         self.observers: list[Callable[[RuntimeEvent], None]] = []
         self.tap: Callable[[str, str, str, type], None] | None = None
@@ -208,7 +212,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
     def register(self, name: str, target: Target) -> None:
         """Register a name for a process.
 
-        Raises RequestRejectedError (`badarg`) if the name is taken or the process already has one.
+        Raises Refused (`badarg`) if the name is taken or the process already has one.
         """
         with self.lock:
             process = self._require_process(target)
@@ -220,7 +224,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
     def unregister(self, name: str) -> None:
         """Remove a registered name. Its process keeps running.
 
-        Raises RequestRejectedError (`badarg`) if the name is not registered.
+        Raises Refused (`badarg`) if the name is not registered.
         """
         with self.lock:
             process = self._names.pop(name, None)
@@ -367,6 +371,10 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         return process is not None and self._kill(process)
 
     def _kill(self, process: Process, tell_parent: bool = True) -> bool:
+        """End an actor with the reason `killed`, skipping `terminate`; return False if it had exited.
+
+        Its parent gets an exit signal only if `tell_parent` is set.
+        """
         if not process.finish("killed", tell_parent):
             return False
         process.put_signal("crash", ProcessExit("killed"))
@@ -490,7 +498,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         return True
 
     def _bind_name(self, name: str, process: Process) -> None:
-        """Assign a name to a process and increment the name's epoch."""
+        """Assign a name to an actor, and increment the count of actors that have held it (its epoch)."""
         self._names[name] = process
         self._epochs[name] = process.epoch = self._epochs.get(name, 0) + 1
 
@@ -512,7 +520,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
             raise Overloaded(target, queued)
 
     def _post(self, callee: Process, kind: int, request: Any, sender: Sender) -> None:
-        """Queue a request so that either the reply or the callee's exit settles `sender`."""
+        """Queue a request so that either the reply or the callee's exit completes the reply handle `sender`."""
         callee.pending[sender] = None
         callee.actor_inbox.put((kind, request, sender))
         if callee.exited:  # Check last, so that either finish() sees the sender or this sees the exit.

@@ -28,7 +28,7 @@ KILLED_THREAD_PURPOSE = "still runs a callback of a killed process"
 
 
 class _ThreadState(threading.local):
-    """Thread-local storage for the current process.
+    """Thread-local storage for the actor process that the thread is running.
 
     The class default saves non-actor threads an AttributeError per message.
     """
@@ -40,24 +40,27 @@ thread_state = _ThreadState()
 
 
 def current() -> Process | None:
-    """Return the process that is running on the calling thread, or None."""
+    """Return the actor process that is running on the calling thread, or None."""
     return thread_state.process
 
 
 class ThreadProcess(Process, pykka.ThreadingActor):
-    """A process that runs on its own thread."""
+    """An actor process that runs on its own thread."""
 
     use_daemon_thread = True
 
     def __init__(self, *args: Any) -> None:
+        """Create the pykka actor and its mailbox without starting a thread; `args` are those of `Process`."""
         pykka.ThreadingActor.__init__(self)
         Process.__init__(self, *args)
 
     @staticmethod
     def _create_actor_inbox() -> Any:
+        """Give pykka a SimpleQueue as the actor's mailbox."""
         return queue.SimpleQueue()
 
     def _start_actor_loop(self) -> None:
+        """Start a daemon thread, named after the actor, that runs its message loop."""
         thread = ProcessThread(target=self._actor_loop, name=self.label, daemon=True)
         thread.process = self
         thread.start()
@@ -67,6 +70,7 @@ class ThreadProcess(Process, pykka.ThreadingActor):
         self._start_actor_loop()
 
     def _actor_loop(self) -> None:
+        """Run the actor's `init` and message loop on this thread until it exits, then drop its state."""
         thread_state.process = self
         try:
             self._init_and_run()
@@ -79,6 +83,10 @@ class System(SystemCore[E]):
     """An actor system that runs each process on its own thread. All methods are thread-safe."""
 
     def __init__(self, env: E | None = None) -> None:
+        """Create a threaded actor system whose actors share the dependencies in `env`.
+
+        This also sets the interpreter's thread switch interval to 2 ms.
+        """
         sys.setswitchinterval(0.002)
         super().__init__(env, threading.RLock())
         self._timers = Timers(self.info)

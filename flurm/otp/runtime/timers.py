@@ -20,6 +20,7 @@ class TimerRef:
     __slots__ = ("due_s", "message", "number", "state", "target")
 
     def __init__(self, due_s: float, number: int, target: Any, message: Any) -> None:
+        """Record a `message` for the actor `target`, due at monotonic time `due_s`; `number` breaks ties."""
         self.due_s = due_s
         self.number = number
         self.target = target
@@ -27,6 +28,7 @@ class TimerRef:
         self.state = "waiting"
 
     def __lt__(self, other: TimerRef) -> bool:
+        """Order timers by due time, then by sequence number."""
         return (self.due_s, self.number) < (other.due_s, other.number)
 
 
@@ -34,6 +36,7 @@ class Timers:
     """A thread-safe timer queue that calls `deliver(target, message)` when a timer expires."""
 
     def __init__(self, deliver: Callable[[Any, Any], None]) -> None:
+        """Set up timers that call `deliver(target, message)` from a thread that starts on first use."""
         self._deliver = deliver
         self._heap: list[TimerRef] = []
         self._cancelled = 0
@@ -80,6 +83,7 @@ class Timers:
             self._changed.notify()
 
     def __len__(self) -> int:
+        """Return the number of timers that have neither fired nor been cancelled."""
         return len(self._heap) - self._cancelled
 
     def _run(self) -> None:

@@ -150,6 +150,11 @@ def pss_of(pid: int) -> int:
 
 
 def _smaps_rollup(pid: int) -> dict[bytes, int]:
+    """Return a process's memory totals from /proc/PID/smaps_rollup in KiB, by field name.
+
+    If root is denied access, it briefly takes the owner's effective IDs, so the caller must be single-threaded. Raises
+    OSError.
+    """
     try:
         return _read_proc_values(pid, "smaps_rollup")
     except PermissionError:

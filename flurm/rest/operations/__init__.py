@@ -33,7 +33,10 @@ _MAY_BE_EMPTY = ("flags", "partition")
 
 
 def resolve_route(method: str, path: str) -> tuple[str, int, Operation, str]:
-    """Return (area, version, operation, path parameter) for a request. Raises ApiError if none matches."""
+    """Return (first path segment, API version, operation, path parameter) for a REST request.
+
+    The first segment is slurm, slurmdb or util. Raises ApiError if no operation matches.
+    """
     area, version_name, rest = [*re.sub("/+", "/", path).strip("/").split("/", 2), "", ""][:3]
     if (version := versions.BY_NAME.get(version_name)) is None:
         raise ApiError(
@@ -58,6 +61,7 @@ def resolve_route(method: str, path: str) -> tuple[str, int, Operation, str]:
 
 
 def _matches_path(pattern: str, path: str) -> bool:
+    """Return whether a URL path fits a template in which `{name}` matches any non-empty segment."""
     expected, actual = pattern.strip("/").split("/"), path.split("/")
     return len(expected) == len(actual) and all(
         a == b or (b and a[0] == "{") for a, b in zip(expected, actual, strict=True)

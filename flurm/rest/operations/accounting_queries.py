@@ -56,11 +56,11 @@ class EntityType(NamedTuple):
 
     @property
     def rows(self) -> tuple[Row]:
-        """The rows of a response that lists these records."""
+        """The JSON field definitions of a REST response that lists accounting records of this type."""
         return (Row(self.key, ListOf(self.codec)),)
 
     def name_filter(self, name: Any, cond: Any = None) -> Any:
-        """Return a filter that selects one record by name, modifying `cond` if it is given."""
+        """Return a slurmdbd filter that selects one record by name, modifying `cond` if it is given."""
         cond, (*parents, field) = cond or self.query.factory(), self.name_field.split(".")
         if field == "id_list" and not name.isdecimal():
             field = "name_list"
@@ -74,11 +74,11 @@ class EntityType(NamedTuple):
         return call.name
 
     def get(self, call: ApiCall) -> Result:
-        """Fetch the records that the call's path and query select."""
+        """Fetch the accounting records of this type that a REST request's path and query select."""
         return self.fetch(call, self.name_filter(self.name_from_path(call), call.query) if call.name else call.query)
 
     def fetch(self, call: ApiCall, cond: Any) -> Result:
-        """Fetch the records that match a filter, and warn if there are none."""
+        """Fetch the accounting records that match a filter as a REST result, and warn if there are none."""
         if not (records := call.fetch_records(self.msg_type, cond)):
             call.context.warn(f"found no {self.key}")
         return {self.key: records}
@@ -152,6 +152,7 @@ def _get_association(call: ApiCall) -> Result:
 
 
 def _get_dbd_config(call: ApiCall) -> Result:
+    """Fetch the accounting service's slurmdbd.conf settings. Raises ApiError if it predates 26.05."""
     if not isinstance(
         response := call.accounting_rpc(Dbd.DBD_GET_CONFIG, wire.DbdGetConfig("slurmdbd.conf")), wire.DbdConf
     ):
@@ -178,11 +179,12 @@ def _ping(call: ApiCall) -> Result:
 
 
 def _get_statistics(call: ApiCall) -> Result:
+    """Fetch the accounting service's statistics (DBD_GET_STATS) for a REST response."""
     return {"statistics": call.accounting_rpc(Dbd.DBD_GET_STATS)}
 
 
 def _get_operation(route: str, name: str, summary: str, entity: EntityType) -> Operation:
-    """Build the GET operation that fetches records of one type."""
+    """Build the REST GET endpoint that fetches accounting records of one type, such as users."""
     return Operation(f"GET {route}", f"get_{name}", summary, entity.get, entity.rows, entity.query)
 
 

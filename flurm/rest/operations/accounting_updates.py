@@ -155,6 +155,10 @@ def _warn_unlisted_coordinator_roles(call: ApiCall, name: str | None, listed: se
 
 
 def _add_association(call: ApiCall, assoc: wire.DbAssocMembers) -> None:
+    """Add an association without committing, by default to this cluster.
+
+    Raises ApiError if it names no account.
+    """
     if not assoc.acct:
         raise ApiError("expected an account for each association", source="associations")
     assoc.cluster = assoc.cluster or call.config.cluster_name
@@ -162,6 +166,7 @@ def _add_association(call: ApiCall, assoc: wire.DbAssocMembers) -> None:
 
 
 def _upsert_association(call: ApiCall, assoc: wire.DbAssocMembers) -> None:
+    """Update the association with the same cluster, account, user and partition, or else add it."""
     cond = wire.DbAssocCond(
         [assoc.acct], [assoc.cluster or call.config.cluster_name], partition_list=[assoc.partition or ""]
     )
@@ -191,6 +196,7 @@ def _upsert_qos(call: ApiCall, qos: wire.DbQos) -> None:
 
 
 def _add_wckey(call: ApiCall, wckey: wire.DbWckey) -> None:
+    """Add a wckey without committing, by default to this cluster. An empty name only causes a warning."""
     if wckey.name == "":  # slurmdbd lists an empty wckey for each user that ran a job without one.
         call.context.warn(f"ignoring a wckey without a name for user {(wckey.user or '')[:64]!r}", "wckeys")
         return
@@ -200,6 +206,7 @@ def _add_wckey(call: ApiCall, wckey: wire.DbWckey) -> None:
 
 
 def _add_cluster(call: ApiCall, cluster: wire.DbCluster) -> None:
+    """Add a cluster to the accounting database without committing."""
     _send_change(call, Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([cluster]))
 
 
@@ -218,7 +225,7 @@ def _add_missing_tres(call: ApiCall, records: list[wire.DbTresNoalloc]) -> None:
 
 
 def _post_operation(entity: EntityType, upsert: Callable[[ApiCall, Any], None]) -> Operation:
-    """Build the POST operation that creates or updates a list of records of one type."""
+    """Build the REST POST endpoint that creates or updates a list of accounting records of one type."""
 
     def handle(call: ApiCall) -> None:
         """Create or update each record in the request body, then commit."""
@@ -235,11 +242,12 @@ def _post_operation(entity: EntityType, upsert: Callable[[ApiCall, Any], None]) 
 
 
 def _list_body_codec(entity: EntityType) -> RecordCodec:
-    """Return the codec of a request body that lists records of one type."""
+    """Return the JSON codec of a REST request body that lists accounting records of one type."""
     return round_trip_codec(f"{entity.key.lower()}_req", entity.rows)
 
 
 def _post_tres(call: ApiCall) -> None:
+    """Add the request body's TRES that do not exist yet. Raises ApiError if it lists none."""
     if not call.body.TRES:
         raise ApiError("expected a list of TRES", source="TRES")
     _add_missing_tres(call, call.body.TRES)
@@ -257,6 +265,7 @@ def _import_config(call: ApiCall) -> None:
         return list(getattr(_CONFIG_BODY.read({key: getattr(call.body, key)}, call.context), key))
 
     def upsert_all(upsert: Callable[[ApiCall, Any], None], records: Iterable[Any]) -> None:
+        """Create or update each accounting record with `upsert`, without committing."""
         for record in records:
             upsert(call, record)
 
@@ -340,10 +349,13 @@ def _delete_records(call: ApiCall, msg_type: int, cond: Any) -> Result:
 
 
 def _delete_operation(route: str, name: str, entity: EntityType, msg_type: int, key: str = "") -> Operation:
-    """Build the DELETE operation for one record. `key` is the response key for the deleted names, if any."""
+    """Build the REST DELETE endpoint for one accounting record.
+
+    `key` is the response key for the deleted names, if any.
+    """
 
     def handle(call: ApiCall) -> Result:
-        """Delete the record named in the path."""
+        """Delete the accounting record named in the URL path, then commit."""
         return _delete_records(call, msg_type, entity.name_filter(entity.name_from_path(call)))
 
     response = (Row(key, TEXTS, "removed"),) if key else ()

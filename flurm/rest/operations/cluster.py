@@ -86,6 +86,7 @@ def _ping(call: ApiCall) -> Result:
 
 
 def _get_statistics(call: ApiCall) -> Result:
+    """Fetch the controller's statistics, as sdiag shows them, for a REST response."""
     return {"statistics": call.rpc(MessageType.REQUEST_STATS_INFO, wire.StatsRequest(StatsCommand.GET))}
 
 
@@ -101,13 +102,17 @@ def _get_config(call: ApiCall) -> Result:
 
 
 def _reconfigure(call: ApiCall) -> None:
+    """Ask the controller to reload its configuration, as `scontrol reconfigure` does."""
     call.rpc(MessageType.REQUEST_RECONFIGURE)
 
 
 def _select_by_path(
     call: ApiCall, noun: str, error_number: int, records: list[Any], name_of: Callable[[Any], Any]
 ) -> list[Any]:
-    """Return the record named in the path, or all if none is named. Raises ApiError if it does not exist."""
+    """Return the record named in a REST request's URL path, or all `records` if none is named.
+
+    If it does not exist, raise ApiError with `error_number` and a message that calls it a `noun`.
+    """
     selected = [record for record in records if call.name in ("", name_of(record))]
     if call.name and not selected:
         raise ApiError(f"there is no {noun} {call.name[:64]!r}", error_number)
@@ -115,6 +120,7 @@ def _select_by_path(
 
 
 def _get_nodes(call: ApiCall) -> Result:
+    """Fetch the node named in the URL path, or all nodes, together with their partitions."""
     if call.name:
         response = call.rpc(
             MessageType.REQUEST_NODE_INFO_SINGLE, wire.NodeInfoSingleRequest(call.name, call.query.flags)
@@ -130,6 +136,7 @@ def _get_nodes(call: ApiCall) -> Result:
 
 
 def _update_nodes(call: ApiCall) -> None:
+    """Apply the request body's update to the node in the URL path, or else to those in its `name`."""
     if call.name and call.body.node_names and call.body.node_names != call.name:
         call.context.warn("'name' has no effect: the URL path selects the node", "name")
     call.body.node_names = call.name or call.body.node_names
@@ -160,10 +167,12 @@ def _check_node_line(line: str, call: ApiCall) -> None:
 
 
 def _delete_node(call: ApiCall) -> None:
+    """Ask the controller to delete the node named in the URL path."""
     call.rpc(MessageType.REQUEST_DELETE_NODE, wire.NodeUpdate(node_names=call.name))
 
 
 def _get_partitions(call: ApiCall) -> Result:
+    """Fetch the partition named in the URL path, or all partitions."""
     response = call.rpc(
         MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(call.query.update_time, call.query.flags)
     )
@@ -195,10 +204,12 @@ def _upsert_partitions(call: ApiCall) -> None:
 
 
 def _delete_partition(call: ApiCall) -> None:
+    """Ask the controller to delete the partition named in the URL path."""
     call.rpc(MessageType.REQUEST_DELETE_PARTITION, wire.PartitionDelete(call.name))
 
 
 def _get_reservations(call: ApiCall) -> Result:
+    """Fetch the reservation named in the URL path, or all reservations."""
     response = call.rpc(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest(call.query.update_time))
     selected = _select_by_path(
         call, "reservation", Errno.ESLURM_RESERVATION_INVALID, response.reservation_array, lambda r: r.name
@@ -255,15 +266,18 @@ def _upsert_reservations(call: ApiCall, updates: list[wire.ReservationUpdate], e
 
 
 def _delete_reservation(call: ApiCall) -> None:
+    """Ask the controller to delete the reservation named in the URL path."""
     call.rpc(MessageType.REQUEST_DELETE_RESERVATION, wire.ReservationName(call.name))
 
 
 def _get_licenses(call: ApiCall) -> Result:
+    """Fetch all licenses from the controller for a REST response."""
     response = call.rpc(MessageType.REQUEST_LICENSE_INFO, wire.LicenseInfoRequest(0, ShowFlag.ALL))
     return {"licenses": response.lic, "last_update": response.last_update}
 
 
 def _get_shares(call: ApiCall) -> Result:
+    """Fetch the fair-share data, as sshare shows it, of the accounts and users in the REST query."""
     return {"shares": call.rpc(MessageType.REQUEST_SHARE_INFO, call.query)}
 
 

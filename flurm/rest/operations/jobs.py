@@ -59,12 +59,13 @@ def _parse_job_id(text: str) -> wire.SelectedStep:
 
 
 def _job_list_result(response: wire.JobInfoResponse, jobs: Iterable[wire.JobInfo]) -> Result:
-    """Return the result for a list of jobs, with the timestamps from the controller's response."""
+    """Return the REST result for a list of jobs, with the timestamps from the controller's response."""
     sanitize_record(response)  # JSON and YAML can hold only valid Unicode.
     return {"jobs": jobs, "last_backfill": response.last_backfill, "last_update": response.last_update}
 
 
 def _get_jobs(call: ApiCall) -> Result:
+    """Fetch all jobs from the controller, or none with a warning if unchanged since `update_time`."""
     try:
         response = call.rpc(MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(call.query.update_time, call.query.flags))
     except PersistentRpcError as error:
@@ -76,6 +77,7 @@ def _get_jobs(call: ApiCall) -> Result:
 
 
 def _get_job(call: ApiCall) -> Result:
+    """Fetch the job in the URL path from the controller, using the show flags in the REST query."""
     return _fetch_job(call, call.query.flags)
 
 
@@ -235,6 +237,7 @@ def _send_requeue(call: ApiCall, name: str, flags: int) -> list[wire.JobArrayErr
 
 
 def _requeue_job(call: ApiCall) -> Result:
+    """Requeue the job in the URL path with the query's options: Hold, SpecialExit or Incomplete."""
     options = [name for name, is_set in vars(call.query).items() if is_set]
     return {"status": _send_requeue(call, call.name, enums.REQUEUE.read(options, call.context))}
 
@@ -261,6 +264,7 @@ def _submitted_job_id(record: Any) -> int:
 
 
 def _add_show_flags(query: Any, flags: int) -> None:
+    """Add a REST request's show flags, such as ALL, to the default flags of its parsed query."""
     query.flags |= flags
 
 

@@ -30,7 +30,7 @@ _PLACEHOLDER = re.compile(r"%([0-9]?)(.)")
 
 
 def _classify_wait_status(status: int) -> int:
-    """Return the index in `_EXIT_STATUSES` that describes a wait status."""
+    """Classify a wait status as PENDING (1), SUCCESS (2), ERROR (3), SIGNALED (4) or CORE_DUMPED (5)."""
     if status == NO_VAL:
         return _EXIT_STATUSES.index("PENDING")
     if status & 0x7F:
@@ -57,6 +57,7 @@ EXIT = RecordCodec(
 
 
 def _read_signal(data: Any, context: RequestContext) -> int:
+    """Read a signal number from a JSON number or a name with optional SIG prefix. Raises ValueError."""
     name = str(data).upper().removeprefix("SIG")
     if name in Signal.__members__:
         return int(Signal[name])
@@ -69,7 +70,7 @@ SIGNAL = TEXT._replace(read=_read_signal)
 
 
 class _ExitCodeCodec:
-    """A codec like `EXIT` that can also read an exit code or signal from a request as a wait status."""
+    """A JSON codec for a wait status that REST requests can also set, by exit code or signal."""
 
     _FIELDS = RecordCodec(
         "given_exit",
@@ -131,7 +132,7 @@ def expand_stdio_path(pattern: str | None, work_dir: str | None, values: Mapping
 
 
 def _write_memory_per_cpu(memory: int, context: RequestContext) -> Any:
-    """Write a memory limit if it is per CPU, or else write it as unset."""
+    """Convert a Slurm memory limit to JSON if it is per CPU, or else to an unset number."""
     is_per_cpu = memory & MEM_PER_CPU and memory not in (NO_VAL64, INFINITE64)
     return LIMIT64.write(memory & ~MEM_PER_CPU if is_per_cpu else NO_VAL64, context)
 
@@ -165,14 +166,17 @@ class _TresListCodec:
     """A codec between a TRES string of `id=count` pairs and a JSON list. A count of -1 removes a limit."""
 
     def write(self, text: str | None, context: RequestContext) -> Any:
+        """Convert a TRES string such as `1=4,2=1000` to a JSON list of {type, name, id, count} objects."""
         return ListOf(TRES_COUNT).write(parse_tres_records(text, context), context)
 
     def read(self, data: Any, context: RequestContext) -> str | None:
+        """Convert a JSON list of TRES to an `id=count` string. Raises ValueError for an unknown TRES."""
         return tres.format_amounts(
             {_resolve_tres_id(record, context): record.count for record in ListOf(TRES_COUNT).read(data, context)}
         )
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Return the OpenAPI schema of a list of {type, name, id, count} objects."""
         return ListOf(TRES_COUNT).schema(version, schemas)
 
 
@@ -221,15 +225,21 @@ class ComputedCodec(NamedTuple):
     compute: Any
 
     def write(self, record: Any, context: RequestContext) -> Any:
+        """Compute the field's value from the whole record and convert it to JSON with the wrapped codec."""
         return self.codec.write(self.compute(record, context), context)
 
     def read(self, data: Any, context: RequestContext) -> Any:
+        """Parse JSON data with the wrapped codec, without computing anything."""
         return self.codec.read(data, context)
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Return the OpenAPI schema of the wrapped codec."""
         return self.codec.schema(version, schemas)
 
 
 def computed_row(key: str, codec: Codec, compute: Any, **versions: int) -> Row:
-    """Return a row whose value is `compute(record, context)`."""
+    """Define a read-only JSON field of a REST response whose value is `compute(record, context)`.
+
+    `versions` may give the first and last API version that has it, as `since` and `until`.
+    """
     return Row(key, ComputedCodec(codec, compute), whole_record, **versions)  # type: ignore[arg-type]

@@ -21,7 +21,10 @@ __all__ = ["SLURMDBD_CONF", "SLURM_CONF", "SLURM_CONF_META"]
 
 
 def _rows(codec: Codec, names: str) -> Iterator[Row]:
-    """Yield a row for each space-separated `Key` or `Key:field`. The field defaults to the snake_case key."""
+    """Define a JSON field with `codec` for each space-separated `Key` or `Key:attribute`.
+
+    The attribute of the configuration record defaults to the key in snake_case.
+    """
     for entry in names.split():
         key, _, field = entry.partition(":")
         yield Row(key, codec, field or re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", key).lower())
@@ -39,12 +42,12 @@ def _enum_codec(enum: type[Enum], transform: Callable[[str], str] = str.lower) -
 
 
 def _empty_rows(codec: Codec, keys: str) -> Iterator[Row]:
-    """Yield always-empty rows for settings that controllers do not send to clients."""
+    """Define always-empty JSON fields for settings that controllers do not send to clients."""
     return (Row(key, codec, lambda conf: 0) for key in keys.split())
 
 
 def _conf_flags_row(key: str, names: str) -> Row:
-    """Return a row that lists the named bits of `conf_flags`."""
+    """Define a JSON field that lists the named bits of `conf_flags` in Slurm's configuration record."""
     return Row(key, FlagSet(*enum_flags(c.ConfigFlag, names)), "conf_flags")
 
 
@@ -189,7 +192,7 @@ SLURM_CONF_META = RecordCodec(
 
 
 def _purge_age_getter(unit: dbd.PurgeFlag) -> Callable[[int], int]:
-    """Return a function that gives the count of a purge age if it has this unit, or else 0."""
+    """Return a function that gives the count in an encoded Purge*After value of this unit, or else 0."""
     return lambda age: age & dbd.PURGE_BASE if age != NO_VAL and age & unit else 0
 
 

@@ -36,9 +36,9 @@ def _id_list(read: Callable[[Any, RequestContext], int]) -> ValueCodec:
 
 
 def _flag_rows(names: str, flag: int, field: str = "") -> Iterator[Row]:
-    """Return a boolean row that sets `flag` for each of the comma-separated parameter names.
+    """Define boolean /slurmdb query parameters that each set `flag` in the accounting filter.
 
-    `field` is the attribute that older Slurm releases use instead of the flag.
+    `names` is comma-separated. `field` is the attribute that older Slurm releases use instead of the flag.
     """
 
     def set_flag(cond: Any, enabled: int) -> None:
@@ -51,7 +51,10 @@ def _flag_rows(names: str, flag: int, field: str = "") -> Iterator[Row]:
 
 
 def _db_flag_row(key: str, flag: int) -> Row:
-    """Return a boolean row that filters jobs by a `db_flags` bit, such as the scheduler that started them."""
+    """Define a boolean query parameter that filters accounting jobs by a bit of `db_flags`.
+
+    The bits record facts such as the scheduler that started the job.
+    """
 
     def set_flag(cond: wire.DbJobCond, enabled: int) -> None:
         """Add the bit to the filter's `db_flags` and clear NOTSET, if enabled."""
@@ -62,10 +65,12 @@ def _db_flag_row(key: str, flag: int) -> Row:
 
 
 def _read_job_state(text: str, context: RequestContext) -> int:
+    """Parse a job state in a REST query, given by name or number. Raises ValueError if unknown."""
     return int(text) if text.isdecimal() and int(text) <= max(JobState) else enums.JOB_STATE.read(text, context)
 
 
 def _read_job_reason(text: str, context: RequestContext) -> int:
+    """Parse a job reason such as Resources, given by name or number. Raises ValueError if unknown."""
     reason = next((member for member in JobReason if text.lower() in (member.text.lower(), str(member.value))), None)
     if reason is None:
         raise ValueError("expected a reason such as Resources")
@@ -73,10 +78,12 @@ def _read_job_reason(text: str, context: RequestContext) -> int:
 
 
 def _set_no_truncate(cond: wire.DbJobCond, enabled: int) -> None:
+    """Set or clear the accounting filter's NO_TRUNC flag, which keeps job times from being truncated."""
     cond.flags = cond.flags & ~JobCondFlag.NO_TRUNC | JobCondFlag.NO_TRUNC * enabled
 
 
 def _set_submit_time(cond: wire.DbJobCond, since_s: int) -> None:
+    """Start the accounting filter's time window at `since_s`, and disable the default window."""
     cond.usage_start = since_s
     cond.flags |= JobCondFlag.NO_DEFAULT_USAGE
 

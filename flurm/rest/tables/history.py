@@ -52,13 +52,14 @@ _DISTRIBUTION_NAMES = {
 
 
 def _cpu_time_rows(key: str) -> Iterator[Row]:
-    """Yield the rows for system, total and user CPU time under `key`."""
+    """Define the JSON fields under `key` for an accounting record's system, total and user CPU time."""
     for name, field in (("system", "sys"), ("total", "tot"), ("user", "user")):
         yield Row(f"{key}.{name}.seconds", U64, f"{field}_cpu_sec")
         yield Row(f"{key}.{name}.microseconds", U64, f"{field}_cpu_usec")
 
 
 def _format_distribution(step: DbStep) -> str:
+    """Return a step's task distribution as a name such as "Block" or "BCyclic", or "Unknown"."""
     member = TaskDistribution._value2member_map_.get(step.task_dist & 0xFFFF)
     parts = [_DISTRIBUTION_NAMES.get(level, "") for level in (member.name if member else "").split("_")]
     if not all(parts):
@@ -87,7 +88,10 @@ _STEP_TRES = RecordCodec(
 
 
 def _tres_usage_rows(key: str, direction: str) -> Iterator[Row]:
-    """Yield the rows for a step's maximum, minimum, average and total TRES usage, "in" or "out"."""
+    """Define the JSON fields under `tres.<key>` for a step's max, min, average and total TRES usage.
+
+    `direction` is "in" or "out".
+    """
     for name in ("max", "min"):
         yield computed_row(
             f"tres.{key}.{name}", ListOf(_STEP_TRES), _usage_extremes_getter(f"tres_usage_{direction}_{name}")
@@ -100,6 +104,7 @@ def _step_stdio_getter(field: str) -> Callable[[DbStep], str]:
     """Return a function that expands the filename pattern in a step's `field`."""
 
     def expand_path(step: DbStep) -> str:
+        """Return the step's stdin, stdout or stderr path, with %j, %J and %s expanded and its cwd applied."""
         name = format_step_id(step.step_id)
         return expand_stdio_path(
             getattr(step, field), step.cwd, {"j": step.step_id.job_id, "J": name, "s": name.split(".")[1]}
@@ -157,6 +162,7 @@ def _job_stdio_getter(field: str) -> Callable[[DbJob], str]:
     """Return a function that expands the filename pattern in a job's `field`."""
 
     def expand_path(job: DbJob) -> str:
+        """Return the job's stdin, stdout or stderr path, with % patterns expanded for its batch step."""
         values = {
             "A": job.array_job_id or job.jobid, "a": job.array_task_id, "j": job.jobid, "J": job.jobid, "s": "batch",
             "N": next(iter(hostlist.expand(job.steps[0].nodes)), None) if job.steps else None, "u": job.user,
@@ -168,6 +174,7 @@ def _job_stdio_getter(field: str) -> Callable[[DbJob], str]:
 
 
 def _write_sluid(number: int, context: RequestContext) -> str:
+    """Format a job's SLUID (Slurm's unique job identifier) for JSON, or return "" if it is 0."""
     return format_sluid(number) if number else ""
 
 

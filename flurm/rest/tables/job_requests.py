@@ -60,6 +60,7 @@ def _read_environment(data: Any, context: RequestContext) -> list[str]:
 
 
 def _read_env_value(value: Any, context: RequestContext) -> str:
+    """Convert an environment variable's JSON value to text: null as "" and booleans in lowercase."""
     return "" if value is None else str(value).lower() if isinstance(value, bool) else TEXT.read(value, context)
 
 
@@ -87,6 +88,7 @@ def _rlimit_setter(name: str) -> Setter:
     """Return a setter that stores a resource limit in the job's SLURM_RLIMIT_* variable."""
 
     def set_rlimit(job: JobDescription, limit: int) -> None:
+        """Store a resource limit in the job's SLURM_RLIMIT_* variable, unless the limit is unset."""
         if limit != NO_VAL64:
             _set_env(job, f"SLURM_RLIMIT_{name.upper()}", limit)
 
@@ -105,6 +107,7 @@ def _read_memory(data: Any, context: RequestContext) -> Any:
 
 
 def _set_node_range(job: JobDescription, text: str) -> None:
+    """Set the job's minimum and maximum node count from "2" or "2-4". Raises ValueError otherwise."""
     if not (match := re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", text)):
         raise ValueError("expected a count of nodes such as 2 or 2-4")
     job.min_nodes, job.max_nodes = int(match[1]), int(match[2] or match[1])
@@ -125,6 +128,7 @@ def _memory_setter(flag: int) -> Setter:
 
 
 def _set_hold(job: JobDescription, is_held: int) -> None:
+    """Hold a new job by setting its priority to 0 if `is_held`. Otherwise leave the priority alone."""
     if is_held:
         job.priority = 0
 
@@ -144,10 +148,12 @@ def _set_priority(job: JobDescription, priority: int) -> None:
 
 
 def _set_thread_spec(job: JobDescription, count: int) -> None:
+    """Request `count` specialized threads, stored in the job's `core_spec` with CORE_SPEC_THREAD set."""
     job.core_spec = CORE_SPEC_THREAD | read_int(count, 0, CORE_SPEC_THREAD - 1)
 
 
 def _set_oversubscribe(job: JobDescription, enabled: int) -> None:
+    """Let the job oversubscribe resources if `enabled`, or else make it exclusive."""
     job.shared = int(JobShared.OK if enabled else JobShared.NONE)
 
 
@@ -185,6 +191,7 @@ def _read_site_factor(data: Any, context: RequestContext) -> int:
 
 
 def _reject_crontab(job: JobDescription, data: Any) -> None:
+    """Raise ValueError if a REST job description has a crontab entry, which only scrontab may submit."""
     if data:
         raise ValueError("recurring jobs can only be submitted with scrontab")
 
@@ -326,9 +333,10 @@ _ALL_FIELDS = RecordCodec(
 
 
 def _ignore_keys(codec: RecordCodec, keys: str, reason: str, **setters: Setter) -> RecordCodec:
-    """Return a copy of `codec` that ignores the space-separated `keys` with a warning and uses `setters`.
+    """Return a copy of a job description's JSON codec that ignores the space-separated `keys`.
 
-    The copy keeps the schema name, so generated clients see the same type.
+    Setting one causes a warning that gives `reason`. `setters` replaces, by JSON key, the functions that store values
+    in the job. The copy keeps the schema name, so generated clients see the same type.
     """
     rows = [row._replace(put=setters.get(row.key, row.put)) for row in codec.rows]
     rows = [no_effect(row, reason) if row.key.partition(".")[0] in keys.split() else row for row in rows]

@@ -26,6 +26,7 @@ def _cores_by_socket(node: JobNodeResources) -> list[tuple[int, list[tuple[int, 
 
 
 def _write_nodes_v40(resources: JobResources, context: RequestContext) -> list[dict[str, Any]]:
+    """List a job's allocation on each node in the `allocated_nodes` format of REST API v0.0.40."""
     return [node.to_json() for node in iter_job_nodes(resources)]
 
 

@@ -45,6 +45,7 @@ def _requested_memory(job: JobInfo) -> int:
 
 
 def _priorities_by_partition(job: JobInfo) -> list[tuple[str, int]]:
+    """Return (partition name, job priority) for each entry in the job's per-partition priority array."""
     names = job.priority_array_names or job.priority_array_parts or ""
     return list(zip(names.split(","), job.priority_array, strict=False))
 

@@ -39,6 +39,7 @@ class NodeWithPartitions(NamedTuple):
 
     @property
     def allocated_cpus(self) -> int:
+        """The node's allocated CPU count, from the field in which its Slurm release stores it."""
         return self.node.alloc_cpus or self.node.select_nodeinfo.alloc_cpus
 
     @property
@@ -51,6 +52,7 @@ class NodeWithPartitions(NamedTuple):
 
     @property
     def idle_cpus(self) -> int:
+        """The number of the node's CPUs that are not allocated, regardless of its state."""
         return max(self.node.cpus - self.allocated_cpus, 0)
 
 
@@ -163,17 +165,20 @@ def _to_int64(memory: int) -> int:
 
 
 def _format_exclusive(part: PartitionInfo) -> str:
+    """Return the partition's exclusive mode: TOPO, USER, NODE or NO."""
     if part.flags & (PartitionFlag.EXCLUSIVE_USER | PartitionFlag.EXCLUSIVE_TOPO):
         return "TOPO" if part.flags & PartitionFlag.EXCLUSIVE_TOPO else "USER"
     return "NO" if part.max_share else "NODE"
 
 
 def _format_oversubscribe(part: PartitionInfo) -> str:
+    """Return the partition's OverSubscribe value: FORCE:n, YES:n or NO, which includes EXCLUSIVE."""
     jobs = part.max_share & ~SHARED_FORCE
     return f"FORCE:{jobs}" if part.max_share & SHARED_FORCE else f"YES:{jobs}" if jobs > 1 else "NO"
 
 
 def _format_job_defaults(part: PartitionInfo) -> str:
+    """Format the partition's job defaults as `DefCpuPerGPU=n,DefMemPerGPU=n`, omitting unset ones."""
     names = {1: "DefCpuPerGPU", 2: "DefMemPerGPU"}
     return ",".join(
         f"{names[entry.type]}={entry.value}" for entry in part.job_defaults_list or () if entry.type in names

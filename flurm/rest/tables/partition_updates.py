@@ -30,6 +30,7 @@ _EXCLUSIVE = {
 
 
 def _add_flags(update: PartitionUpdate, flags: int) -> None:
+    """Add partition flag bits to an update, keeping those already set."""
     update.flags |= int(flags)
 
 
@@ -53,7 +54,10 @@ def _read_oversubscribe(data: Any, context: RequestContext) -> int:
 
 
 def _memory_row(key: str, field: str, flag: int) -> Row:
-    """Return a row that stores a memory limit in `field`, combined with `flag` (MEM_PER_CPU or 0)."""
+    """Define a JSON key that sets the memory limit `field` of a partition update.
+
+    The value is combined with `flag`, which is MEM_PER_CPU or 0.
+    """
 
     def set_memory(update: PartitionUpdate, mib: int) -> None:
         """Store the memory limit unless it is unset. Unlimited is stored as 0."""
@@ -91,7 +95,10 @@ _IGNORED_KEYS = {
 
 
 def _to_request_row(row: Row) -> Row:
-    """Adapt a response row for requests, ignoring read-only fields such as the node count."""
+    """Adapt a JSON field of the partition response for use in create and update requests.
+
+    Read-only fields, such as the node count, are ignored.
+    """
     if row.key in _IGNORED_KEYS:
         return no_effect(row, _IGNORED_KEYS[row.key])
     ignore: Callable[[Any], None] = lambda update: None  # noqa: E731

@@ -24,21 +24,23 @@ _DEFAULT_QOS_HINT = "set the default QOS on an association instead"
 
 
 class _RecordFlags(NamedTuple):
-    """A codec for a record's flags, where DELETED appears in responses but cannot be set by a request."""
+    """A JSON codec for an accounting record's flags, of which REST requests cannot set DELETED."""
 
     codec: FlagSet
 
     def write(self, value: int, context: RequestContext) -> list[str]:
+        """Return the names of the accounting record's flags that are set, including DELETED."""
         return self.codec.write(value, context)
 
     def read(self, data: Any, context: RequestContext) -> int:
-        """Read flag names, dropping DELETED with a warning."""
+        """Convert an accounting record's flag names to a number, dropping DELETED with a warning."""
         names = read_csv(data)
         if len(settable := [name for name in names if name.upper() != "DELETED"]) < len(names):
             context.warn("the flag DELETED has no effect: use a DELETE request to remove a record", "flags")
         return self.codec.read(settable, context)
 
     def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        """Return the OpenAPI schema of the list of flag names, including DELETED."""
         return self.codec.schema(version, schemas)
 
 
@@ -180,6 +182,7 @@ def _preemptable_qos_ids(qos: wire.DbQos) -> list[str]:
 
 
 def _set_preempt_list(qos: wire.DbQos, ids: list[str | None]) -> None:
+    """Set the IDs of the QOS that this QOS can preempt. An empty list is sent as [""] to clear them."""
     qos.preempt_list = ids or [""]
 
 
@@ -225,7 +228,10 @@ QOS_RECORD = RecordCodec(
 
 
 def _read_only(field: str) -> Callable[[Any], Any]:
-    """Return a getter for a field that only the cluster's controller sets, so that requests ignore it."""
+    """Return a getter for an accounting cluster record's `field`, which makes REST requests ignore it.
+
+    Only the cluster's controller sets such a field.
+    """
     return lambda cluster: getattr(cluster, field)
 
 

@@ -44,10 +44,12 @@ def _get_tres(update: ReservationUpdate) -> list[DbTresNoalloc]:
 
 
 def _make_tres(kind: str, name: str, count: int) -> DbTresNoalloc:
+    """Build a TRES record from its type (such as "gres"), name (such as "gpu") and count."""
     return DbTresNoalloc(type=kind, name=name, count=count)
 
 
 def _set_tres(update: ReservationUpdate, records: list[DbTresNoalloc]) -> None:
+    """Store TRES records in a reservation update as `type/name=count` pairs, or None without any."""
     update.tres_str = (
         ",".join(f"{tres.format_name(item.type or '', item.name)}={item.count}" for item in records) or None
     )

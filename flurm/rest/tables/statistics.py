@@ -56,7 +56,7 @@ class _RpcStats(NamedTuple):
 
 
 def _rpc_getter(*columns: str) -> Callable[[StatsResponse], list[_RpcStats]]:
-    """Return a function that zips the named parallel arrays of a response into `_RpcStats` records."""
+    """Return a function that zips the named arrays of an sdiag response into RPC counter records."""
     return lambda stats: [_RpcStats(*entry) for entry in zip_longest(*attrgetter(*columns)(stats), fillvalue=0)]
 
 
@@ -66,16 +66,17 @@ def _mean_getter(total: str, count: str) -> Callable[[Any], int]:
 
 
 def _exit_reason_rows(key: str, names: tuple[str, ...]) -> Iterator[Row]:
-    """Yield a row for each counter in the array `key`, which records why scheduling cycles ended."""
+    """Define a JSON field for each counter in sdiag's array `key` of why scheduling cycles ended."""
 
     def counter_getter(index: int) -> Callable[[StatsResponse], int]:
-        """Return a function that reads one exit counter, or 0 if the array is too short."""
+        """Return a getter for sdiag's count of one reason why scheduling cycles ended, or 0 if absent."""
         return lambda stats: sum(getattr(stats, key)[index : index + 1])
 
     return (Row(f"{key}.{name}", U32, counter_getter(index)) for index, name in enumerate(names))
 
 
 def _cycles_per_minute(stats: StatsResponse) -> int:
+    """Return the main scheduler's cycles per minute since the statistics' start, or 0 within a minute."""
     minutes = (stats.req_time - stats.req_time_start) // 60
     return stats.schedule_cycle_counter // minutes if minutes > 0 else 0
 
@@ -152,6 +153,7 @@ def _tres_getter(field: str, convert: Callable[[Any], Any] = int) -> Callable[[_
 
 
 def _list_shares(response: SharesResponse) -> list[_Share]:
+    """Pair each association of an sshare response with the TRES names that index its arrays."""
     return [_Share(entry, response.tres_names) for entry in response.assoc_shares_list or ()]
 
 

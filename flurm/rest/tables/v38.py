@@ -42,6 +42,7 @@ _FLAGS = (*enum_flags(JobFlag,
 
 
 def _none_if_sentinel(number: int) -> int | None:
+    """Return None for Slurm's NO_VAL (16, 32 or 64 bits) and INFINITE (16 or 32), or else the number."""
     return None if number in _SENTINELS else number
 
 
@@ -50,9 +51,10 @@ _NULLABLE = ValueCodec({}, lambda number, _: _none_if_sentinel(number))
 
 
 def _derive_rows(base: RecordCodec, keys: str, **overrides: Callable[[Any], Any]) -> Iterator[Row]:
-    """Yield v0.0.38 rows for the space-separated `keys`, with values from `base` or `overrides`.
+    """Define the v0.0.38 JSON fields for the space-separated `keys` from the later versions' `base`.
 
-    `key:later_key` marks a key that was later renamed. A trailing `?` writes null for an unset or infinite number.
+    `overrides` gives functions that compute a key's value instead. `key:later_key` marks a key that was later renamed.
+    A trailing `?` writes null for an unset or infinite number.
     """
     base_rows = {row.key: row for row in base.rows_in(versions.OLDEST)}
     for entry in keys.split():

@@ -30,6 +30,7 @@ class CycleCache:
     """The scheduler's derived data for one cluster state at one time."""
 
     def __init__(self, cluster: Cluster, now_s: int) -> None:
+        """Compute the scheduler's free resources and active job index; pending jobs are cached later."""
         self.cluster, self.now_s = cluster, now_s
         self.free, self.active_jobs, self.job_cache = (
             FreeResources.from_cluster(cluster),

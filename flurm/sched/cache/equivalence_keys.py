@@ -38,13 +38,15 @@ class EquivalenceKeys(msgspec.Struct, frozen=True, gc=False):
 
 
 class EquivalenceKeyCache(dict[JobSpec, EquivalenceKeys]):
-    """A dictionary that computes a spec's equivalence keys on first lookup."""
+    """A dictionary that computes, on first lookup, the keys by which the scheduler groups equal jobs."""
 
     def __init__(self) -> None:
+        """Start empty, with tables through which job specs with equal fields share their keys."""
         self._requests: dict[tuple[object, ...], tuple[bytes, bytes]] = {}
         self._limit_keys: dict[tuple[object, ...], bytes] = {}
 
     def __missing__(self, spec: JobSpec) -> EquivalenceKeys:
+        """Compute and store the keys that identify jobs with the same request or the same limits."""
         if (request := self._requests.get(fields := _REQUEST_FIELDS(spec))) is None:
             request_key = marshal.dumps(fields[len(_CONTEXT_FIELDS) :], _MARSHAL_VERSION)
             is_simple = (
@@ -64,7 +66,7 @@ class EquivalenceKeyCache(dict[JobSpec, EquivalenceKeys]):
 
 
 def _needs_individual_check(spec: JobSpec) -> bool:
-    """Return whether a spec has requirements, such as licenses, that exclude it from job classes."""
+    """Return whether needs such as licenses keep a job from sharing scheduling results with others."""
     needs_more = spec.licenses or spec.buffer_bytes is not None or spec.time_min_min
     return bool(spec.reservation or spec.req_switch or needs_more or spec.exclusive == EXCLUSIVE_USER)
 
@@ -73,7 +75,10 @@ _cache = EquivalenceKeyCache()
 
 
 def get_key_cache(pending_count: int) -> EquivalenceKeyCache:
-    """Return the shared key cache, resetting it if it is too large for the number of pending jobs."""
+    """Return the process-wide cache of the keys by which the scheduler groups equivalent jobs.
+
+    It is reset if it is too large for the number of pending jobs.
+    """
     global _cache
     if len(_cache) > 2 * pending_count:
         _cache = EquivalenceKeyCache()

@@ -29,7 +29,10 @@ _HELD, _TIME_MEASURES = Measure.HELD, (Measure.MINUTES_LEFT, Measure.MINUTES_SPE
 
 
 class LimitGroup(msgspec.Struct, gc=False, eq=False):
-    """Cached limit checks for the jobs that share a limit key. The eligibility checker fills it in."""
+    """Cached limit checks for the pending jobs with the same user, account, QOS and partitions.
+
+    The jobs also have the same limit overrides. The eligibility checker fills it in.
+    """
 
     limit_reasons: dict[bytes, PendingReason | None] = {}
     """By job class, the reason that blocks the jobs regardless of free resources, or None."""
@@ -50,9 +53,13 @@ class QueueEntry(msgspec.Struct, gc=False, eq=False):
 
 
 class JobCache:
-    """Cache of queue entries by job ID. The caller must remove the entry of a job that changes."""
+    """The scheduler's cached data on each ready pending job, by job ID.
+
+    The caller must remove the entry of a job that changes.
+    """
 
     def __init__(self) -> None:
+        """Start with no cached pending jobs or limit results."""
         self.entries: dict[int, QueueEntry] = {}
         self.miss_count = 0
         """The number of uncached lookups so far. It bounds the size, since limit groups outlive their entries."""
@@ -61,11 +68,12 @@ class JobCache:
         self._planned_groups: set[UsageGroup] = set()
 
     def entries_for(self, ids: Sequence[int], cluster: Cluster, now_s: int) -> list[QueueEntry]:
-        """Return the entries of the ready jobs among `ids`, creating missing ones."""
+        """Return the cache entries of the jobs in `ids` that are ready to schedule, creating missing ones."""
         self._add_entries([*filterfalse(self.entries.__contains__, ids)], cluster, now_s)
         return [*filter(None, map(self.entries.get, ids))]
 
     def _add_entries(self, ids: list[int], cluster: Cluster, now_s: int) -> None:
+        """Create a cache entry for each of these jobs that is ready to schedule, and count the misses."""
         entries, limit_groups, key_cache = self.entries, self._limit_groups, get_key_cache(len(cluster.pending))
         for job in [*map(cluster.jobs.get, ids)]:
             if job is not None and is_ready(job, now_s):
@@ -75,7 +83,7 @@ class JobCache:
         self.miss_count += len(ids)
 
     def watch(self, limit_group: LimitGroup, context: LimitContext) -> None:
-        """Arrange to clear a limit group's cached reasons when usage that counts against its limits changes."""
+        """Arrange to clear the pending reasons in `limit_group` when usage under `context`'s limits changes."""
         for bound in context.limits.bounds:
             if (measure := bound.limit.measure) is _HELD:
                 self._watchers[bound.group].add(limit_group)
@@ -84,18 +92,21 @@ class JobCache:
                 self._watchers[_CLOCK].add(limit_group)
 
     def invalidate(self, groups: Iterable[UsageGroup]) -> None:
-        """Clear the cached limit reasons that depend on these usage groups, after a job starts or ends."""
+        """Clear the cached limit checks that depend on these usage counters, after a job starts or ends."""
         for group in groups:
             for limit_group in self._watchers.pop(group, ()):
                 limit_group.limit_reasons.clear()
 
     def record_planned_start(self, groups: tuple[UsageGroup, ...]) -> None:
-        """Invalidate these usage groups for a planned job start, now and again at the next cycle."""
+        """Clear the cached limit checks that a planned job start affects, now and at the next cycle.
+
+        `groups` identifies the association and QOS usage counters that the job counts against.
+        """
         self._planned_groups.update(groups)
         self.invalidate(groups)
 
     def begin_cycle(self) -> None:
-        """Invalidate results that depend on elapsed time or on the previous cycle's planned starts."""
+        """Clear cached limit checks that depend on time or on the last scheduling cycle's planned starts."""
         self.invalidate((*self._planned_groups, _CLOCK))
         self._planned_groups.clear()
 

@@ -39,9 +39,13 @@ class QueueChunk:
 
 
 class ChunkCache:
-    """The queue chunks of earlier cycles. The caller must invalidate each job that changes."""
+    """Slices of the pending queue with their results from earlier scheduling cycles.
+
+    The caller must invalidate each job that changes.
+    """
 
     def __init__(self, job_cache: JobCache) -> None:
+        """Start with no cached slices of the pending queue; `job_cache` supplies the per-job entries."""
         self._job_cache, self._cycle = job_cache, 0
         self._chunk_by_job: dict[int, QueueChunk] = {}
         self._reusable: dict[int, QueueChunk] = {}
@@ -49,15 +53,15 @@ class ChunkCache:
         self._representatives: dict[tuple[LimitGroup, bytes], QueueEntry] = {}
 
     def begin_cycle(self) -> None:
-        """Start a new cycle, in which no job has been seen yet."""
+        """Start a new scheduling cycle, in which no job has been seen yet."""
         self._cycle += 1
 
     def has_seen(self, job_id: int) -> bool:
-        """Return whether the job has appeared in the current cycle's queue order."""
+        """Return whether the job has appeared in the current scheduling cycle's queue order."""
         return job_id in self._chunk_by_job and self._chunk_by_job[job_id].last_cycle == self._cycle
 
     def split(self, order: tuple[int, ...], cluster: Cluster, now_s: int) -> Iterator[QueueChunk]:
-        """Yield cached or new chunks that cover `order`, skipping jobs already seen in this cycle."""
+        """Yield cached or new slices of the pending queue `order`, without jobs already seen in this cycle."""
         start = 0
         while start < len(order):
             cached = self._reusable.get(order[start])
@@ -70,30 +74,37 @@ class ChunkCache:
                 yield self._create_chunk(ids, cluster, now_s)
 
     def class_reasons(self, chunk: QueueChunk) -> dict[QueueEntry, PendingReason]:
-        """Return an `all_cached` chunk's reasons, keyed by one entry per limit group and job class."""
+        """Return a queue slice's pending reasons, keyed by one job for each distinct request and limits.
+
+        Every job in the slice must have got its reason from the cache (`all_cached`).
+        """
         if chunk.class_reasons is None:
             representatives = map(self._representatives.setdefault, map(_GROUP_AND_CLASS, chunk.entries), chunk.entries)
             chunk.class_reasons = dict(zip(representatives, chunk.reasons.values(), strict=True))
         return chunk.class_reasons
 
     def invalidate(self, job_id: int, *, is_removed: bool) -> None:
-        """Invalidate the chunk of a changed job. `is_removed` means that the job is no longer pending."""
+        """Discard the cached slice of the pending queue that contains a changed job.
+
+        `is_removed` means that the job is no longer pending.
+        """
         if (
             chunk := self._chunk_by_job.pop(job_id, None) if is_removed else self._chunk_by_job.get(job_id)
         ) is not None:
             self._discard(chunk)
 
     def _chunk_end(self, order: tuple[int, ...], start: int) -> int:
-        """Return the end index of a new chunk, aligned with a nearby cached chunk if possible.
+        """Return the index in the queue `order` at which a new slice from `start` should end.
 
-        Without alignment, each new chunk would invalidate the next.
+        It is aligned with a nearby cached slice if possible. Without alignment, each new slice would invalidate the
+        next.
         """
         min_end = start + (CHUNK_SIZE + 1) // 2
         begins = map(self._reusable.__contains__, order[min_end : min_end + CHUNK_SIZE] if self._reusable else ())
         return next(compress(count(min_end), begins), start + CHUNK_SIZE)
 
     def _create_chunk(self, ids: tuple[int, ...], cluster: Cluster, now_s: int) -> QueueChunk:
-        """Create a chunk of the jobs not yet seen in this cycle, invalidating the chunks that held them."""
+        """Create a queue slice of the jobs not yet seen in this cycle, discarding slices that held them."""
         chunk = QueueChunk((), [], self._cycle)
         members = dict.fromkeys(ids, chunk)
         for other in filter(None, {*map(self._chunk_by_job.get, ids)}):
@@ -108,15 +119,16 @@ class ChunkCache:
         return chunk
 
     def _discard(self, chunk: QueueChunk) -> None:
-        """Remove a chunk from the reusable set."""
+        """Stop reusing a slice of the pending queue in later scheduling cycles."""
         if self._reusable.get(chunk.ids[0]) is chunk:
             del self._reusable[chunk.ids[0]]
 
 
 class ChainedReasons(Mapping[int, PendingReason]):
-    """A read-only view of several chunks' pending reasons, by job ID in queue order."""
+    """A read-only view of several dictionaries of pending reasons, by job ID in queue order."""
 
     def __init__(self, mappings: Sequence[dict[int, PendingReason]]) -> None:
+        """Chain dictionaries from job ID to pending reason, given in queue order, without copying them."""
         self._mappings = tuple(mappings)
 
     def __getitem__(self, job_id: int) -> PendingReason:
@@ -126,9 +138,11 @@ class ChainedReasons(Mapping[int, PendingReason]):
         raise KeyError(job_id)
 
     def __iter__(self) -> Iterator[int]:
+        """Iterate over the pending jobs' IDs in queue order."""
         return chain.from_iterable(self._mappings)
 
     def __len__(self) -> int:
+        """Return the number of jobs that have a pending reason."""
         return sum(map(len, self._mappings))
 
     def __repr__(self) -> str:

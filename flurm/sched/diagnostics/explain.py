@@ -37,7 +37,10 @@ class Explanation(msgspec.Struct, frozen=True):
 def explain_job(
     cluster: Cluster, job_id: int, now_s: int, *, depth: int = 1, groups_of: GroupLookup = lambda _: frozenset()
 ) -> Explanation:
-    """Run a scheduling cycle without applying it, and explain the outcome for one job."""
+    """Run a scheduling cycle without applying it, and explain the outcome for one job.
+
+    `depth` is the number of backfill reservations per partition. `groups_of` returns a uid's Unix groups.
+    """
     job = cluster.jobs.get(job_id)
     if job is None:
         return Explanation(job_id, (format_unknown_job(job_id),))

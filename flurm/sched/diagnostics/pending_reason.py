@@ -43,7 +43,11 @@ _TOO_FEW_NODES = (Reason.BAD_CONSTRAINTS, Reason.PARTITION_CONFIG, Reason.PARTIT
 
 
 def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingReason], now_s: int) -> str:
-    """Return a sentence on why a job is waiting, from `reasons` or else from the job's record."""
+    """Return a sentence on why a job is waiting.
+
+    `reasons` holds the last scheduling cycle's pending reasons by job ID. The job's record is used if it has none
+    there.
+    """
     text = _describe_over_budget(job) or _describe_not_queued(cluster, job, now_s)
     if text is None:
         pending = reasons.get(job.id) or PendingReason(job.reason, job.reason_text, job.start_s)
@@ -54,7 +58,7 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
 
 
 def _describe_over_budget(job: Job) -> str | None:
-    """Describe a job held or deferred by the scheduling budget. Return None for other jobs."""
+    """Describe a job held or deferred as too expensive to schedule, or return None for other jobs."""
     if not job.is_pending or job.reason_text not in (HOLD_REASON, DEFERRED_REASON):
         return None
     advice = "simplify its constraints, node lists or node counts with `scontrol update`"
@@ -325,7 +329,10 @@ def _minimum_tres(cluster: Cluster, spec: JobSpec, partition: Partition) -> tres
 
 
 def _describe_limit(cluster: Cluster, violation: LimitViolation, fits_smaller_nodes: bool) -> str:
-    """Describe a violated association or QOS limit."""
+    """Describe a violated association or QOS limit.
+
+    `fits_smaller_nodes` means that only the size of the nodes available now causes the violation.
+    """
     bound, name = violation.bound, tres_name_of(cluster.registry, violation.bound.tres)
     is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""

@@ -39,7 +39,7 @@ NO_END_S = 1 << 62
 
 
 def run_end_s(job: Job) -> int:
-    """Return a run's end time, or `NO_END_S` if the job is still suspended."""
+    """Return the end time of a simulated job run, or the far-future `NO_END_S` if it is suspended."""
     return NO_END_S if job.state is JobState.SUSPENDED else job.end_s
 
 
@@ -66,6 +66,11 @@ class WhatIfSimulation:
         groups_of: GroupLookup = lambda _: frozenset(),
         dampening: int = 1,
     ) -> None:
+        """Start simulating from `cluster` at `now_s`, completing its outstanding node requests and programs.
+
+        `policies` are tried in order, before backfill. `groups_of` returns a uid's Unix groups. `dampening` is
+        FairShareDampeningFactor.
+        """
         settings = cluster.settings.with_(prolog_slurmctld=(), epilog_slurmctld=(), mail_program=None)
         if not any(_delayed_dependencies(cluster)):  # Purging a job would end dependency delays on it early.
             settings = settings.with_(min_job_age_s=1)
@@ -113,7 +118,10 @@ class WhatIfSimulation:
         return reply
 
     def _simulate_effects(self, effects: Iterable[Effect]) -> None:
-        """Complete launch and terminate effects immediately. Raise RuntimeError if a rule failed."""
+        """Complete job launches and terminations immediately, as if the nodes had replied.
+
+        Raise RuntimeError if an effect reports an exception in the state machine.
+        """
         for effect in effects:
             match effect:
                 case LaunchBatch(job_id):
@@ -171,9 +179,10 @@ class WhatIfSimulation:
         return self.cluster is not before
 
     def _finish_programs(self, kinds: set[str]) -> bool:
-        """Complete all running programs of these kinds and return whether there were any.
+        """Complete the running external programs of these kinds, such as ResumeProgram, with success.
 
-        Burst buffer pool queries stay unanswered, so that the known pools remain unchanged.
+        Return whether there were any. Burst buffer pool queries stay unanswered, so that the known pools remain
+        unchanged.
         """
         runs = [
             run for _, run in sorted(self.cluster.programs.items()) if run.kind in kinds - {BufferFunction.POOLS.value}

@@ -60,6 +60,7 @@ def pluralize(number: int, noun: str) -> str:
 
 
 def _idle_cpus(node: Node) -> int:
+    """Return how many of the CPUs that a node offers to jobs are unoccupied."""
     return max(0, node.job_cpus - node.occupied_cpus)
 
 

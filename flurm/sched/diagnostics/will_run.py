@@ -193,7 +193,10 @@ def _forecast_in_partition(
 def _forecast_with_preemption(
     preemptor: Preemptor, timeline: Timeline, job: Job, shape: JobShape, closed: int
 ) -> Forecast | None:
-    """Return the start that a job could get by preempting others, or None if there is none."""
+    """Return the start that a job could get by preempting others, or None if there is none.
+
+    `closed` is the mask of nodes that the job may not use.
+    """
     option = (
         None
         if shape.static_reason
@@ -208,4 +211,5 @@ def _forecast_with_preemption(
 
 
 def _default_partition(cluster: Cluster) -> str:
+    """Return the name of the cluster's default partition, or "" if it has none."""
     return next((partition.name for partition in cluster.partitions.values() if partition.is_default), "")

@@ -35,7 +35,8 @@ def due_priority_commands(
     """Return the commands due for the periodic priority update, or an empty list.
 
     During a recalculation, this is the next batch of jobs. Otherwise it is usage decay, plus expiry of jobs that have
-    used up a TRES-minutes limit.
+    used up a TRES-minutes limit. `dampening` is FairShareDampeningFactor, and `leader_since_s` is when this controller
+    became leader.
     """
     settings, last = cluster.scheduling.priorities, cluster.priority_state
     if last.calculated_through is not None:
@@ -70,7 +71,7 @@ def _next_batch(last_id: int, pending: Collection[int], running: Collection[int]
 
 
 def _decay_factor(cluster: Cluster, now_s: int) -> float:
-    """Return the fraction of usage to keep since the last update; 0 if usage is reset."""
+    """Return the fraction of fair-share usage left since the last priority update; 0 after a reset."""
     settings, since_s = cluster.scheduling.priorities, cluster.priority_state.calculated_s or now_s
     if (
         _is_reset_now(cluster, now_s)
@@ -105,9 +106,10 @@ def _compute_priority_state(cluster: Cluster, now_s: int, dampening: int) -> Pri
 
 
 def _accrual_cutoffs(cluster: Cluster, now_s: int) -> dict[str, int]:
-    """Return, for each limit key, the first job ID that may not accrue age priority.
+    """Return the first job ID that may not accrue age priority, per set of jobs with the same limits.
 
-    The oldest jobs accrue, as many as the accrual limits allow in all their partitions.
+    The keys come from `accrual_key`. The oldest jobs accrue, as many as the accrual limits allow in all their
+    partitions.
     """
     accruing, cutoffs = Counter[object](), dict[str, int]()
     for job in map(cluster.jobs.__getitem__, sorted(cluster.pending) if cluster.accounting.enforces_limits else ()):

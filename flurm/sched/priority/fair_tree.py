@@ -37,6 +37,10 @@ class ShareTree:
     """A cluster's association tree, with the usage of each subtree."""
 
     def __init__(self, cluster: Cluster, dampening: int = 1) -> None:
+        """Build the tree of this cluster's associations for the fair-share algorithm set in PriorityFlags.
+
+        `dampening` is FairShareDampeningFactor.
+        """
         cluster_name, flags = ascii_lower(cluster.settings.cluster_name), cluster.scheduling.priorities.flags
         self._registry, self._dampening, self._is_oblivious = (
             cluster.registry,

@@ -50,7 +50,7 @@ def reorder(cluster: Cluster, order: tuple[int, ...], now_s: int, half_life_s: i
     tiers = {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
 
     def sort_key(job_id: int) -> tuple[int, float]:
-        """Return a key that sorts higher tiers and then higher fair-share factors first."""
+        """Return a key that sorts jobs by descending partition tier, then by their user's fair-share factor."""
         job = cluster.jobs[job_id]
         tier = max((tiers.get(name, 0) for name in job.spec.partitions or (job.partition,)), default=0)
         return -tier, -by_user.get(job.spec.user_id, 1.0)
@@ -59,6 +59,7 @@ def reorder(cluster: Cluster, order: tuple[int, ...], now_s: int, half_life_s: i
 
 
 def _decayed_cpu_seconds(job: Job, now_s: int, half_life_s: int) -> float:
+    """Return the CPU-seconds that a started job has used, halved for each `half_life_s` since it ended."""
     assert job.allocation is not None
     ended_s = min(job.end_s, now_s) if job.state.is_finished else now_s
     seconds = max(0, ended_s - job.start_s)

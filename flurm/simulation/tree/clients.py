@@ -29,7 +29,7 @@ STANDBY_CODES = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKU
 
 
 class Operation(msgspec.Struct, eq=False):
-    """One client request and its result.
+    """One request of a simulated user, such as a job submission, with its timing and result.
 
     `code` is the Slurm error code, 0 for success, or None if no response has arrived.
     """
@@ -57,6 +57,7 @@ class SimClient:
     """A simulated user who sends one request at a time."""
 
     def __init__(self, name: str, world: Any) -> None:
+        """Create a simulated user with no jobs in the simulated cluster `world`. `run` sends its requests."""
         self.name, self.world = name, world
         self.scheduler = world.scheduler
         self.jobs: list[tuple[int, str]] = []
@@ -70,6 +71,7 @@ class SimClient:
             self.scheduler.wait_for(lambda: False, rng.expovariate(1 / self.world.mean_request_interval_s), [])
 
     def _send_random_request(self, rng: Any) -> None:
+        """Randomly submit a job, list jobs, or hold, release or cancel a recent job of any client."""
         kind = rng.choices(("submit", "hold", "release", "cancel", "list"), (5, 2, 2, 2, 1))[0]
         if kind == "submit" or not self.jobs:
             self.submitted += 1
@@ -81,6 +83,7 @@ class SimClient:
             self.change_job(kind, *rng.choice(candidates[-12:]))
 
     def _submit_job(self, name: str, held: bool, cpus: int) -> None:
+        """Submit a batch job that needs zero to two GPUs, and record the request and its result."""
         record = JobDescription(
             user_id=USER_UID, group_id=USER_UID, name=name, script=f"#!/bin/sh\n# {name}\n", environment=["A=b"],
             work_dir="/tmp", min_cpus=cpus, num_tasks=cpus, time_limit=10,
@@ -111,6 +114,7 @@ class SimClient:
         self._finish_operation(op, response)
 
     def _list_jobs(self) -> None:
+        """Ask a controller for all jobs, and record their IDs and names in the request history."""
         op = self._start_operation("list", "")
         response = self._call_controller(op, MessageType.REQUEST_JOB_INFO, JobInfoRequest())
         if isinstance(response, JobInfoResponse):
@@ -130,7 +134,10 @@ class SimClient:
             self.scheduler.wait_for(lambda: False, self.scheduler.random.expovariate(1 / NODE_POLL_INTERVAL_S), [])
 
     def _start_operation(self, kind: str, name: str) -> Operation:
-        """Add a new operation to the history and return it."""
+        """Record the start of a client request in the simulation's history and return the record.
+
+        `kind` is the action, such as "submit", and `name` is the job's name.
+        """
         op = Operation(self.name, kind, name, self.scheduler.now_s)
         self.world.history.append(op)
         return op

@@ -61,15 +61,17 @@ HANDLERS, MAX_HANDLERS = 4, 64
 
 
 class ObservedPublished(Published):
-    """A controller's published values, with a callback that observes every assignment."""
+    """The state that a controller's actors share, with a callback that observes every assignment."""
 
     is_active_leader = False  # Not the leader until consensus has started.
 
     def __init__(self, on_publish: Callable[[str, Any], None]) -> None:
+        """Create a controller's shared state, calling `on_publish(name, value)` after every assignment."""
         vars(self)["_on_publish"] = on_publish
         super().__init__()
 
     def __setattr__(self, name: str, value: Any) -> None:
+        """Set an attribute of the controller's shared state, then report it to the observing callback."""
         super().__setattr__(name, value)
         vars(self)["_on_publish"](name, value)
 
@@ -82,6 +84,7 @@ class SimRequestIdGenerator:
     """A generator of request IDs that are identical in every run of a seed."""
 
     def __init__(self, member: str, boot: int) -> None:
+        """Number the requests of the controller `member` from 0. `boot` counts how often it has started."""
         self._member, self._boot = member, boot
         self._counter = itertools.count()
 
@@ -109,6 +112,10 @@ class ReadCheckingService(RpcService):
     """
 
     def __init__(self, checker: Any, *args: Any, **kwargs: Any) -> None:
+        """Create a controller RPC service that reports stale reads to the simulation's invariant `checker`.
+
+        The other arguments go to `RpcService`.
+        """
         super().__init__(*args, **kwargs)
         self._checker = checker
 
@@ -128,9 +135,11 @@ class SimPeerResponder:
     """The reply callback for a simulated call from another controller."""
 
     def __init__(self, exchange: SimExchange) -> None:
+        """Prepare to answer another controller's call on the simulated connection `exchange`."""
         self._exchange = exchange
 
     def __call__(self, payload: bytes) -> None:
+        """Send `payload` as the reply to the calling controller."""
         self._exchange.reply(payload)
 
     def fail(self, _detail: str) -> None:
@@ -142,6 +151,10 @@ class SimController:
     """A simulated controller host, which runs the supervision tree while it is up."""
 
     def __init__(self, config: Config, network: SimNetwork, directory: Path, world: Any) -> None:
+        """Create a powered-off controller host with its own simulated disk and clock.
+
+        `directory` is its state directory, and `world` is the simulated cluster that it belongs to.
+        """
         self.config = config
         self.name = config.member_name
         self.network = network
@@ -167,11 +180,14 @@ class SimController:
 
     @property
     def published(self) -> Published:
-        """The values published by the controller's actors, which are empty while it is down."""
+        """The state that the controller's actors share, such as leadership; empty while it is down."""
         return self.system.env.published if self.system is not None else EMPTY_PUBLISHED
 
     def start(self) -> None:
-        """Open the state directory and start the tree, unless it is up or cannot be started."""
+        """Power on the controller: open its storage and start its actors' supervision tree.
+
+        Does nothing if it is already up or has failed to open its storage before.
+        """
         if self.is_up or self.start_error:
             return
         try:
@@ -215,6 +231,7 @@ class SimController:
         env.service = ReadCheckingService(self.world.checker, env, handlers=HANDLERS, handlers_max=MAX_HANDLERS)
 
     def _sleep(self, seconds: float) -> None:
+        """Suspend the current simulation task for `seconds` as measured by this controller's clock."""
         self.scheduler.wait_for(lambda: False, self.clock.true_s(seconds), [])
 
     def _run_tree(self, system: Simulation[ControllerEnvironment]) -> None:
@@ -230,7 +247,7 @@ class SimController:
         self.scheduler.call_at(self.scheduler.now_s + 1.0, self.start)
 
     def fail(self, reason: str) -> None:
-        """Ignore a fatal error report, because the failing tree exits by itself."""
+        """Ignore the controller's fatal error report, because its supervision tree exits by itself."""
 
     def lose_power(self, keep_unsynced: bool = False) -> None:
         """Stop the controller abruptly, as in a power failure.
@@ -300,12 +317,16 @@ class SimAgentPool:
     """An agent pool that sends node RPCs from simulation tasks instead of threads."""
 
     def __init__(self, controller: SimController) -> None:
+        """Create the sender of a simulated controller's RPCs to nodes. No threads are started."""
         self._controller = controller
 
     def start(
         self, task: node_rpcs.AgentTask, attempt: int, cluster: Any, on_done: Callable[[node_rpcs.TaskResult], None]
     ) -> None:
-        """Execute an agent task in the background and pass its result to the callback."""
+        """Send a node RPC in a background simulation task and pass its result to `on_done`.
+
+        Does nothing if the controller is down.
+        """
         system = self._controller.system
         if system is not None:
             system.beside(lambda: node_rpcs.run_task(task, attempt, cluster, system.env, on_done))

@@ -36,6 +36,7 @@ class UnsyncedWrite:
     __slots__ = ("data", "offset", "old_data")
 
     def __init__(self, offset: int, old_data: bytes, data: bytes) -> None:
+        """Record that `data` replaced `old_data` at a file offset, so that a power loss can undo it."""
         self.offset, self.old_data, self.data = offset, old_data, data
 
 
@@ -43,6 +44,7 @@ class SimDisk:
     """The current faults and unsynced writes of one host's disk."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Create a healthy simulated disk that takes its virtual time and randomness from `scheduler`."""
         self.scheduler = scheduler
         self.slow_s = 0.0
         """Extra latency added to each sync."""
@@ -117,21 +119,25 @@ class SimDevice(Device):
     """
 
     def __init__(self, disk: SimDisk, simulate_latency: bool) -> None:
+        """Subject real file I/O to the faults of `disk`. With `simulate_latency`, syncs take virtual time."""
         self._disk = disk
         self._simulate_latency = simulate_latency
 
     def write(self, fd: int, data: bytes, offset: int) -> None:
+        """Write to a file so that a simulated power loss can undo it. Raises ENOSPC if the disk is full."""
         if self._disk.full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self._disk.track_write(fd, offset, data)
         super().write(fd, data, offset)
 
     def allocate(self, fd: int, size: int) -> None:
+        """Preallocate a file to `size` bytes, or raise ENOSPC if the simulated disk is full."""
         if self._disk.full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         super().allocate(fd, size)
 
     def sync(self, fd: int) -> None:
+        """Simulate an fsync: make the file's writes durable, or damage them and raise an injected EIO."""
         if self._simulate_latency:
             self._disk.wait_for_sync()
         self._disk.sync_count += 1
@@ -142,6 +148,7 @@ class SimDevice(Device):
         self._disk.mark_synced(fd)
 
     def truncate(self, fd: int, size: int) -> None:
+        """Truncate a file to `size` and treat all of its writes as durable, as after a sync."""
         if self._simulate_latency:
             self._disk.wait_for_sync()
         os.ftruncate(fd, size)
@@ -152,10 +159,15 @@ class SimHardState(HardStateFile):
     """The file for the Raft term and vote, replaced atomically with simulated latency and failures."""
 
     def __init__(self, path: Path, disk: SimDisk) -> None:
+        """Keep the Raft term and vote at `path`, subject to the latency and faults of `disk`."""
         super().__init__(path)
         self._disk = disk
 
     def save(self, state: HardState) -> None:
+        """Atomically store the Raft term and vote, taking the virtual time of two syncs.
+
+        Raises StorageFullError or StorageError if a disk fault has been injected.
+        """
         self._disk.wait_for_sync()
         if self._disk.full:
             raise StorageFullError(f"writing {self.path}: no space left on device")
@@ -175,28 +187,33 @@ class SimQueue(SimInbox):
 
 
 class SimLogWriter(LogWriter):
-    """The real log writer, running in a simulation task instead of a thread."""
+    """The real Raft log writer, running in a simulation task instead of a thread."""
 
     def __init__(self, store: SimStore, *args: Any) -> None:
+        """Create a Raft log writer whose queue waits in virtual time. `args` go to `LogWriter`."""
         super().__init__(*args)
         self._sim_store = store
         self._queue = SimQueue(store.disk.scheduler)  # type: ignore[assignment]
         self._stopped = SimEvent(store.disk.scheduler)
 
     def submit(self, work: Append | StoreChunk) -> None:
+        """Queue a Raft log append or snapshot chunk, also passing appended entries to any trace recorder."""
         if isinstance(work, Append) and self._sim_store.recorder is not None:
             self._sim_store.recorder.record_append(self._sim_store.directory.name, work.entries)
         super().submit(work)
 
     def start(self) -> None:
+        """Start writing queued Raft log requests in a simulation task that belongs to the store's owner."""
         self._sim_store.disk.scheduler.spawn(self._run_until_stopped, owner=self._sim_store.owner)
 
     def stop(self, timeout_s: float = 30.0) -> None:
+        """Let the Raft log writer finish its queue and exit. Raises StorageError after the virtual timeout."""
         self._queue.put(_make_stop_request())
         if not self._stopped.wait(timeout_s):
             raise StorageError(f"the log writer did not finish within {timeout_s:g} s: the device does not answer")
 
     def _run_until_stopped(self) -> None:
+        """Write queued Raft log requests until told to stop, then signal that the writer has finished."""
         self._run()
         self._stopped.set()
 
@@ -212,18 +229,21 @@ class SimRLock:
     """A reentrant lock for simulation tasks, used as a context manager in place of an `RLock`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Create an unlocked reentrant lock whose waiters block in the virtual time of `scheduler`."""
         self._scheduler = scheduler
         self._owner: Task | None = None
         self._depth = 0
         self._waiters: list[Task] = []
 
     def __enter__(self) -> None:
+        """Acquire the lock, suspending the current simulation task while another one holds it."""
         current_task = self._scheduler.running
         self._scheduler.wait_for(lambda: self._owner in (None, current_task), None, self._waiters)
         self._owner = current_task
         self._depth += 1
 
     def __exit__(self, *_exc: object) -> None:
+        """Release one level of the lock, and wake the waiting simulation tasks once it is free."""
         self._depth -= 1
         if not self._depth:
             self._owner = None
@@ -232,9 +252,13 @@ class SimRLock:
 
 
 class SimStore(Store):
-    """A state directory on a simulated disk, used by the tasks of ``owner``."""
+    """A controller's state directory, with its Raft log and snapshots, on a simulated disk.
+
+    `owner` is the simulated actor system to which the log writer's task belongs.
+    """
 
     def __init__(self, directory: Path, disk: SimDisk, recorder: JobTraceRecorder | None = None) -> None:
+        """Open a controller's state directory on a simulated disk. `recorder` traces Raft log appends."""
         self.disk = disk
         self.recorder = recorder
         self.owner: Any = None
@@ -244,6 +268,10 @@ class SimStore(Store):
         self.hard_state = SimHardState(directory / "raft" / "hard_state", disk)
 
     def writer(self, notify: EventCallback, refused_epoch: int = -1) -> LogWriter:
+        """Return an unstarted Raft log writer that runs as a simulation task and reports to `notify`.
+
+        It refuses appends whose `epoch` number is at most `refused_epoch`.
+        """
         return SimLogWriter(
             self, self.segments, self.hard_state, notify, self._incoming, self.blobs.sync, refused_epoch
         )
@@ -256,6 +284,10 @@ class SimStore(Store):
         writer: LogWriter | None,
         configuration: Configuration | bytes | None = None,
     ) -> None:
+        """Write the Raft snapshot for entry `index` from `chunks`, with simulated disk latency.
+
+        Raises StorageFullError if the simulated disk is full.
+        """
         self.disk.wait_for_sync()
         if self.disk.full:
             raise StorageFullError("writing a snapshot: no space left on device")

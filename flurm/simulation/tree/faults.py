@@ -27,9 +27,9 @@ MAX_BLACKOUT_SLOWDOWN_S = 3.0
 
 
 class FaultContext(Protocol):
-    """The parts of a `ClusterWorld` that faults act on.
+    """The parts of a simulated cluster that injected faults act on.
 
-    The checker uses `has_disk_faults` and `corrupted_controllers` to recognize expected failures.
+    The invariant checker uses `has_disk_faults` and `corrupted_controllers` to recognize expected failures.
     """
 
     plan: Plan
@@ -130,6 +130,7 @@ def _inject_partition(world: FaultContext, fault: Fault) -> None:
 
 
 def _inject_node_isolation(world: FaultContext, fault: Fault) -> None:
+    """Cut the target compute node off from all controllers until the fault ends."""
     _cut_links(world, fault, [(fault.target, name) for name in world.controllers], bidirectional=True)
 
 
@@ -138,51 +139,61 @@ def _inject_message_loss(world: FaultContext, fault: Fault) -> None:
     world.network.loss_rate, world.network.duplication_rate = 0.3 * fault.amount, 0.2 * fault.amount
 
     def end_fault() -> None:
+        """Stop dropping and duplicating messages on the simulated network."""
         world.network.loss_rate = world.network.duplication_rate = 0.0
 
     _schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_message_delay(world: FaultContext, fault: Fault) -> None:
+    """Delay a fraction `fault.amount` of all messages by up to a second until the fault ends."""
     world.network.delay_rate, world.network.max_extra_delay_s = fault.amount, 1.0
 
     def end_fault() -> None:
+        """Stop adding extra delay to messages on the simulated network."""
         world.network.delay_rate = 0.0
 
     _schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_slow_disk(world: FaultContext, fault: Fault) -> None:
+    """Add `fault.amount` / 2 seconds to each disk sync of the target controller until the fault ends."""
     disk = world.controllers[fault.target].disk
     disk.slow_s = fault.amount * 0.5
 
     def end_fault() -> None:
+        """Remove the extra sync latency from the controller's simulated disk."""
         disk.slow_s = 0.0
 
     _schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_full_disk(world: FaultContext, fault: Fault) -> None:
+    """Make writes to the target controller's disk fail for lack of space until the fault ends."""
     world.has_disk_faults = True
     disk = world.controllers[fault.target].disk
     disk.full = True
 
     def end_fault() -> None:
+        """Let the controller's simulated disk accept writes again."""
         disk.full = False
 
     _schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_sync_failure(world: FaultContext, fault: Fault) -> None:
+    """Make one more upcoming sync on the target controller's disk fail with an I/O error."""
     world.has_disk_faults = True
     world.controllers[fault.target].disk.failing_syncs += 1
 
 
 def _inject_clock_jump(world: FaultContext, fault: Fault) -> None:
+    """Shift the target controller's wall clock by -10 to +10 s as `fault.amount` goes from 0 to 1."""
     world.controllers[fault.target].clock.ahead_s += (fault.amount - 0.5) * 20
 
 
 def _trigger_leadership_transfer(world: FaultContext, fault: Fault) -> None:
+    """Ask the active leader to hand Raft leadership to the target controller, without waiting."""
     for controller in world.controllers.values():
         system = controller.system
         if system is not None and controller.published.is_active_leader and controller.name != fault.target:
@@ -190,6 +201,7 @@ def _trigger_leadership_transfer(world: FaultContext, fault: Fault) -> None:
 
 
 def _trigger_election(world: FaultContext, fault: Fault) -> None:
+    """Make the fault's target controller campaign for Raft leadership, if it is up."""
     _start_election(world, fault.target)
 
 
@@ -201,12 +213,14 @@ def _trigger_contested_election(world: FaultContext, fault: Fault) -> None:
 
 
 def _inject_node_power_loss(world: FaultContext, fault: Fault) -> None:
+    """Power off the target compute node, losing its jobs, and start it again when the fault ends."""
     node = world.nodes[fault.target]
     node.lose_power()
     _schedule_fault_end(world, fault, node.start)
 
 
 def _inject_node_daemon_crash(world: FaultContext, fault: Fault) -> None:
+    """Stop the target node's daemon, leaving its jobs running, and restart it when the fault ends."""
     node = world.nodes[fault.target]
     node.stop_daemon()
     _schedule_fault_end(world, fault, node.start)
@@ -274,16 +288,18 @@ def _cut_links(world: FaultContext, fault: Fault, pairs: list[tuple[str, str]], 
 
 
 def _all_host_names(world: FaultContext) -> list[str]:
+    """Return the names of all controllers, compute nodes and clients on the simulated network."""
     return [*world.controllers, *world.nodes, *(client.name for client in world.clients)]
 
 
 def _start_election(world: FaultContext, name: str) -> None:
+    """Make the named controller campaign for Raft leadership, if it is up."""
     system = world.controllers[name].system
     if system is not None:
         system.cast(CONSENSUS, Campaign())
 
 
 def _call_consensus(system: Any, request: Any) -> None:
-    """Call the consensus actor and ignore the result, including a failed call."""
+    """Send a request to a controller's Raft actor and ignore the result, including a failed call."""
     with contextlib.suppress(OtpError):
         system.call(CONSENSUS, request, 10.0)

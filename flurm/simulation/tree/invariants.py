@@ -40,9 +40,10 @@ class InvariantViolationError(Exception):
 
 
 class InvariantChecker:
-    """Observes the events of one run and records the invariants that they violate."""
+    """Observes the events of one cluster simulation and records the invariants that they violate."""
 
     def __init__(self, world: Any) -> None:
+        """Start checking the simulated cluster `world`, with no observations or violations yet."""
         self._world = world
         self.violations: list[str] = []
         self.leaders: dict[int, str] = {}
@@ -280,6 +281,7 @@ class InvariantChecker:
 
 
 def _is_finished_or_held(job: Any) -> bool:
+    """Return whether a job has fully finished, including its epilogs, or is pending with priority 0."""
     return (job.state.is_finished and not job.completing and not job.epilog_run) or (
         job.is_pending and job.priority == 0
     )

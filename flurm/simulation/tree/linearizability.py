@@ -66,6 +66,7 @@ def _group_by_job(history: list[Operation], final_state: Any) -> dict[int, list[
 
 
 def _format_operation(op: Operation) -> str:
+    """Format a client request for an error message: client, action, start and end time, result code."""
     returned = "never" if op.returned_s is None else f"{op.returned_s:.3f}"
     return f"{op.client} {op.kind}{' held' if op.held else ''} {op.invoked_s:.3f}-{returned} -> {op.code}"
 

@@ -20,9 +20,13 @@ CLIENT_ADDRESS = ("10.1.0.1", 40_000)
 
 
 class SimListener:
-    """An in-memory request queue that replaces `Acceptor` until its host loses power."""
+    """An in-memory request queue that replaces a simulated controller's listening socket."""
 
     def __init__(self, published: Published) -> None:
+        """Create a simulated controller's empty request queue.
+
+        `published` is the state that the controller's actors share, which forwarded requests need.
+        """
         self._published = published
         self._arrivals: deque[IncomingRequest] = deque()
         self._idle = IdleHandlers()
@@ -60,7 +64,7 @@ class SimListener:
             self._idle.wake_one()
 
     def set_queued(self, count: int) -> None:
-        """Do nothing, because simulated connections hold no descriptors."""
+        """Ignore the count of queued requests, because simulated connections hold no descriptors."""
 
     def release(self, incoming: IncomingRequest) -> None:
         """Do nothing, because simulated requests hold no resources."""
@@ -85,6 +89,7 @@ class SimConnection:
     """A simulated client socket with the methods that connection handlers use."""
 
     def __init__(self, listener: SimListener, exchange: SimExchange) -> None:
+        """Present the simulated call `exchange`, accepted by `listener`, as a socket for a request handler."""
         self._listener, self._exchange = listener, exchange
 
     def sendmsg(self, buffers: Sequence[bytes], _ancillary: object, _flags: int) -> int:

@@ -24,6 +24,7 @@ class SimNetwork:
     """Message delivery between simulated hosts, subject to the current network faults."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Create a fault-free network that delivers messages in the virtual time of `scheduler`."""
         self.scheduler = scheduler
         self.cut_links: set[tuple[str, str]] = set()
         """The blocked (sender, receiver) pairs."""
@@ -77,6 +78,7 @@ class SimExchange:
     """One request and its response on a dedicated simulated connection."""
 
     def __init__(self, network: SimNetwork, sender: str, receiver: str) -> None:
+        """Prepare one request and response between two named hosts. Nothing is sent until `call`."""
         self._network, self._sender, self._receiver = network, sender, receiver
         self._closed = SimEvent(network.scheduler)
         self.response: Any = None
@@ -123,6 +125,7 @@ class SimExchange:
             self._break_connection()
 
     def _deliver_request(self, handler: Callable[[SimExchange], bool]) -> None:
+        """Run the receiver's `handler` when the request arrives, and disconnect if it returns False."""
         self.maybe_delivered = handler(self)
         if not self.maybe_delivered:
             self.disconnect()
@@ -143,6 +146,7 @@ class SimPeers:
     """A simulated transport to the other controllers, which replaces the real peer connections."""
 
     def __init__(self, network: SimNetwork, member: str, get_controller: Callable[[str], Any]) -> None:
+        """Create the transport from the controller `member` to peers that `get_controller` finds by name."""
         self._network, self._member, self._get_controller = network, member, get_controller
 
     def send(self, to: str, message: Message) -> None:
@@ -155,7 +159,10 @@ class SimPeers:
     def call(
         self, to: str, kind: str, payload: bytes, timeout_s: float, longer: TimeoutExtender | None = None
     ) -> bytes:
-        """Call another controller and return its response. Raises `PeerError` if there is none."""
+        """Call another controller and return its response. Raises `PeerError` if there is none.
+
+        After a timeout, `longer` can return more seconds to wait.
+        """
         exchange = SimExchange(self._network, self._member, to)
         if exchange.call(
             lambda connection: self._get_controller(to).handle_peer_call(self._member, kind, payload, connection),
@@ -168,7 +175,7 @@ class SimPeers:
         raise error_type(f"no answer from {to}", sent=exchange.maybe_delivered)
 
     def status(self) -> dict[str, Any]:
-        """Return an empty peer status, because no trigger depends on it in the simulation."""
+        """Return an empty status of the peer connections, because no trigger needs it in the simulation."""
         return {}
 
     def set_members(self, members: dict[str, str]) -> None:

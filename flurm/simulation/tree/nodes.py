@@ -71,6 +71,7 @@ class SimNode:
     """A simulated compute node and its daemon."""
 
     def __init__(self, name: str, cpus: int, world: Any) -> None:
+        """Create a compute node in the simulated cluster `world`, with no jobs and its daemon stopped."""
         self.name, self.cpus, self.world = name, cpus, world
         self.network = world.network
         self.scheduler = world.scheduler
@@ -137,6 +138,7 @@ class SimNode:
         return True
 
     def _reply(self, exchange: SimExchange, code: int) -> None:
+        """Answer a controller's RPC with a RESPONSE_SLURM_RC that carries `code`."""
         body = ReturnCode(return_code=int(code))
         exchange.reply(
             rpc.RpcResponse(Frame(MessageType.RESPONSE_SLURM_RC, VERSION), MessageType.RESPONSE_SLURM_RC, body)
@@ -178,7 +180,7 @@ class SimNode:
         return 0
 
     def _on_run_ended(self, key: RunKey, status: int) -> None:
-        """Spool the exit status of a run, and report it if the daemon is up."""
+        """Record the exit status of the run (job ID, restart count), and report it if the daemon is up."""
         job = self.jobs.get(key[0])
         if job is None or job.running.pop(key, None) is None:
             return
@@ -198,12 +200,14 @@ class SimNode:
             self._report_epilog(job_id)
 
     def _report_epilog(self, job_id: int) -> None:
+        """Queue a job's MESSAGE_EPILOG_COMPLETE for the controller, and purge the job once it is sent."""
         record = EpilogComplete(job_id=job_id, node_name=self.name)
         self._queue_message(
             job_id, "epilog", MessageType.MESSAGE_EPILOG_COMPLETE, record, lambda: self._purge_job(job_id)
         )
 
     def _mark_acknowledged(self, key: RunKey) -> None:
+        """Record that a controller has acknowledged the completion of the run (job ID, restart count)."""
         job = self.jobs.get(key[0])
         if job is not None and job.unacknowledged.pop(key, None) is not None:
             job.acknowledged.add(key)
@@ -284,6 +288,7 @@ class SimNode:
         self.scheduler.spawn(self._register_until_done, owner=self)
 
     def _register_until_done(self) -> None:
+        """Send the node's registration, with backoff, until one is accepted and no repeat is requested."""
         retry_delay_s = 0.2
         while True:
             self._must_reregister = False
@@ -301,6 +306,7 @@ class SimNode:
         self._registered, self._registering = True, False
 
     def _build_registration(self) -> NodeRegistration:
+        """Build the node's registration: its CPUs, a GPU per CPU, and its running or unreported jobs."""
         job_ids = [job_id for job_id, job in self.jobs.items() if job.running or job.unacknowledged]
         gres = pack(
             GresFoundList(VERSION, [GresFound(count=self.cpus, config_flags=GresFlag.HAS_FILE, name="gpu")]), VERSION
@@ -324,4 +330,5 @@ class SimNode:
         )
 
     def _sleep(self, seconds: float) -> None:
+        """Suspend the current simulation task for `seconds` of virtual time."""
         self.scheduler.wait_for(lambda: False, seconds, [])

@@ -44,7 +44,7 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The input of one run: seed, cluster size, duration, faults and optional features."""
+    """The input of one cluster simulation: seed, cluster size, duration, faults and optional features."""
 
     seed: int
     controllers: int = 3
@@ -58,12 +58,12 @@ class Plan(msgspec.Struct, frozen=True):
     """Whether the nodes are cloud nodes that are powered up only when jobs need them."""
 
     def encode(self) -> str:
-        """Return the plan as formatted JSON."""
+        """Return the cluster simulation's settings and faults as formatted JSON, for a later replay."""
         return msgspec.json.format(msgspec.json.encode(self)).decode()
 
     @staticmethod
     def decode(text: str | bytes) -> Plan:
-        """Parse a plan from JSON.
+        """Parse a cluster simulation's settings and faults from JSON.
 
         Raises `msgspec.DecodeError` for invalid input, including an unknown fault kind or target.
         """
@@ -76,6 +76,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def _validate_fault(fault: Fault, controllers: Sequence[str]) -> None:
+    """Raise `msgspec.ValidationError` if a simulated fault has an unknown kind or an invalid target."""
     if fault.kind not in FAULT_WEIGHTS:
         raise msgspec.ValidationError(
             f"unknown fault kind {fault.kind!r}; valid kinds are {', '.join(sorted(FAULT_WEIGHTS))}"
@@ -88,6 +89,7 @@ def _validate_fault(fault: Fault, controllers: Sequence[str]) -> None:
 
 
 def _valid_targets(kind: str, controllers: Sequence[str]) -> Sequence[str]:
+    """Return the hosts a fault kind can target: compute nodes for "node..." kinds, else controllers."""
     return NODES if kind.startswith("node") else controllers
 
 
@@ -99,7 +101,10 @@ def controller_names(count: int) -> list[str]:
 def generate_plan(
     seed: int, controllers: int = 3, seconds: float = 300.0, kinds: Sequence[str] = tuple(FAULT_WEIGHTS)
 ) -> Plan:
-    """Generate the fault plan for a seed. No fault starts in the last 20 seconds, to allow recovery."""
+    """Generate a cluster simulation's fault schedule from a seed, using some of the fault `kinds`.
+
+    No fault starts in the last 20 seconds, to allow recovery.
+    """
     rng = random.Random(f"plan/{seed}")
     names = controller_names(controllers)
     mean_interval_s = rng.choice((5.0, 10.0, 20.0))
@@ -128,7 +133,7 @@ def generate_plan(
 
 
 def shrink_plan(plan: Plan, fails: Callable[[Plan], bool], tries: int = 200) -> Plan:
-    """Return a smaller plan that still fails, using at most `tries` runs.
+    """Return a simulation plan with fewer faults that still fails, using at most `tries` runs.
 
     The search removes half of the faults at a time, then quarters, and so on down to single faults.
     """

@@ -23,9 +23,13 @@ from flurm.raft.records import Entry, EntryKind
 
 
 class JobTraceRecorder:
-    """Converts each change of a job or node to a dictionary of plain values for `write`."""
+    """Traces each job or node change in a cluster simulation, for checking against the TLA+ model.
+
+    Each change is passed to `write` as a dictionary of plain values.
+    """
 
     def __init__(self, write: Callable[[dict[str, Any]], object]) -> None:
+        """Start tracing job and node changes from an empty cluster. `write` receives each record."""
         self._write = write
         self._logs: dict[str, dict[int, Entry]] = {}
         self._cluster = Cluster()
@@ -39,7 +43,7 @@ class JobTraceRecorder:
         self._write({"nodes": list(world.nodes), "seed": world.plan.seed})
 
     def record_append(self, controller: str, entries: Iterable[Entry]) -> None:
-        """Remember the entries that a controller writes, replacing any at the same indexes."""
+        """Remember the Raft log entries that a controller writes, replacing any at the same indexes."""
         self._logs.setdefault(controller, {}).update((entry.index, entry) for entry in entries)
 
     def record_applied(self, world: Any, controller: str, index: int, cluster: Cluster) -> str | None:
@@ -86,6 +90,7 @@ def _merge_changes(previous: dict[Any, Any], current: dict[Any, Any]) -> dict[st
 
 
 def _summarize_job(job: Job, cluster: Cluster) -> dict[str, Any]:
+    """Return a job's state, nodes, launch phase, restarts, hold and exit for a TLA+ trace record."""
     allocated = cluster.names_in(job.allocation.node_mask) if job.allocation is not None else []
     return {
         "state": job.state.name,
@@ -110,5 +115,6 @@ def _classify_exit(job: Job) -> str | None:
 
 
 def _summarize_node(node: Node) -> dict[str, Any]:
+    """Return whether a node is up, and the jobs allocated to it, for a TLA+ trace record."""
     is_up = node.state not in (NodeState.DOWN, NodeState.UNKNOWN) and not node.lost
     return {"up": is_up, "used": list(node.jobs)}

@@ -14,9 +14,13 @@ SCRIPT_SETTINGS = {"PrologSlurmctld": "/before", "EpilogSlurmctld": "/after", "P
 
 
 class SimScriptdClient:
-    """A simulated script runner that needs no subprocess. Its scripts die with the controller."""
+    """A simulated runner of controller scripts, such as PrologSlurmctld, that needs no subprocess.
+
+    Its scripts die with the controller.
+    """
 
     def __init__(self, controller: Any, number: int, notify: EventCallback) -> None:
+        """Create a simulated controller's script runner. `notify` receives results; `number` is unused."""
         self._controller, self._notify = controller, notify
         self._system = controller.system
         self._running: set[int] = set()

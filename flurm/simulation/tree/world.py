@@ -70,7 +70,10 @@ class SimulationReport(msgspec.Struct):
 
 
 def run(plan: Plan, recorder: JobTraceRecorder | None = None) -> SimulationReport:
-    """Run a plan and return its report. If `recorder` is given, also record a job trace."""
+    """Simulate a whole cluster under a fault plan, and return its violations and statistics.
+
+    If `recorder` is given, also record a job trace.
+    """
     start_cpu_s = time.process_time()
     shm_dir = Path("/dev/shm")
     directory = Path(tempfile.mkdtemp(prefix="flurm-sim-", dir=shm_dir if shm_dir.is_dir() else None))
@@ -106,7 +109,7 @@ def _capture_logs(world: ClusterWorld) -> Iterator[None]:
     saved_config = structlog.get_config()
 
     def capture_event(_logger: Any, method: str, event: Any) -> Any:
-        """Pass a log event to the world, and stop structlog from printing it."""
+        """Pass a log event to the simulation's event log and invariant checker instead of printing it."""
         if event.pop("exc_info", None):
             event["traceback"] = traceback.format_exc()
         if method in ("error", "exception", "critical"):
@@ -128,6 +131,10 @@ class ClusterWorld:
     fault_injectors = FAULT_INJECTORS
 
     def __init__(self, plan: Plan, directory: Path, recorder: JobTraceRecorder | None = None) -> None:
+        """Build a simulation's controllers, nodes, clients and network, without starting them.
+
+        The controllers keep their state under `directory`. `recorder`, if given, traces job and node changes.
+        """
         self.plan = plan
         self.recorder = recorder
         self.scheduler = Scheduler(plan.seed)
@@ -226,6 +233,7 @@ class ClusterWorld:
             controller.lose_power()
 
     def _inject_fault(self, fault: Fault) -> None:
+        """Log a planned fault and apply it, now or after `fault.steps` more simulation scheduler steps."""
         self.log_event(f"FAULT {fault}")
         action = partial(self.fault_injectors[fault.kind], self, fault)
         if fault.steps:

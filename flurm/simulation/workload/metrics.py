@@ -68,5 +68,6 @@ def format_report(jobs: list[CompletedJob], cpus: int) -> Iterator[str]:
 
 
 def _format_duration(seconds: float) -> str:
+    """Format a duration as H:MM:SS, rounded to seconds. The hours may exceed 24."""
     total_s = round(seconds)
     return f"{total_s // 3600}:{total_s // 60 % 60:02}:{total_s % 60:02}"

@@ -37,9 +37,9 @@ class InvalidTraceError(Exception):
 
 
 def read_trace(path: Path) -> tuple[list[TraceJob], int]:
-    """Read a trace, and return the jobs that ran and the number of jobs that did not.
+    """Read a job history in the Standard Workload Format or as sacct output, optionally gzipped.
 
-    Raises `InvalidTraceError` or `OSError`.
+    Return the jobs that ran and the number of jobs that did not. Raises `InvalidTraceError` or `OSError`.
     """
     lines = [
         (n, line) for n, line in enumerate(_read_text(path).splitlines(), 1) if line.strip(" \t|,")[:1] not in ";#\x1a"
@@ -82,6 +82,10 @@ def _parse_lines(lines: list[tuple[int, str]], parse: Callable[[str], TraceJob |
 
 
 def _parse_swf_line(line: str) -> TraceJob:
+    """Parse one job from a line in the Standard Workload Format. Raises ValueError.
+
+    The job's group becomes its account.
+    """
     fields = line.partition(";")[0].split()
     if len(fields) < 18:
         raise ValueError(f"expected the 18 numbers of the Standard Workload Format, or the output of `{SACCT_COMMAND}`")
@@ -100,6 +104,7 @@ def _make_sacct_parser(lines: list[tuple[int, str]]) -> tuple[Callable[[str], Tr
     delimiter = max("|\t,;", key=header.count)
 
     def split_row(line: str) -> list[str]:
+        """Split a line of sacct output into stripped cells, by fixed columns or at the delimiter."""
         cells = [line[a:b] for a, b in spans] if spans else next(csv.reader([line], delimiter=delimiter))
         return [cell.strip() for cell in cells]
 

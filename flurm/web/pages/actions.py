@@ -36,7 +36,10 @@ ACTIONS: dict[str, tuple[MessageType, Callable[[str], Record]]] = {
 
 
 async def apply_action(page: PageRequest, form: Form) -> Response:
-    """Apply the form's `action` to each `job` and redirect to `back`. Raises PageError for failures."""
+    """Cancel, hold, release or requeue each `job` in a web form, as its `action` field says.
+
+    Redirect to the form's `back` path. Raises PageError for failures.
+    """
     user, action, jobs = page.require_user(), form.get("action", ""), form.getlist("job")
     if action not in ACTIONS or not jobs:
         raise PageError(400, "No jobs were changed", f"Select at least one job and an action: {', '.join(ACTIONS)}.")
@@ -62,7 +65,7 @@ def _omit_implied_components(cluster: Cluster, names: list[str]) -> list[str]:
 
 
 def _send_action(user: HttpUser, action: str, job: str) -> Iterator[str]:
-    """Send the action's RPC for one job, and yield a message for each error."""
+    """Send the RPC to cancel, hold, release or requeue a job, and yield a message for each error."""
     msg_type, request = ACTIONS[action]
     try:
         response = user.ask(msg_type, request(job))

@@ -46,6 +46,10 @@ def build_charts(samples: list[UsageSample], row: JobRow) -> list[Chart]:
 def _build_chart(
     name: str, points: list[tuple[float, float]], allocated: int, format_amount: Callable[[float], str]
 ) -> Chart:
+    """Scale a job's (time, amount used) points into a 100 by 100 SVG chart.
+
+    `allocated` is the amount that the job holds, or 0 for no allocation line. `points` must not be empty.
+    """
     from_s, to_s, peak = points[0][0], points[-1][0], max(amount for _, amount in points)
     top = 1.1 * max(allocated, peak) or 1
     if to_s == from_s:

@@ -46,6 +46,7 @@ class ForecastCache:
     """The latest schedule forecast, recomputed in the background. Use it from one event loop."""
 
     def __init__(self, env: ControllerEnvironment) -> None:
+        """Start without a schedule forecast. The first request for one starts the simulation."""
         self._env = env
         self._last: Forecast | None = None
         self._task: asyncio.Task[None] | None = None
@@ -63,7 +64,10 @@ class ForecastCache:
         return self._last
 
     def _compute(self, cluster: Cluster, now_s: int) -> None:
-        """Simulate the schedule within the CPU limit, store the forecast and start the cooldown."""
+        """Simulate the schedule within a CPU time limit, and store the forecast.
+
+        Then block further simulations for a multiple of the CPU time that this one took.
+        """
         env, started_s, until_s = self._env, time.thread_time(), now_s + HORIZON_S
         try:
             policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)

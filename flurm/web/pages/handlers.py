@@ -29,6 +29,7 @@ async def serve_page(site: Site, request: Request, name: str) -> Response:
     """Serve the page `name` as HTML, or as a stream of updates if the client requests events."""
 
     async def render_or_stream(page: PageRequest) -> Response:
+        """Respond with a stream of live updates if the client asks for events, or else with HTML."""
         if request.method == "GET" and request.headers.get("accept") == live.MEDIA_TYPE:
             return live.PageEventStream(page, name)
         await render.gather(page, name)
@@ -46,6 +47,7 @@ async def handle_form(site: Site, request: Request, target: str) -> Response:
     """Check a posted form's origin and pass the form to the handler `target`."""
 
     async def check_and_dispatch(page: PageRequest) -> Response:
+        """Reject a cross-site form with PageError, or read its fields and pass them to its handler."""
         if not sessions.is_same_origin(request):
             raise PageError(403, "Form rejected because it was sent from another site", "Nothing was changed.")
         fields = await _read_form(request, MAX_FORM_BYTES if page.user else MAX_LOGIN_BYTES)
@@ -74,6 +76,10 @@ async def _respond(site: Site, request: Request, handler: Callable[[PageRequest]
 
 
 def _build_page_request(site: Site, request: Request) -> PageRequest:
+    """Attach the authenticated user, if any, and the login cookie's token to a web UI request.
+
+    A site that always shows one user's view, as on the control socket, skips authentication.
+    """
     if site.fixed_uid is not None:
         return PageRequest(site, request)
     token = sessions.read_session_token(site.system, request)

@@ -41,4 +41,5 @@ def view(page: PageRequest) -> dict[str, Any]:
 
 
 def _selected_days(page: PageRequest) -> str:
+    """Return the history page's `days` query parameter if it is an allowed value, or else "1"."""
     return page.query["days"] if page.query.get("days") in DAYS else DAYS[0]

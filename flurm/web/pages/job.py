@@ -61,7 +61,10 @@ class JobAccess(NamedTuple):
 
 
 async def gather(page: PageRequest) -> None:
-    """Look up the job and, if permitted, fetch its script, usage and output. Raises PageError."""
+    """Load the job in the URL for its web page, with its script, usage and output if permitted.
+
+    Raises PageError.
+    """
     job = await _find_job(page)
     page.gathered["tail"] = None
     if (await _check_access(page, job)).may_read:
@@ -116,6 +119,7 @@ async def download_output(page: PageRequest) -> Response:
         raise PageError(404, "The job's output is not available", str(error)) from None
 
     async def read_chunks() -> AsyncIterator[bytes]:
+        """Yield the job's output file from the start, fetching further chunks from its node."""
         chunk, offset = first, 0
         while chunk:
             yield chunk
@@ -174,6 +178,7 @@ def _pending_task_name(page: PageRequest, job: Job) -> str | None:
 
 
 def _matching_records(context: Context, target: Target) -> list[Job]:
+    """Return the controller's records for a job ID, array tasks or a heterogeneous job component."""
     jobs = context.cluster.jobs
     if target.tasks is not None:
         return [job for job in sorted_records(context.cluster, target.job_id) if rows.matches_target(job, target)]
@@ -214,10 +219,12 @@ def _is_third_party(page: PageRequest, job: Job) -> bool:
 
 
 def _has_output(job: Job) -> bool:
+    """Return whether the job is a batch job that has started, so it can have an output file."""
     return job.is_batch and job.batch_host is not None and job.state is not JobState.PENDING
 
 
 def _selected_stream(page: PageRequest) -> str:
+    """Return "stderr" if the URL's `stream` parameter asks for that job output, or else "stdout"."""
     return "stderr" if page.query.get("stream") == "stderr" else "stdout"
 
 

@@ -25,19 +25,23 @@ class JobGroup(NamedTuple):
 
 
 class JobGroupCache:
-    """A cache of the job groups for the most recently viewed version of the queue."""
+    """The web UI's cache of the queue's jobs, grouped by user, account, partition and state.
+
+    It keeps the groups of the most recently viewed version of the queue.
+    """
 
     def __init__(self) -> None:
+        """Start empty. Jobs are grouped when the queue is first viewed."""
         self._cached: tuple[object, list[JobGroup]] = (None, [])
 
     def visible_groups(self, context: Context) -> list[JobGroup]:
-        """Return the job groups that the requesting user may see."""
+        """Return the jobs that the requester may see, grouped by user, account, partition and state."""
         groups = self._all_groups(context.cluster)
         visible_ids = {job.id for job in filter_visible_jobs(context, [group.first for group in groups])}
         return [group for group in groups if group.first.id in visible_ids]
 
     def _all_groups(self, cluster: Cluster) -> list[JobGroup]:
-        """Return the cluster's job groups, recomputing them if the job table has changed."""
+        """Group all jobs by user, account, partition and state, caching until the job table changes."""
         jobs, groups = self._cached
         if jobs is not cluster.jobs:
             jobs_by_key = defaultdict(list)

@@ -45,6 +45,7 @@ class PageEventStream(StreamingResponse):
     """
 
     def __init__(self, page: PageRequest, name: str) -> None:
+        """Prepare server-sent updates of the web UI page `name`, and start their limited lifetime."""
         self._page, self._name = page, name
         self._servers = page.site.system.env.published.http_servers
         self._is_overloaded = False
@@ -52,9 +53,10 @@ class PageEventStream(StreamingResponse):
         super().__init__(self._events(), media_type=MEDIA_TYPE, headers={"X-Accel-Buffering": "no"})
 
     async def stream_response(self, send: Send) -> None:
-        """Send the events with a write timeout, counting this stream against the limit."""
+        """Send the page's events with a write timeout, counting against the limit on open streams."""
 
         async def send_with_timeout(message: Message) -> None:
+            """Send an ASGI message, raising TimeoutError if the client has stopped reading."""
             with anyio.fail_after(SEND_TIMEOUT_S):
                 await send(message)
 
@@ -112,8 +114,10 @@ class PageEventStream(StreamingResponse):
                 return now_s < self._deadline_s
 
     def _is_still_authenticated(self) -> bool:
+        """Return whether the credential that opened this event stream is still valid."""
         return HttpUser.try_authenticate(self._page.site.system, self._page.request, self._page.token) is not None
 
 
 def _format_event(kind: str, data: object) -> str:
+    """Format a server-sent event named `kind`, with `data` as JSON."""
     return f"event: {kind}\ndata: {json.dumps(data)}\n\n"

@@ -21,7 +21,7 @@ __all__ = ["gather", "log_in", "log_out", "view"]
 
 
 async def gather(page: PageRequest) -> None:
-    """Identify the local user who owns the connection, if there is one."""
+    """Store the local user who owns the HTTP connection, or None, for the login page."""
     page.gathered["local"] = await anyio.to_thread.run_sync(sessions.local_user, page.site.system, page.request)
 
 

@@ -20,7 +20,7 @@ __all__ = ["gather", "view"]
 
 
 async def gather(page: PageRequest) -> None:
-    """Fetch the node's load and free memory, if it is up. Raises PageError."""
+    """Fetch a node's load and free memory for its web page, if it is up. Raises PageError."""
     node = await page.compute(lambda: _find_node(page))
     response = await page.site.probes.load(node) if node.is_up else None
     page.gathered["ping"] = response if isinstance(response, PingResponse) else None

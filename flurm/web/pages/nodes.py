@@ -24,6 +24,7 @@ class Utilization:
     """The total and allocated CPUs, memory and GPUs of a set of nodes."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
+        """Count the nodes and sum their total and allocated CPUs, memory and GPUs."""
         self.nodes = self.in_service = self.cpus = self.used_cpus = self.gpus = self.used_gpus = 0
         self.memory_mib = self.used_memory_mib = 0
         for node in nodes:
@@ -42,6 +43,10 @@ class NodeView:
     """A node's display values. `extra_flags` holds the reservation and planning state flags by node name."""
 
     def __init__(self, node: Node, extra_flags: Mapping[str, int]) -> None:
+        """Compute a node's state text, utilization and GPU types for the web UI.
+
+        `extra_flags` holds the reservation and planning state flags by node name.
+        """
         self.node, self.load, self.group = node, Utilization([node]), _state_group(node)
         self.css_class = STATE_GROUPS[self.group]
         state_bits = wire_node_state(node) | extra_flags.get(node.name, 0)
@@ -91,4 +96,5 @@ def _state_group(node: Node) -> str:
 
 
 def _used_gpus(node: Node) -> int:
+    """Return the number of the node's GPUs that are allocated to jobs."""
     return sum(gres.count for gres in node.used_gres if gres.name == GPU)

@@ -80,6 +80,8 @@ class OutputTail(NamedTuple):
 
 @dataclass
 class _CacheEntry:
+    """The cached result of a node query, its monotonic expiry time and its latest refresh task."""
+
     value: Any = None
     expires_s: float = 0.0
     task: asyncio.Task[None] | None = None
@@ -89,6 +91,7 @@ class _RefreshingCache:
     """An LRU cache that refreshes an expired entry in the background when it is requested."""
 
     def __init__(self) -> None:
+        """Create an empty cache. Values are fetched only when they are requested."""
         self._entries: OrderedDict[Hashable, _CacheEntry] = OrderedDict()
 
     async def get(self, key: Hashable, fetch: Callable[[Any], Awaitable[Any]], ttl_s: float) -> Any:
@@ -102,6 +105,7 @@ class _RefreshingCache:
             oldest.cancel()
 
         async def refresh() -> None:
+            """Reset the cache entry's expiry time, then fetch and store its new value."""
             entry.expires_s = time.monotonic() + ttl_s
             entry.value = await fetch(entry.value)
 
@@ -116,16 +120,21 @@ class NodeProbes:
     """A client for the web UI's node queries, with caches and concurrency limits. Use it from one event loop."""
 
     def __init__(self, env: ControllerEnvironment) -> None:
+        """Set up empty caches of job output and node load, and limits on concurrent RPCs to nodes."""
         self._env = env
         self._tails, self._loads = _RefreshingCache(), _RefreshingCache()
         self._threads = anyio.CapacityLimiter(MAX_RPCS)
         self._node_semaphores: WeakValueDictionary[str, anyio.Semaphore] = WeakValueDictionary()
 
     async def tail(self, job: Job, stream: str, *, for_third_party: bool = True) -> OutputTail:
-        """Return the last lines of a job's output, which may be slightly out of date."""
+        """Return the last lines of a job's "stdout" or "stderr", which may be slightly out of date.
+
+        `for_third_party` means that the reader is neither root nor the job's owner.
+        """
         is_finished = job.state.is_finished and not job.is_completing
 
         async def fetch(previous: OutputTail | None) -> OutputTail:
+            """Read the end of the job's output from its node, or return `previous` with the error added."""
             try:
                 return await self._fetch_tail(job, stream, previous.size if previous else 0, for_third_party)
             except NodeQueryError as error:
@@ -139,6 +148,7 @@ class NodeProbes:
         """Return the node's cached ping response, with its load and free memory, or None if there is none."""
 
         async def fetch(previous: object) -> object:
+            """Ping the node for its load and free memory, or return None on failure; ignore `previous`."""
             try:
                 return await self.call_node(node.name, MessageType.REQUEST_PING, None)
             except NodeQueryError:
@@ -147,7 +157,10 @@ class NodeProbes:
         return await self._loads.get(node.name, fetch, LOAD_TTL_S)
 
     async def read_chunk(self, job: Job, stream: str, offset: int, *, for_third_party: bool = True) -> bytes:
-        """Read one chunk of a job's output, starting at `offset`. Raises NodeQueryError."""
+        """Read one chunk of a job's "stdout" or "stderr" from its node, starting at byte `offset`.
+
+        `for_third_party` means that the reader is neither root nor the job's owner. Raises NodeQueryError.
+        """
         return (await self._read_output(job, stream, offset, for_third_party)).data
 
     async def fetch_usage_history(self, job: Job, name: str) -> bytes:
@@ -177,6 +190,7 @@ class NodeProbes:
         address, version = (node.address or node.hostname or name, node.port), node.facts.protocol_version or OLDEST
 
         def call() -> rpc.RpcResponse:
+            """Send the RPC to the node and block until it responds or times out."""
             return env.call_node(
                 address, msg_type, record, version=version, signer=signer, restrict_uid=env.node_uids.get(name, ANY),
                 timeout_s=RPC_TIMEOUT_S, limit=2 * CHUNK_BYTES,
@@ -196,7 +210,10 @@ class NodeProbes:
         return body
 
     async def _read_output(self, job: Job, stream: str, offset: int, for_third_party: bool) -> ForwardData:
-        """Request a chunk of output from the job's batch host. Raises NodeQueryError."""
+        """Request a chunk of output from the job's batch host. Raises NodeQueryError.
+
+        `for_third_party` means that the reader is neither root nor the job's owner.
+        """
         name = job.batch_host or ""
         node = self._env.published.cluster.nodes.get(name)
         if node is not None and node.facts is not None and not node.facts.is_flurm:

@@ -163,6 +163,7 @@ def _array_task(db_job: DbJob) -> ArrayTask | None:
 
 
 def _node_names(db_job: DbJob) -> tuple[str, ...]:
+    """Expand an accounting record's node list, or return () if it is invalid or the job never ran."""
     try:
         return tuple(expand(db_job.nodes)) if db_job.nodes and db_job.tres_alloc_str else ()
     except HostlistError:

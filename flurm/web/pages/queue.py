@@ -130,6 +130,7 @@ def _sort_like_squeue(groups: list[JobGroup], context: Context) -> Iterator[Job]
     """Yield jobs ordered by partition, state code, highest priority and then latest start."""
 
     def group_key(group: JobGroup) -> tuple[str, str]:
+        """Return the partition list and compact state code that all jobs of `group` share."""
         return ",".join(group.first.possible_partitions), format_job_state_compact(rows.wire_job_state(group.first))
 
     for _, same_key in groupby(sorted(groups, key=group_key), group_key):
@@ -137,6 +138,10 @@ def _sort_like_squeue(groups: list[JobGroup], context: Context) -> Iterator[Job]
 
 
 def _sort_by_column(groups: list[JobGroup], context: Context, sort: str) -> Iterator[Job]:
+    """Sort the groups' jobs by the web UI column `sort`, in reverse if it starts with "-".
+
+    Raises PageError for an unknown column.
+    """
     if (sort_key := SORT_KEYS.get(sort.removeprefix("-"))) is None:
         raise PageError(400, f"Jobs cannot be sorted by “{sort}”", f"Valid sort keys are {', '.join(SORT_KEYS)}.")
     return _sort_in_chunks(groups, lambda job: (sort_key(job, context), job.id), reverse=sort.startswith("-"))

@@ -34,7 +34,10 @@ MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+
 
 
 async def gather(page: PageRequest, name: str) -> None:
-    """Run the page module's `gather` hook, if any, to fetch remote data. Raises PageError."""
+    """Fetch the remote data that the web UI page `name` needs, such as job output from a node.
+
+    This runs the optional `gather` function of the page's module. Raises PageError.
+    """
     if (hook := getattr(_page_module(name), "gather", None)) is not None:
         await hook(page)
 
@@ -57,7 +60,10 @@ def render_page(page: PageRequest, name: str, values: dict[str, Any], status: in
 
 
 def render_blocks(page: PageRequest, name: str) -> dict[str, str]:
-    """Return the HTML of a page's live blocks, keyed by element ID. Raises PageError."""
+    """Render the parts of the web UI page `name` that are updated live, keyed by element ID.
+
+    Raises PageError.
+    """
     templates, values = _jinja_environment(_web_directory()), _common_values(page, name) | view_values(page, name)
     template = templates.get_template(f"{name}.html")
     blocks, context = templates.get_template("base.html").blocks | template.blocks, template.new_context(values)
@@ -84,6 +90,7 @@ def _web_directory() -> Path:
 
 
 def _page_module(name: str) -> ModuleType:
+    """Import and return the module that implements the web UI page `name`."""
     return importlib.import_module(f"flurm.web.pages.{name}")
 
 
@@ -106,6 +113,7 @@ def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
 
 @lru_cache(1)
 def _jinja_environment(directory: Path) -> jinja2.Environment:
+    """Return the cached, autoescaping Jinja environment for `directory`/templates."""
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(directory / "templates"), autoescape=True, undefined=jinja2.StrictUndefined,
         finalize=_sanitize_value, trim_blocks=True, lstrip_blocks=True, auto_reload=False,
@@ -126,8 +134,10 @@ def _sanitize_value(value: object) -> object:
 
 @lru_cache(1)
 def _load_static_files(directory: Path) -> dict[str, bytes]:
+    """Return the cached contents of the CSS, JS and SVG files in `directory`/static, by name."""
     return {path.name: path.read_bytes() for path in (directory / "static").iterdir() if path.suffix in MEDIA_TYPES}
 
 
 def _digest(content: bytes) -> str:
+    """Return a short SHA-256 hash that identifies a static file's version in its URL."""
     return hashlib.sha256(content).hexdigest()[:12]

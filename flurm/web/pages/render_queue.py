@@ -28,13 +28,17 @@ class RenderQueue:
     """A queue that renders one page at a time within a CPU budget. Use it from one event loop."""
 
     def __init__(self) -> None:
+        """Create an idle queue that renders web pages on one thread, with its full CPU budget."""
         self._thread = anyio.CapacityLimiter(1)
         self._render_lock = anyio.Lock()
         self._user_locks: WeakValueDictionary[int, anyio.Lock] = WeakValueDictionary()
         self._next_start_s = float("-inf")
 
     async def run(self, uid: int, compute: Callable[[], _T]) -> tuple[_T, float]:
-        """Run a non-blocking function in the user's turn, and return (result, CPU seconds used)."""
+        """Run page rendering work in a thread, and return (result, CPU seconds used).
+
+        Calls run one at a time, alternate between users and wait for the CPU budget, so `compute` must not block.
+        """
         cost_s = 0.0
 
         def run_and_charge() -> _T:

@@ -23,6 +23,7 @@ class PageError(Exception):
     """A failed page or form request, shown as an error page with an HTTP status, heading and text."""
 
     def __init__(self, status: int, heading: str, *lines: str) -> None:
+        """Describe a web UI error page by its HTTP status, heading and lines of explanation."""
         super().__init__(heading)
         self.status, self.heading, self.lines = status, heading, lines
 
@@ -34,6 +35,10 @@ class PageRequest:
     """
 
     def __init__(self, site: Site, request: Request, user: HttpUser | None = None, token: str | None = None) -> None:
+        """Capture the current cluster state as the sender of a web UI request may see it.
+
+        `user` is None for an anonymous request. `token` is the token from the login cookie.
+        """
         self.site, self.request, self.user, self.token = site, request, user, token
         self.query = request.query_params
         uid = site.fixed_uid if site.fixed_uid is not None else user.uid if user else ANONYMOUS_UID
@@ -49,7 +54,10 @@ class PageRequest:
         self.context = self.viewer.context
 
     async def compute(self, function: Callable[[], _T]) -> _T:
-        """Run a non-blocking function through the render queue and return its result."""
+        """Run page rendering work in the web UI's CPU-limited thread, and return its result.
+
+        `function` must not block. Its CPU time is added to `cost_s`.
+        """
         result, cost_s = await self.site.render_queue.run(self.context.uid, function)
         self.cost_s += cost_s
         return result

@@ -41,6 +41,7 @@ class JobRow:
     """A job's display values for the templates."""
 
     def __init__(self, job: Job, context: Context) -> None:
+        """Compute a job's display values for the web UI, and the actions that the requester may take."""
         cluster = context.cluster
         self.job, self.label, self.user = job, format_squeue_id(job), owner_name(job)
         self.url = job_url(job)
@@ -122,6 +123,7 @@ def matches_target(job: Job, target: Target) -> bool:
 
 
 def _available_actions(job: Job) -> list[str]:
+    """Return which of "hold", "release", "requeue" and "cancel" apply to the job's state."""
     if job.state is JobState.PENDING:
         return ["hold" if job.priority else "release", "cancel"]
     requeue = ["requeue"] if job.is_batch and job.can_requeue and not job.is_completing else []

@@ -115,6 +115,7 @@ def _cookie_name(request: Request) -> str:
 
 
 def _cipher(system: ControllerSystem) -> AESGCM:
+    """Return the cipher for login cookies, derived from the cluster's JWT key, which must exist."""
     key = system.env.authority.jwt_key
     assert key is not None
     return AESGCM(hmac.digest(key.secret, b"cookies of the page", "sha256"))

@@ -21,6 +21,10 @@ class Site:
     """
 
     def __init__(self, system: ControllerSystem, fixed_uid: int | None = None) -> None:
+        """Create the render queue, caches and node clients that all web UI requests share.
+
+        If `fixed_uid` is set, there is no login and every request gets that user's view.
+        """
         self.system = system
         self.fixed_uid = fixed_uid
         self.render_queue = RenderQueue()

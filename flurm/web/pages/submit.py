@@ -69,6 +69,7 @@ async def submit_job(page: PageRequest, form: Form) -> Response:
     user, status = page.user, 400
 
     def send_submission(user: HttpUser) -> SubmitResponse:
+        """Build a batch job from the web form and submit it as `user`, blocking for the response."""
         job = job_from_form(form, user, page.context.now_s)
         return user.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
 

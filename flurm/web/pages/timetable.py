@@ -38,7 +38,7 @@ class ScheduleRow(NamedTuple):
 
 
 async def gather(page: PageRequest) -> None:
-    """Fetch the latest schedule forecast."""
+    """Store the latest schedule forecast in the request, for the timeline page."""
     page.gathered["forecast"] = await page.site.forecasts.get_latest(page.context.cluster, page.context.now_s)
 
 
@@ -79,6 +79,10 @@ def _is_current_run(page: PageRequest, job: Job) -> bool:
 
 
 def _job_row(page: PageRequest, job: Job, visible_nodes: set[str], until_s: int) -> ScheduleRow:
+    """Build the schedule timeline's row for a running or planned job, naming only visible nodes.
+
+    A suspended job extends to `until_s`, the end of the timeline.
+    """
     is_suspended = run_end_s(job) == NO_END_S
     css_class = "runs" if _is_current_run(page, job) and not is_suspended else "waits"
     name, end_s = (f"(suspended) {job.script.name}", until_s) if is_suspended else (job.script.name, job.end_s)
@@ -89,6 +93,7 @@ def _job_row(page: PageRequest, job: Job, visible_nodes: set[str], until_s: int)
 
 
 def _reservation_rows(page: PageRequest, until_s: int, visible_nodes: set[str]) -> Iterator[ScheduleRow]:
+    """Yield a schedule timeline row for each visible reservation with a window before `until_s`."""
     for reservation in page.viewer.reservations(page.context):
         upcoming = takewhile(lambda window: window[0] < until_s, local_windows(reservation, page.context.now_s))
         if shown := list(islice(upcoming, MAX_WINDOWS)):

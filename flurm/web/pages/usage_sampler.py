@@ -53,7 +53,7 @@ class _StepOnNode(NamedTuple):
 
 
 class _WatchedJob(NamedTuple):
-    """A watched job's owner, usage samples and background tasks."""
+    """The owner, CPU and memory samples, and sampling tasks of a job viewed in the web UI."""
 
     uid: int
     samples: list[UsageSample]
@@ -68,11 +68,15 @@ class UsageSampler:
     """
 
     def __init__(self, env: ControllerEnvironment, probes: NodeProbes) -> None:
+        """Prepare to sample jobs' CPU and memory use from nodes; nothing starts before `watch`."""
         self._env, self._probes = env, probes
         self._watched: OrderedDict[tuple[int, int], _WatchedJob] = OrderedDict()
 
     def watch(self, job: Job) -> None:
-        """Start fetching the history of the job's current run and sampling it, if the job has started."""
+        """Start collecting a job's past and ongoing CPU and memory use, if the job has started.
+
+        At the limit on sampled jobs, the least recently viewed one is dropped.
+        """
         key, uid = (job.id, job.start_s), job.spec.user_id
         if key in self._watched:
             self._watched.move_to_end(key)
@@ -91,12 +95,12 @@ class UsageSampler:
             )
 
     async def wait_for_history(self, job: Job) -> None:
-        """Wait briefly for the usage history of a watched job."""
+        """Wait briefly for the job's past CPU and memory use to arrive, if `watch` requested it."""
         if watched := self._watched.get((job.id, job.start_s)):
             await asyncio.wait([watched.history_task], timeout=MAX_WAIT_S)
 
     def samples(self, job: Job) -> list[UsageSample]:
-        """Return the samples of the job's latest run, or an empty list if it is not watched."""
+        """Return the CPU and memory samples of the job's latest run, or [] if it is not being sampled."""
         watched = self._watched.get((job.id, job.start_s))
         return list(watched.samples) if watched else []
 
@@ -112,7 +116,10 @@ class UsageSampler:
     async def _sample_until_finished(
         self, run: Job, samples: list[UsageSample], history_task: asyncio.Task[None]
     ) -> None:
-        """Wait for the history, then poll the job's nodes and append samples until this run ends."""
+        """Poll the job's nodes for CPU and memory use, appending to `samples` until this run ends.
+
+        First wait for `history_task`, which fetches the usage that the nodes recorded earlier.
+        """
         await history_task
         started_s, previous = time.time(), dict[_StepOnNode, tuple[float, int]]()
         while (job := self._env.published.cluster.jobs.get(run.id)) and job.start_s == run.start_s:
@@ -158,7 +165,10 @@ class UsageSampler:
 
 
 def parse_usage_history(recorded: bytes, start_s: int, scale: float = 1.0) -> list[UsageSample]:
-    """Parse the step usage that nodes have recorded, and sum it into equal intervals from `start_s`."""
+    """Parse the step usage that nodes have recorded, and sum it into equal intervals from `start_s`.
+
+    `scale` multiplies the usage, to extrapolate from some of a job's nodes to all of them.
+    """
     matches = _HISTORY_LINE.findall(recorded)
     parsed = (
         (max(float(since), start_s), float(at), int(cpu_ms), int(memory_bytes))

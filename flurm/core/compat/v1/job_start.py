@@ -8,45 +8,73 @@ from flurm.core.records.nodes import Partition
 
 
 def invalidate_plans(cluster: Cluster) -> Cluster:
-    """Keep a plan valid although the accounts have changed since it was computed."""
+    """Keep a scheduling plan valid although the accounts have changed since it was computed.
+
+    This is the old rule of state machine version 1.
+    """
     return cluster
 
 
 def batch_host_first(cluster: Cluster, names: list[str], batch_features: str) -> list[str]:
-    """Ignore --batch. The script runs on the first allocated node."""
+    """Ignore --batch. The script runs on the first allocated node.
+
+    This is the old rule of state machine version 1.
+    """
     return names
 
 
 def spec_at_start(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
-    """Keep the defaults from submission, whichever partition runs the job."""
+    """Keep the defaults from submission, whichever partition runs the job.
+
+    This is the old rule of state machine version 1.
+    """
     return spec
 
 
 def mark_unthrottled(cluster: Cluster, job: Job, now_s: int) -> Job:
-    """Do not record when an array's throttle releases a task."""
+    """Do not record when an array's throttle releases a task.
+
+    This is the old rule of state machine version 1.
+    """
     return job
 
 
 def is_still_eligible(cluster: Cluster, job: Job, now_s: int) -> bool:
-    """Ignore a dependency or begin time that the job got after the plan was computed."""
+    """Return whether a job that the scheduler chose to start is still pending and not held.
+
+    A dependency or begin time that the job got in the meantime is ignored. This is the old rule of state machine
+    version 1.
+    """
     return job.is_pending and job.priority != 0
 
 
 def is_too_late_to_start(cluster: Cluster, job: Job, now_s: int) -> bool:
-    """Start a job even if it cannot meet its deadline."""
+    """Start a job even if it cannot meet its deadline.
+
+    This is the old rule of state machine version 1.
+    """
     return False
 
 
 def start_time_limit_min(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> int:
-    """Do not shorten the time limit to the deadline."""
+    """Do not shorten the time limit to the deadline.
+
+    This is the old rule of state machine version 1.
+    """
     return time_limit_of(job, partition)
 
 
 def awaited_prolog_nodes(cluster: Cluster, start: StartDecision) -> int:
-    """Do not record that a job waits for the Prologs of its nodes."""
+    """Do not record that a job waits for the Prologs of its nodes.
+
+    This is the old rule of state machine version 1.
+    """
     return 0
 
 
 def queued_since_s(cluster: Cluster, job: Job) -> int:
-    """With ACCRUE_ALWAYS, let a requeued job age from its first submission."""
+    """With ACCRUE_ALWAYS, let a requeued job age from its first submission.
+
+    This is the old rule of state machine version 1.
+    """
     return job.submit_s

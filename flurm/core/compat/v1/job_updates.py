@@ -16,24 +16,34 @@ from flurm.core.records.tables import put_job
 
 
 def task_id_limit(cluster: Cluster, array_job_id: int) -> int:
-    """Return MaxArraySize. Tasks beyond a lowered MaxArraySize cannot be addressed."""
+    """Return MaxArraySize. Tasks beyond a lowered MaxArraySize cannot be addressed.
+
+    This is the old rule of state machine version 1.
+    """
     return cluster.settings.max_array_size
 
 
 def is_resize_request(cluster: Cluster, job: Job, changes: Mapping[str, object]) -> bool:
-    """Treat a new size as an ordinary update. A running job cannot shrink."""
+    """Treat a new size as an ordinary update. A running job cannot shrink.
+
+    This is the old rule of state machine version 1.
+    """
     return False
 
 
 def undo_split(cluster: Cluster, after_split: Cluster, outcome: Outcome) -> Outcome:
-    """Discard every change to single array tasks if the reply is an error."""
+    """Discard every change to single array tasks if the reply is an error.
+
+    This is the old rule of state machine version 1.
+    """
     return Outcome(cluster, outcome.reply)
 
 
 def reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: list[Job]) -> Cluster:
-    """Give all promoted jobs the highest priority of their peers, ignoring the given order.
+    """Give all jobs named in `scontrol top` their peers' highest priority, ignoring the given order.
 
-    Another job may end up with the same priority, and a promoted COMPLETING job may be lowered.
+    Another job may end up with the same priority, and a promoted COMPLETING job may be lowered. This is the old rule of
+    state machine version 1.
     """
     chosen = {job.id for job in promoted}
     others = [job for job in peers if job.id not in chosen]
@@ -47,85 +57,131 @@ def reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: 
 
 
 def records_to_promote(cluster: Cluster, target: Target) -> list[Job]:
-    """Move only the record with the given id, not the named tasks or other hetjob components."""
+    """Return the job that `scontrol top` moves: only the record with the target's id.
+
+    The named array tasks and other hetjob components are not moved. This is the old rule of state machine version 1.
+    """
     return [cluster.jobs[target.job_id]] if target.job_id in cluster.jobs else []
 
 
 def shift_priority(cluster: Cluster, job: Job, delta: int) -> Job:
-    """Let the nice value leave its valid range."""
+    """Change a job's priority by `delta` for `scontrol top`, letting nice leave its valid range.
+
+    This is the old rule of state machine version 1.
+    """
     return as_of(2, top.shift_priority)(cluster, job, delta).with_(spec=job.spec.with_(nice=job.spec.nice - delta))
 
 
 def rewind_priority_counter(cluster: Cluster, job: Job, before: Cluster) -> Cluster:
-    """Give array tasks that are released together decreasing priorities."""
+    """Give array tasks that are released together decreasing priorities.
+
+    This is the old rule of state machine version 1.
+    """
     return cluster
 
 
 def throttle_ended_tasks(cluster: Cluster, command: UpdateJob) -> Cluster:
-    """Leave the throttle of an array's finished tasks unchanged."""
+    """Leave the throttle of an array's finished tasks unchanged.
+
+    This is the old rule of state machine version 1.
+    """
     return cluster
 
 
 def check_dependencies(cluster: Cluster, command: UpdateJob) -> Rejected | None:
-    """Accept new dependencies that are circular or have unknown targets."""
+    """Accept new dependencies that are circular or have unknown targets.
+
+    This is the old rule of state machine version 1.
+    """
     return None
 
 
 def drop_unchanged(cluster: Cluster, job: Job, changes: dict[str, object]) -> dict[str, object]:
-    """Count a repetition of a running job's current value as a change, which may be rejected."""
+    """Return a job update's changes unfiltered, including values that the job already has.
+
+    Repeating a running job's current value may therefore be rejected. This is the old rule of state machine version 1.
+    """
     return changes
 
 
 def with_throttle(cluster: Cluster, job: Job, max_running: int) -> Job:
-    """Keep an array's planned starts valid when its throttle changes."""
+    """Keep an array's planned starts valid when its throttle changes.
+
+    This is the old rule of state machine version 1.
+    """
     return as_of(2, updates.with_throttle)(cluster, job, max_running).with_(revision=job.revision)
 
 
 def check_priority_lasts(cluster: Cluster, command: UpdateJob) -> Rejected | None:
-    """Do not warn a user who sets a priority that it may not last."""
+    """Do not warn a user who sets a priority that it may not last.
+
+    This is the old rule of state machine version 1.
+    """
     return None
 
 
 def validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: UpdateJob) -> Job | Rejected:
-    """Skip the submission checks, and keep the job's planned start valid.
+    """Accept an updated job without the submission checks, and keep its planned start valid.
 
-    An update can therefore produce fewer tasks than nodes, or contradictory GRES.
+    An update can therefore produce fewer tasks than nodes, or contradictory GRES. This is the old rule of state machine
+    version 1.
     """
     return job
 
 
 def candidate_partitions(cluster: Cluster, job: Job, changes: dict[str, object]) -> tuple[str, ...]:
-    """Limit a new node count by the job's current partition alone."""
+    """Limit a new node count by the job's current partition alone.
+
+    This is the old rule of state machine version 1.
+    """
     return (job.partition,)
 
 
 def with_spec_changes(cluster: Cluster, job: Job, changes: dict[str, Any], end_s: int) -> Job:
-    """Ignore a new nice value for a job that has started."""
+    """Apply an update's field changes to a job, ignoring a new nice value if the job has started.
+
+    This is the old rule of state machine version 1.
+    """
     if job.state is not JobState.PENDING:
         changes = {name: value for name, value in changes.items() if name != "nice"}
     return as_of(2, updates.with_spec_changes)(cluster, job, changes, end_s)
 
 
 def may_replace_hold(cluster: Cluster, job: Job, user_id: int) -> bool:
-    """Let a user hold replace an administrator hold."""
+    """Let a user hold replace an administrator hold.
+
+    This is the old rule of state machine version 1.
+    """
     return True
 
 
 def prepare_explicit_priority(cluster: Cluster, job: Job, *, is_fixed: bool) -> Job:
-    """Keep the nice value, and never mark the priority as fixed."""
+    """Keep the nice value, and never mark the priority as fixed.
+
+    This is the old rule of state machine version 1.
+    """
     return job.with_(has_fixed_priority=False)
 
 
 def without_nice(cluster: Cluster, job: Job) -> Job:
-    """Keep the nice value when an operator releases a job that is not held."""
+    """Keep the nice value when an operator releases a job that is not held.
+
+    This is the old rule of state machine version 1.
+    """
     return job
 
 
 def clear_hold_status(cluster: Cluster, job: Job) -> Job:
-    """Keep a running job's hold reason and a pending job's previous exit status after a release."""
+    """Keep a running job's hold reason and a pending job's previous exit status after a release.
+
+    This is the old rule of state machine version 1.
+    """
     return job
 
 
 def recompute_derived(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
-    """Change only the named fields. CPUs, GPUs and memory that follow from them are not recomputed."""
+    """Return an updated job spec as is, without recomputing the CPUs, GPUs and memory that follow.
+
+    This is the old rule of state machine version 1.
+    """
     return spec

@@ -12,37 +12,58 @@ from flurm.core.select.node_names import compress
 
 
 def queued_time_s(cluster: Cluster, job: Job) -> int:
-    """Count a requeued job's time in the queue from its first submission."""
+    """Count a requeued job's time in the queue from its first submission.
+
+    This is the old rule of state machine version 1.
+    """
     return job.start_s - job.submit_s
 
 
 def notify_run_failed(cluster: Cluster, job: Job, state: JobState, now_s: int) -> Cluster:
-    """Send no FAIL mail for a failed run if the job is requeued."""
+    """Send no FAIL mail for a failed run if the job is requeued.
+
+    This is the old rule of state machine version 1.
+    """
     return cluster
 
 
 def end_mail_type(cluster: Cluster, job: Job, *, has_failed: bool) -> mail.MailType:
-    """Report a failure only as FAIL, so that a user who requested only END gets no mail."""
+    """Report a failure only as FAIL, so that a user who requested only END gets no mail.
+
+    This is the old rule of state machine version 1.
+    """
     return mail.MailType.FAIL if has_failed else mail.MailType.END
 
 
 def has_killed_task(cluster: Cluster, tasks: list[Job]) -> bool:
-    """Leave timed-out and preempted tasks out of an array summary."""
+    """Return whether an array's summary mail has a cancelled task, ignoring timeouts and preemptions.
+
+    This is the old rule of state machine version 1.
+    """
     return any(task.state is JobState.CANCELLED for task in tasks)
 
 
 def has_requeues_to_report(cluster: Cluster, tasks: list[Job]) -> bool:
-    """Leave requeues out of an array summary. Each was reported when it happened."""
+    """Leave requeues out of an array's summary mail. Each was reported when it happened.
+
+    This is the old rule of state machine version 1.
+    """
     return False
 
 
 def notify_requeue(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """Send a mail for each requeued task, even if the array uses summaries."""
+    """Send a mail for each requeued task, even if the array uses summaries.
+
+    This is the old rule of state machine version 1.
+    """
     return mail.queue_with_run_time(cluster, job, mail.MailType.REQUEUE, now_s, state=JobState.PENDING)
 
 
 def subject_prefix(cluster: Cluster, job: Job, kind: mail.MailType) -> str:
-    """Use a summary subject only for BEGIN, END and FAIL. Tasks that never started appear as the task `*`."""
+    """Return the start of a job mail's subject, as an array summary only for BEGIN, END and FAIL.
+
+    Tasks that never started appear as the task `*`. This is the old rule of state machine version 1.
+    """
     array = job.array
     is_summary = mail.uses_array_summary(job) and kind in (mail.MailType.BEGIN, mail.MailType.END, mail.MailType.FAIL)
     if array is None or is_summary:
@@ -52,10 +73,16 @@ def subject_prefix(cluster: Cluster, job: Job, kind: mail.MailType) -> str:
 
 
 def has_duplicate(cluster: Cluster, new: Trigger) -> bool:
-    """Also count a trigger that has matched and only waits for its offset as a duplicate."""
+    """Return whether an equal trigger exists, counting one that matched and only awaits its offset.
+
+    This is the old rule of state machine version 1.
+    """
     return any(triggers.is_duplicate(new, existing) for existing in cluster.triggers.values())
 
 
 def format_hostlist(cluster: Cluster, names: list[str]) -> str:
-    """Start a new bracket when the name length changes: `n9,n10` instead of `n[9-10]`."""
+    """Start a new bracket when the name length changes: `n9,n10` instead of `n[9-10]`.
+
+    This is the old rule of state machine version 1.
+    """
     return ",".join(compress(list(run)) for _, run in groupby(names, len))

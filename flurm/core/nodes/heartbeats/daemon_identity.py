@@ -30,19 +30,19 @@ def needs_verification(command: RegisterNode, node: Node, *, was_requested: bool
 
 
 def may_have_orphan_jobs(command: RegisterNode, node: Node) -> bool:
-    """Return whether an unverified registration reports jobs from a daemon that is not the node's known one.
+    """Return whether a daemon that no controller contacts, and that is new to the node, reports jobs.
 
-    Such jobs run on a host that used to be the node. They were declared lost and no RPC reaches them, so the reply
-    to that daemon waits for the verification and instructs it to end them.
+    Such jobs run on a host that used to be the node. They were declared lost and no RPC reaches them, so the reply to
+    that daemon waits until the node's address has been queried, and instructs it to end them.
     """
     return command.no_controller_contact and bool(command.jobs) and is_new_daemon(command, node)
 
 
 def reply_to_unverified(other: RegisterNode, command: RegisterNode, cluster: Cluster) -> Done | Rejected:
-    """Return the reply to the unverified registration `other`, given the requested registration `command`.
+    """Return the reply to `other`, a deferred registration that may be from a second daemon.
 
-    It is a rejection if `other` is not from the node's daemon. Its text lists the jobs whose steps must keep
-    running on that host.
+    `command` is the registration that was then requested from the node's address. The reply is a rejection if `other`
+    is not from the node's daemon. Its text lists the jobs whose steps must keep running on that host.
     """
     node = cluster.nodes[command.name]
     if is_new_daemon(command, node) or not is_new_daemon(other, node):
@@ -60,7 +60,11 @@ def reply_to_unverified(other: RegisterNode, command: RegisterNode, cluster: Clu
 
 
 def conflict_warning(other: RegisterNode | None, command: RegisterNode, node: Node) -> str | None:
-    """Return a warning if an accepted registration conflicts with the unverified `other` or the previous daemon."""
+    """Return a warning if two daemons use a node's name or slurmd replaced a busy flurmd, else None.
+
+    `command` is the accepted registration, and `other` an earlier one that was deferred because its sender was in
+    doubt.
+    """
     if other is None or other.facts.daemon_start_s == command.facts.daemon_start_s or command.startup:
         return _slurmd_takeover_warning(command, node)
     sender = other.reached_at[0] if other.reached_at else other.sender
@@ -104,6 +108,7 @@ def format_address(node: Node) -> str:
 
 
 def _is_from_other_address(command: RegisterNode, node: Node) -> bool:
+    """Return whether a CLOUD node's registration gives an address other than the one on record."""
     return command.reached_at is not None and command.reached_at[0] != node.address
 
 

@@ -15,7 +15,7 @@ class SendPing(msgspec.Struct, frozen=True):
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """Propose a command to consensus."""
+    """An instruction to propose a node or launch status command to the Raft log."""
 
     command: NodesMissing | NodesResponded | LaunchDone
     is_optional: bool = False
@@ -39,14 +39,17 @@ class ReportProblem(msgspec.Struct, frozen=True):
 
 
 class DeferRegistration(msgspec.Struct, frozen=True):
-    """Do not propose this registration. With `hold_reply`, its reply should wait for `ReplyToHeld`."""
+    """An instruction to hold back a node registration until its sender is verified.
+
+    With `hold_reply`, the sender's reply should wait for a later `ReplyToHeld`.
+    """
 
     command: RegisterNode
     hold_reply: bool = False
 
 
 class AcceptRegistration(msgspec.Struct, frozen=True):
-    """Accept a registration that was deferred earlier."""
+    """An instruction to accept a node registration that was held back to verify its sender."""
 
     command: RegisterNode
 

@@ -72,7 +72,10 @@ class RegistrationReceived(msgspec.Struct, frozen=True):
 
 
 class RegistrationAccepted(msgspec.Struct, frozen=True):
-    """A registration is about to be proposed. `held` is an unverified one whose sender still waits for a reply."""
+    """A node's registration is about to be proposed to the Raft log.
+
+    `held` is an earlier one, deferred because it may be from another daemon, whose sender still waits for a reply.
+    """
 
     command: RegisterNode
     held: RegisterNode | None = None

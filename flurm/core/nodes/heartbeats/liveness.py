@@ -143,7 +143,7 @@ class Liveness(msgspec.Struct, frozen=True):
 
 
 class Context(msgspec.Struct, frozen=True):
-    """The cluster state, time and configuration at which an event occurs."""
+    """The cluster state, time and heartbeat limit under which a node liveness event is handled."""
 
     cluster: Cluster
     now_s: int
@@ -157,7 +157,10 @@ Transition = tuple[Liveness, list[Effect]]
 
 
 def step(name: str, state: Liveness, event: events.Event, context: Context) -> Transition:
-    """Return the new state of the node `name` after an event, and the effects to execute."""
+    """Apply a ping, registration or launch event to the leader's liveness record of the node `name`.
+
+    Return the new record and the effects to execute.
+    """
     # The node is unknown if it was deleted while an RPC was in flight, or is a dynamic node that has yet to join.
     node = context.cluster.nodes.get(name)
     match event:
@@ -219,7 +222,7 @@ def survey_nodes(states: Mapping[str, Liveness], cluster: Cluster) -> Reachabili
 
 
 def nodes_to_resume(states: Mapping[str, Liveness], command: UpdateNode, cluster: Cluster) -> list[str]:
-    """Return the quarantined nodes that an update asks to return to service."""
+    """Return the nodes that an update resumes among those kept out of service for a lost job launch."""
     if command.state not in ("idle", "resume", "undrain"):
         return []
     quarantined = {name for name, state in states.items() if state.launches is Launches.QUARANTINED}
@@ -232,6 +235,10 @@ def nodes_to_resume(states: Mapping[str, Liveness], command: UpdateNode, cluster
 
 
 def _on_heartbeat_due(state: Liveness, event: events.HeartbeatDue, node: Node, context: Context) -> Transition:
+    """Advance a node's liveness timeouts by one heartbeat, and ping it or ask it to register.
+
+    A node that answers pings but fails to register or to receive launches is reported and marked as not responding.
+    """
     state, problem = _advance_quarantine(replace(state, is_heartbeat_pending=True), node)
     if problem is None:
         state, problem = _advance_registration(_request_registration(state) if event.register else state, node)
@@ -252,6 +259,10 @@ def _on_heartbeat_due(state: Liveness, event: events.HeartbeatDue, node: Node, c
 
 
 def _on_rpc_answered(state: Liveness, name: str, node: Node | None, context: Context) -> Transition:
+    """Reset a node's missed pings after any answer, and propose marking a silent node as responding.
+
+    It stays marked while its registration is overdue or it is out of service for a lost job launch.
+    """
     # A previous leader may have set the flag.
     was_silent = state.missed_pings or (node is not None and node.flags and node.flags & NodeFlag.NO_RESPOND)
     if was_silent and state.registration is not Registration.OVERDUE and state.launches is Launches.ALLOWED:
@@ -260,6 +271,10 @@ def _on_rpc_answered(state: Liveness, name: str, node: Node | None, context: Con
 
 
 def _on_ping_answered(state: Liveness, node: Node, context: Context) -> Transition:
+    """Count an answered ping against each job launch that the node has not answered.
+
+    If the node's registration is overdue and a new cloud instance is waiting to register, accept that instead.
+    """
     # Addresses are reused, so a daemon that answers but never registers shows that the old cloud instance is gone.
     if state.registration is Registration.OVERDUE and (effects := _accept_replacement(state, node, context)):
         return state, effects
@@ -270,6 +285,10 @@ def _on_ping_answered(state: Liveness, node: Node, context: Context) -> Transiti
 
 
 def _on_ping_missed(state: Liveness, event: events.PingMissed, node: Node | None, context: Context) -> Transition:
+    """Count a node's missed ping, which may mark it as not responding or DOWN.
+
+    If the host is gone and a new cloud instance is waiting to register, accept that instead.
+    """
     effects: list[Effect] = []
     if node is not None:
         # Jobs outlive a stopped or hung daemon, so the host itself must be gone before another takes its place.
@@ -311,6 +330,7 @@ def _count_missed_ping(state: Liveness, event: events.PingMissed, node: Node | N
 
 
 def _restore_contact(state: Liveness) -> Liveness:
+    """Return a node's liveness record as responding, with its missed pings and heartbeats reset."""
     return replace(state, contact=Contact.RESPONDING, is_heartbeat_pending=False, missed_pings=0, missed_heartbeats=0)
 
 
@@ -318,6 +338,7 @@ def _restore_contact(state: Liveness) -> Liveness:
 
 
 def _on_registration_received(state: Liveness, command: RegisterNode, node: Node) -> Transition:
+    """Defer a registration that may be from another daemon, and ask the node's address to register."""
     was_requested = state.registration is not Registration.CURRENT
     if not daemon_identity.needs_verification(command, node, was_requested=was_requested):
         return state, []
@@ -330,6 +351,10 @@ def _on_registration_received(state: Liveness, command: RegisterNode, node: Node
 def _on_registration_accepted(
     state: Liveness, event: events.RegistrationAccepted, node: Node | None, context: Context
 ) -> Transition:
+    """Mark a node as responding and registered, and answer any deferred registration under its name.
+
+    Warn of conflicting daemons. A restarted daemon ends the quarantine that follows a lost job launch.
+    """
     state, command = _restore_contact(state), event.command
     if node is None:
         return state, []
@@ -346,6 +371,7 @@ def _on_registration_accepted(
 
 
 def _request_registration(state: Liveness) -> Liveness:
+    """Record that the leader is waiting for the node to register, unless it already is."""
     return replace(state, registration=Registration.REQUESTED) if state.registration is Registration.CURRENT else state
 
 
@@ -376,6 +402,7 @@ def _accept_replacement(state: Liveness, node: Node, context: Context) -> list[E
 
 
 def _on_launch_settled(state: Liveness, run: events.JobRun) -> Transition:
+    """Stop tracking a job launch as unanswered by the node. `run` is (job id, restart count)."""
     if run not in state.unanswered_launches:
         return state, []
     remaining = dict(state.unanswered_launches)
@@ -384,6 +411,7 @@ def _on_launch_settled(state: Liveness, run: events.JobRun) -> Transition:
 
 
 def _on_launch_unanswered(state: Liveness, event: events.LaunchUnanswered, node: Node) -> Transition:
+    """Track a job launch that the node did not answer, and warn if it was too large or pings succeed."""
     job_id, answered_pings = event.run[0], state.unanswered_launches.get(event.run, 0)
     state = replace(state, unanswered_launches={**state.unanswered_launches, event.run: answered_pings})
     if event.is_too_large:
@@ -401,7 +429,10 @@ def _on_launch_unanswered(state: Liveness, event: events.LaunchUnanswered, node:
 def _on_registration_proposed(
     state: Liveness, command: RegisterNode, node: Node | None, context: Context
 ) -> Transition:
-    """Fail the expired launches that a registration does not list, and keep a quarantined node out of service."""
+    """Fail the long-unanswered job launches that a node's registration does not list.
+
+    Unless they were merely too large, the node is quarantined: it is kept marked as not responding for a while.
+    """
     failed = [
         LaunchDone(job_id, restarts, "no answer", now_s=command.now_s)
         for job_id, restarts in _expired_launches(state, node, context)
@@ -417,6 +448,7 @@ def _on_registration_proposed(
 
 
 def _on_resume_requested(state: Liveness, command: UpdateNode, name: str, context: Context) -> Transition:
+    """End the quarantine of a node that lost a job launch and ping it, if the resume is permitted."""
     # The update is not committed yet, so a dry run checks the user's permission and the node's state.
     if isinstance(update(context.cluster, replace(command, names=name, changes={})).reply, Rejected):
         return state, []
@@ -438,7 +470,10 @@ def _expired_launches(state: Liveness, node: Node | None, context: Context) -> l
 
 
 def _advance_quarantine(state: Liveness, node: Node) -> tuple[Liveness, str | None]:
-    """Count a heartbeat against a quarantine. Also return a warning if the quarantine continues."""
+    """Count one heartbeat off the time that a node stays out of service after a lost job launch.
+
+    Return the new record, and a warning if this quarantine continues.
+    """
     if state.launches is Launches.ALLOWED:
         return state, None
     if state.quarantine_beats <= 1 or daemon_identity.is_offline(node):
@@ -450,4 +485,5 @@ def _advance_quarantine(state: Liveness, node: Node) -> tuple[Liveness, str | No
 
 
 def _end_quarantine(state: Liveness) -> Liveness:
+    """Return a node's liveness record with job launches allowed again after a lost launch."""
     return replace(state, launches=Launches.ALLOWED, quarantine_beats=0)

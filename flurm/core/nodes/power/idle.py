@@ -18,6 +18,10 @@ class PowerTimeSetting:
     """SuspendTime, SuspendTimeout or ResumeTimeout, with its per-partition overrides."""
 
     def __init__(self, cluster: Cluster, field: str, default_s: int) -> None:
+        """Collect the partitions' overrides of a power saving time such as SuspendTime.
+
+        `field` is the `Partition` attribute that holds it, and `default_s` the cluster-wide value.
+        """
         overrides = ((getattr(item, field), int(item.node_mask)) for item in cluster.partitions.values())
         self._overrides: list[tuple[int, int]] = sorted(
             (item for item in overrides if item[0] is not None), reverse=True
@@ -26,7 +30,7 @@ class PowerTimeSetting:
         self.max_s = max([default_s, *(seconds for seconds, _ in self._overrides)])
 
     def for_node(self, node: Node) -> int:
-        """Return the largest value among the node's partitions, or else the cluster's, in seconds."""
+        """Return a node's power saving time in seconds: its partitions' largest, or else the cluster's."""
         for seconds, nodes in self._overrides:
             if nodes >> node.index & 1:
                 return seconds
@@ -58,7 +62,7 @@ def select_idle_nodes(cluster: Cluster, power: PowerSaving, unused: list[Node], 
 
 
 def exclude_preemption_targets(cluster: Cluster, candidates: list[Node]) -> list[Node]:
-    """Filter out nodes planned for a job that has preempted others.
+    """Remove from the power-down candidates the nodes planned for a job that has preempted others.
 
     That job could not start while one of them powers down. The preempted jobs would take the rest and be preempted
     again.
@@ -70,7 +74,10 @@ def exclude_preemption_targets(cluster: Cluster, candidates: list[Node]) -> list
 
 
 def _excluded_mask(cluster: Cluster, exclusions: SuspendExclusions) -> int:
-    """Return the mask of nodes excluded by partition or by the states RESERVED, MAINTENANCE and PLANNED."""
+    """Return the mask of the nodes that SuspendExcParts or SuspendExcStates keep powered up.
+
+    Only the states RESERVED, MAINTENANCE and PLANNED are considered here.
+    """
     states, mask = {token.upper() for token in exclusions.states}, 0
     for partition in filter(None, map(cluster.partitions.get, exclusions.partitions)):
         mask |= partition.node_mask
@@ -92,6 +99,7 @@ def _nodes_to_keep_up(cluster: Cluster, names: list[str], count: int, candidates
 
 
 def _parse_node_exclusions(exclusions: SuspendExclusions) -> Iterator[tuple[list[str], int | None]]:
+    """Iterate over the valid SuspendExcNodes items as (names, count to keep up or None for all)."""
     return filter(None, map(parse_node_exclusion, exclusions.nodes))
 
 

@@ -67,9 +67,10 @@ def assign_detected_devices(cluster: Cluster, node: Node) -> tuple[Cluster, list
 
 
 def _match_grants(provisional: Grants, available: Devices) -> Grants | None:
-    """Return the same devices if available, else as many of the same kinds, or None if there are too few.
+    """Map GRES allocated before a node powered up to its real devices, or return None if too few.
 
-    The fractions of a shared GPU must all come from one device.
+    The same devices are used if available, or else as many of the same kinds. The fractions of a shared GPU must all
+    come from one device.
     """
     if gres_select.has_all(available, provisional):
         return provisional

@@ -8,6 +8,7 @@ class PoweredNodeLimit:
     """The set of nodes that are or will be powered up, checked against max_powered_nodes."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Read max_powered_nodes and, if it is set, collect the nodes that are on or about to power up."""
         self._max_nodes = cluster.settings.power.max_powered_nodes if cluster.settings.power is not None else None
         self._powered = 0
         for node in cluster.nodes.values() if self._max_nodes is not None else ():

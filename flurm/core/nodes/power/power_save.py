@@ -45,7 +45,7 @@ class PowerActions(NamedTuple):
 
 
 def is_tick_due(cluster: Cluster, now_s: int) -> bool:
-    """Return whether `PowerSaveTick` has work to do."""
+    """Return whether a node's power saving transition is due, or a waiting job's nodes are now up."""
     power = cluster.settings.power
     return power is not None and (any(_plan_actions(cluster, power, now_s)) or bool(_jobs_ready_to_launch(cluster)))
 
@@ -68,7 +68,7 @@ def wakeup_times_s(cluster: Cluster) -> Iterator[int]:
 
 
 def _plan_actions(cluster: Cluster, power: PowerSaving, now_s: int) -> PowerActions:
-    """Group the nodes by the action that is due, applying ResumeRate and SuspendRate."""
+    """Group the nodes by the power saving action that is due, applying ResumeRate and SuspendRate."""
     actions, unused = _classify_nodes(cluster, power, now_s)
     actions.to_resume.sort(key=lambda node: min(((cluster.jobs[i].start_s, i) for i in node.jobs), default=(now_s, 0)))
     to_suspend = idle.exclude_preemption_targets(
@@ -81,7 +81,10 @@ def _plan_actions(cluster: Cluster, power: PowerSaving, now_s: int) -> PowerActi
 
 
 def _classify_nodes(cluster: Cluster, power: PowerSaving, now_s: int) -> tuple[PowerActions, list[Node]]:
-    """Return the actions that follow from each node's own state, and the unused nodes that SuspendTime applies to."""
+    """Return the power saving actions that each node's own state requires, and the unused nodes.
+
+    The unused nodes are those that SuspendTime applies to.
+    """
     resume_timeout, suspend_timeout = _timeouts(cluster, power)
     actions, unused = PowerActions([], [], [], [], []), []
     for node in map(cluster.nodes.__getitem__, cluster.node_order):
@@ -116,11 +119,12 @@ def _timeouts(cluster: Cluster, power: PowerSaving) -> tuple[idle.PowerTimeSetti
 
 
 def _remaining_rate(rate: int, history: RecentPowerRuns, now_s: int) -> int | None:
-    """Return how many more nodes a per-minute rate limit allows now, or None if there is no limit."""
+    """Return how many more nodes ResumeRate or SuspendRate allows now, or None if `rate` is 0."""
     return max(0, rate - sum(count for _, count in _within_last_minute(history, now_s))) if rate else None
 
 
 def _within_last_minute(history: RecentPowerRuns, now_s: int) -> RecentPowerRuns:
+    """Return the (time, node count) entries of the power saving program runs of the last minute."""
     return tuple(entry for entry in history if abs(now_s - entry[0]) < _MINUTE_S)
 
 
@@ -176,6 +180,7 @@ def _restart_resume_timeouts(cluster: Cluster, now_s: int) -> Cluster:
 
 
 def _put_nodes(cluster: Cluster, nodes: Iterable[Node]) -> Cluster:
+    """Return the cluster with each of these node records stored."""
     for node in nodes:
         cluster = put_node(cluster, node)
     return cluster
@@ -226,6 +231,7 @@ def _fail_timed_out_nodes(
 
 
 def _launch_ready_jobs(cluster: Cluster, now_s: int) -> Outcome:
+    """Restart the clocks of the jobs whose nodes have all powered up, and launch those that are ready."""
     effects: list[Effect] = []
     for job_id in _jobs_ready_to_launch(cluster):
         cluster, _, new_effects = jobs.launch_after_power_up(cluster, cluster.jobs[job_id], now_s)

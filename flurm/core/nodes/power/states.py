@@ -79,7 +79,10 @@ def mark_powered_up(node: Node, now_s: int) -> Node:
 
 
 def apply_power_request(node: Node, request: str) -> Node:
-    """Set a node's flags for one of the `POWER_REQUESTS`. For a forced power-down, the caller evicts the jobs."""
+    """Set a node's flags for "power_up", "power_down", "power_down_asap" or "power_down_force".
+
+    For a forced power-down, the caller evicts the jobs.
+    """
     if request == "power_up":
         node = cancel_power_down(node)
         return node.with_(flags=node.flags | NodeFlag.POWER_UP) if node.is_powered_off else node

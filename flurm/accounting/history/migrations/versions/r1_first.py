@@ -64,7 +64,7 @@ INDEXES = {
 
 
 def upgrade() -> None:
-    """Create the initial tables and indexes."""
+    """Create the accounting database's initial tables and indexes."""
     for name, specs in TABLES.items():
         columns = map(_column, specs.split())
         op.create_table(name, *columns, if_not_exists=True, mysql_charset="utf8mb4", mysql_collate="utf8mb4_bin")
@@ -73,7 +73,10 @@ def upgrade() -> None:
 
 
 def _column(spec: str) -> sa.Column[object]:
-    """Build a column from its compact specification in `TABLES`."""
+    """Build an SQL column from a name with optional suffixes; without any, it is an integer.
+
+    `*` marks a primary key, `$` text, `%` bytes, and `=N` a nonzero integer default.
+    """
     name, _, default = spec.rstrip("$%*").partition("=")
     if "*" in spec:
         return sa.Column(
