@@ -1,4 +1,4 @@
-"""What the leader may propose under the active machine version.
+"""Checks of which commands the leader may propose under the active machine version.
 
 During a rolling upgrade, older controllers cannot decode or execute newer commands and fields. The bridge, the
 scheduler and the actors ask these predicates before they use one. Rules of the state machine never do: they are

@@ -132,6 +132,7 @@ class ChainedReasons(Mapping[int, PendingReason]):
         self._mappings = tuple(mappings)
 
     def __getitem__(self, job_id: int) -> PendingReason:
+        """Return a job's pending reason from the first mapping that has it. Raises KeyError."""
         for mapping in self._mappings:
             if job_id in mapping:
                 return mapping[job_id]

@@ -19,6 +19,7 @@ def check_cluster_name(cluster: Cluster, command: Configure) -> Rejected | None:
     """Accept a configuration that renames the cluster.
 
     This is the old rule of state machine version 1.
+    Always returns None.
     """
     return None
 
@@ -27,6 +28,7 @@ def check_truncation(cluster: Cluster, after: Cluster, command: Configure) -> Re
     """Accept a configuration without nodes or partitions, even if it ends jobs.
 
     This is the old rule of state machine version 1.
+    Always returns None.
     """
     return None
 
@@ -45,6 +47,7 @@ def allocate_running_memory(cluster: Cluster) -> Cluster:
     """Allocate no memory to running jobs when memory becomes a consumable resource.
 
     This is the old rule of state machine version 1.
+    Returns `cluster` unchanged.
     """
     return cluster
 

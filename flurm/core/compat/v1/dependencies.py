@@ -25,6 +25,7 @@ def has_special_exit(cluster: Cluster, targets: list[Job]) -> bool:
     """Ignore SPECIAL_EXIT, so that it does not satisfy `afternotok`.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -41,6 +42,7 @@ def is_per_task(cluster: Cluster, job: Job, dependency: Dependency) -> bool:
     """Make each task with `aftercorr` wait for the whole array instead of its own counterpart.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -108,5 +110,6 @@ def mark_dependencies_satisfied(cluster: Cluster, job: Job, now_s: int) -> Job:
     """Keep the eligible time that the job had while it waited for its dependencies.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job

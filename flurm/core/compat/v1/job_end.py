@@ -57,6 +57,7 @@ def prune_partitions_for_next_run(cluster: Cluster, job: Job) -> Job:
     """Let a running or requeued job keep listing deleted partitions.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 
@@ -81,6 +82,7 @@ def without_hold_flags(cluster: Cluster, job: Job) -> Job:
     """Keep the hold flags of a job that ends.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 
@@ -89,6 +91,7 @@ def with_failure_status(cluster: Cluster, job: Job) -> Job:
     """Give no exit status to a job that misses its deadline or whose node fails.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 
@@ -124,6 +127,7 @@ def with_special_exit(cluster: Cluster, job: Job) -> Job:
     """Ignore `state=SpecialExit` in `scontrol requeuehold`.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 

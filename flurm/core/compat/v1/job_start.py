@@ -11,6 +11,7 @@ def invalidate_plans(cluster: Cluster) -> Cluster:
     """Keep a scheduling plan valid although the accounts have changed since it was computed.
 
     This is the old rule of state machine version 1.
+    Returns `cluster` unchanged.
     """
     return cluster
 
@@ -19,6 +20,7 @@ def batch_host_first(cluster: Cluster, names: list[str], batch_features: str) ->
     """Ignore --batch. The script runs on the first allocated node.
 
     This is the old rule of state machine version 1.
+    Returns `names` unchanged.
     """
     return names
 
@@ -27,6 +29,7 @@ def spec_at_start(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobS
     """Keep the defaults from submission, whichever partition runs the job.
 
     This is the old rule of state machine version 1.
+    Returns `spec` unchanged.
     """
     return spec
 
@@ -35,6 +38,7 @@ def mark_unthrottled(cluster: Cluster, job: Job, now_s: int) -> Job:
     """Do not record when an array's throttle releases a task.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 
@@ -52,6 +56,7 @@ def is_too_late_to_start(cluster: Cluster, job: Job, now_s: int) -> bool:
     """Start a job even if it cannot meet its deadline.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -68,6 +73,7 @@ def awaited_prolog_nodes(cluster: Cluster, start: StartDecision) -> int:
     """Do not record that a job waits for the Prologs of its nodes.
 
     This is the old rule of state machine version 1.
+    Always returns 0.
     """
     return 0
 

@@ -27,6 +27,7 @@ def is_resize_request(cluster: Cluster, job: Job, changes: Mapping[str, object])
     """Treat a new size as an ordinary update. A running job cannot shrink.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -76,6 +77,7 @@ def rewind_priority_counter(cluster: Cluster, job: Job, before: Cluster) -> Clus
     """Give array tasks that are released together decreasing priorities.
 
     This is the old rule of state machine version 1.
+    Returns `cluster` unchanged.
     """
     return cluster
 
@@ -92,6 +94,7 @@ def check_dependencies(cluster: Cluster, command: UpdateJob) -> Rejected | None:
     """Accept new dependencies that are circular or have unknown targets.
 
     This is the old rule of state machine version 1.
+    Always returns None.
     """
     return None
 
@@ -116,6 +119,7 @@ def check_priority_lasts(cluster: Cluster, command: UpdateJob) -> Rejected | Non
     """Do not warn a user who sets a priority that it may not last.
 
     This is the old rule of state machine version 1.
+    Always returns None.
     """
     return None
 
@@ -125,6 +129,7 @@ def validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: Upd
 
     An update can therefore produce fewer tasks than nodes, or contradictory GRES. This is the old rule of state machine
     version 1.
+    Returns `job` unchanged.
     """
     return job
 
@@ -151,6 +156,7 @@ def may_replace_hold(cluster: Cluster, job: Job, user_id: int) -> bool:
     """Let a user hold replace an administrator hold.
 
     This is the old rule of state machine version 1.
+    Always returns True.
     """
     return True
 
@@ -167,6 +173,7 @@ def without_nice(cluster: Cluster, job: Job) -> Job:
     """Keep the nice value when an operator releases a job that is not held.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 
@@ -175,6 +182,7 @@ def clear_hold_status(cluster: Cluster, job: Job) -> Job:
     """Keep a running job's hold reason and a pending job's previous exit status after a release.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 

@@ -21,6 +21,7 @@ def survives_node_failure(cluster: Cluster, job: Job, node: str) -> bool:
     """Ignore --no-kill. A job cannot continue with fewer nodes.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -29,6 +30,7 @@ def has_invalid_registration(cluster: Cluster, node: Node) -> bool:
     """Let an administrator resume a node with an invalid registration like any other.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -81,6 +83,7 @@ def needs_gres_report(cluster: Cluster, node: Node) -> bool:
     """Never ask a node for its devices, because the state does not store them.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -105,6 +108,7 @@ def clear_configured_reason(cluster: Cluster, node: Node) -> Node:
     """Keep a node's configured reason after its first registration.
 
     This is the old rule of state machine version 1.
+    Returns `node` unchanged.
     """
     return node
 
@@ -122,6 +126,7 @@ def clear_invalid(cluster: Cluster, node: Node) -> Node:
 
     Only `return_to_service` clears it, which the registration after a reboot does not reach. This is the old rule of
     state machine version 1.
+    Returns `node` unchanged.
     """
     return node
 

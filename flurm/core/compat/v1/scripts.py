@@ -23,6 +23,7 @@ def notify_run_failed(cluster: Cluster, job: Job, state: JobState, now_s: int) -
     """Send no FAIL mail for a failed run if the job is requeued.
 
     This is the old rule of state machine version 1.
+    Returns `cluster` unchanged.
     """
     return cluster
 
@@ -47,6 +48,7 @@ def has_requeues_to_report(cluster: Cluster, tasks: list[Job]) -> bool:
     """Leave requeues out of an array's summary mail. Each was reported when it happened.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 

@@ -69,5 +69,6 @@ def check_system_cpus(cluster: Cluster, partition: Partition, cpus: int) -> plac
     """Let a job that needs CPUs reserved for the system stay pending, instead of rejecting it.
 
     This is the old rule of state machine version 1.
+    Always returns None.
     """
     return None

@@ -29,6 +29,7 @@ def kills_unreachable_shell(cluster: Cluster, job: Job, command: KillJob) -> boo
     """Treat SIGKILL for a configuring or suspended job's batch shell as a signal, not a cancellation.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 
@@ -45,6 +46,7 @@ def can_ping_client(cluster: Cluster, job: Job) -> bool:
     """Do not track whether the salloc or srun of an allocation responds.
 
     This is the old rule of state machine version 1.
+    Always returns False.
     """
     return False
 

@@ -20,6 +20,7 @@ def check_access(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | No
     """Accept a job without checking its access to the QOS and reservation, or the submit limits.
 
     This is the old rule of state machine version 1.
+    Always returns None.
     """
     return None
 
@@ -28,6 +29,7 @@ def drop_invalid_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
     """Keep an account for which the user has no association.
 
     This is the old rule of state machine version 1.
+    Returns `spec` unchanged.
     """
     return spec
 
@@ -44,6 +46,7 @@ def resolve_alternate(cluster: Cluster, name: str) -> str:
     """Ignore the Alternate of a partition that accepts no jobs.
 
     This is the old rule of state machine version 1.
+    Returns `name` unchanged.
     """
     return name
 
@@ -72,6 +75,7 @@ def with_fixed_priority(cluster: Cluster, job: Job) -> Job:
     """Do not mark an explicit priority as fixed.
 
     This is the old rule of state machine version 1.
+    Returns `job` unchanged.
     """
     return job
 

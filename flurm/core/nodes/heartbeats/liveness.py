@@ -119,7 +119,7 @@ class Launches(enum.Enum):
 
 
 class Liveness(msgspec.Struct, frozen=True):
-    """What the leader knows about one node's liveness."""
+    """The leader's record of one node's heartbeats, registration and launches."""
 
     contact: Contact = Contact.RESPONDING
     is_heartbeat_pending: bool = False
