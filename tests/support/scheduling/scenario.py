@@ -98,7 +98,7 @@ def run_scenario(
 
 def golden_path(name: str, release: str) -> Path:
     """Return the path of real Slurm's recorded output for a scenario."""
-    return scenario_path(name).parents[1] / "golden" / f"{name}.{release}"
+    return scenario_path(name).parent / "golden" / f"{name}.{release}"
 
 
 def assert_matches_golden(name, release, daemons, **options):
