@@ -60,7 +60,7 @@ def run_in_terminal(config, tmp_path, *args: str) -> Terminal:
 def test_tree_watch_fits_on_one_screen(config, tmp_path):
     terminal = run_in_terminal(config, tmp_path, "tree", "--watch")
     try:
-        lines = terminal.expect("PROCESS", "flurm_sup", "flurm_accounting_sessions").strip().splitlines()
+        lines = terminal.expect("PROCESS", "flurm_sup", "flurm_replica_checker").strip().splitlines()
         assert all(line.endswith(("MEMORY", "B")) for line in lines)
         terminal.press("C-c")
         wait_until(terminal.has_exited, 100)
@@ -83,7 +83,7 @@ def test_observer_lists_running_jobs_first_and_cancels_selected_job(config, tmp_
         rows = terminal.expect("newest", "RUNNING").splitlines()[4:8]
         assert [row.split()[:2] for row in rows[:3]] == [["2_1", "[b]sweep"], ["2_[2-3]", "[b]sweep"], ["1", "held"]]
         terminal.press("c")
-        terminal.expect("Cancel job 2_1 ([b]sweep, of ")
+        terminal.expect("Cancel job 2_1 ([b]sweep, owned by ")
         terminal.press("n")
         wait_until(lambda: "y: yes" not in terminal.screen(), 100)
         terminal.press("Down", "c")
