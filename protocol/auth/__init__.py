@@ -3,6 +3,8 @@
 Start reading at `authenticator`, which decides which credentials a daemon accepts. `munge` implements MUNGE
 credentials, `slurm_token` and `jwt` implement tokens, `k12` hashes message bodies, and `identity` signs frames and
 determines their sender.
+
+The import rules of `protocol` apply here too.
 """
 
 from __future__ import annotations

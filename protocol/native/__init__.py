@@ -7,6 +7,8 @@ the extension declines invalid or unusual input. All errors therefore come from 
 The last line of this file holds the digest of the matching C sources, which `make native` updates. A build from other
 sources is ignored. After a hot upgrade to a release with different C code, a controller uses the Python implementation
 until it restarts. See docs/decisions/017-optional-c-extension.md.
+
+The import rules of `protocol` apply here too.
 """
 
 from __future__ import annotations

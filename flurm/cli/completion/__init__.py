@@ -2,6 +2,8 @@
 
 Each shell's script passes the line typed so far back to this command, so completions always match the installed FLURM.
 Start with `candidates.py`, which derives them from the commands; `cluster_names.py` queries the controller.
+
+The import rules of `flurm.cli` apply here too.
 """
 
 from __future__ import annotations

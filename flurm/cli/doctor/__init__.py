@@ -2,6 +2,8 @@
 
 Start with `AREAS`. Each area is a module whose `check` function takes a `DoctorContext` and yields findings. The checks
 change nothing.
+
+The import rules of `flurm.cli` apply here too.
 """
 
 from __future__ import annotations

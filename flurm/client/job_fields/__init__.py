@@ -3,6 +3,8 @@
 sbatch's options and variables, the keys of `scontrol update`, squeue's format fields and the lines of `scontrol show
 job` are derived from it. Rows are grouped by subject, in the order of `scontrol show job`. Start with
 `flurm.client.job_fields.schema`, which defines a row.
+
+The import rules of `flurm.client` apply here too.
 """
 
 from __future__ import annotations

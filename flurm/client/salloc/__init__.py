@@ -1,1 +1,4 @@
-"""The `salloc` command, implemented in `command`."""
+"""The `salloc` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

@@ -1,1 +1,4 @@
-"""The `sattach` command, implemented in `command`."""
+"""The `sattach` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

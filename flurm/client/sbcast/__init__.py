@@ -1,1 +1,4 @@
-"""The `sbcast` command, implemented in `command`."""
+"""The `sbcast` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

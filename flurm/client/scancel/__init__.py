@@ -1,1 +1,4 @@
-"""The `scancel` command, implemented in `command`."""
+"""The `scancel` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

@@ -1,1 +1,4 @@
-"""The `scrontab` command, implemented in `command`."""
+"""The `scrontab` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

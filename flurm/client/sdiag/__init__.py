@@ -1,1 +1,4 @@
-"""The `sdiag` command, implemented in `command`."""
+"""The `sdiag` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

@@ -1,1 +1,4 @@
-"""The `sprio` command, implemented in `command`."""
+"""The `sprio` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

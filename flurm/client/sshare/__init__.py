@@ -1,1 +1,4 @@
-"""The `sshare` command, implemented in `command`."""
+"""The `sshare` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

@@ -1,1 +1,4 @@
-"""The `sstat` command, implemented in `command`."""
+"""The `sstat` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

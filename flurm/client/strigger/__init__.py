@@ -1,1 +1,4 @@
-"""The `strigger` command, implemented in `command`."""
+"""The `strigger` command, implemented in `command`.
+
+The import rules of `flurm.client` apply here too.
+"""

@@ -1,1 +1,4 @@
-"""Tools that record, verify and describe Slurm protocol traffic. Start with `recordings`."""
+"""Tools that record, verify and describe Slurm protocol traffic. Start with `recordings`.
+
+The import rules of `flurm.client` apply here too.
+"""

@@ -11,4 +11,6 @@ The text around the tables is in the two `.md.in` templates.
 To support another slurm.conf key, name a `setting` in its row and declare the default in `site_settings.py`, or in
 `records.py` and `settings.py` if flurm.toml should have the key too. Read the attribute from `Config`, move the row to
 a `Support.SUPPORTED` group, and describe the key. A test fails if no code reads the setting of a supported key.
+
+The import rules of `flurm.config` apply here too.
 """

@@ -3,6 +3,8 @@
 Start with keys.py, which defines keys and grammars. lexer.py turns text into logical lines, and parser.py turns those
 into settings and records. The key tables are in cluster_keys.py, other_keys.py, record_keys.py, parameters.py and
 companions.py. `flurm.config.from_slurm` converts the parsed file into FLURM's settings.
+
+The import rules of `flurm.config` apply here too.
 """
 
 from flurm.aliases import install_aliases

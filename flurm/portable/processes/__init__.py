@@ -1,4 +1,7 @@
-"""This host's process table. `linux` reads /proc, and `psutil_backend` offers the same functions elsewhere."""
+"""This host's process table. `linux` reads /proc, and `psutil_backend` offers the same functions elsewhere.
+
+The import rules of `flurm.portable` apply here too.
+"""
 
 from __future__ import annotations
 

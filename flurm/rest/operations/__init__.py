@@ -2,6 +2,8 @@
 
 Start with `AREAS`, which lists the operations by the first segment of their path. Each module in this package ends with
 a table of its operations.
+
+The import rules of `flurm.rest` apply here too.
 """
 
 from __future__ import annotations

@@ -14,4 +14,6 @@ Start reading at `world`. docs/internals/simulation.md lists which parts are rea
 - `invariants`: properties that are checked throughout the run.
 - `linearizability`: checks the request history at the end.
 - `recording`: job traces for validation against the TLA+ specification.
+
+The import rules of `flurm.simulation` apply here too.
 """

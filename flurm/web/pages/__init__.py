@@ -16,4 +16,6 @@ document, and then as a stream of changed blocks to the script in `static/`.
 
 Permissions come from the RPC layer: `flurm.web.viewer` filters what a user sees, and `flurm.web.auth` sends each action
 as an RPC from that user.
+
+The import rules of `flurm.web` apply here too.
 """
