@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slurm
 ALL_CASES = sorted(
     (e.name, path.name[-5:]) for e in SCENARIO_DIR.iterdir() for path in SCENARIO_DIR.glob(f"golden/{e.name}.*")
 )
-DEFAULT_CASES = {("cards", "24.11")}
+DEFAULT_CASES = {("gpus", "24.11")}
 
 
 @pytest.mark.keys(
@@ -29,7 +29,7 @@ def test_scenario_matches_golden_on_flurmd(name, release):
 @thorough_only
 class TestMixedDaemons:
     @pytest.mark.parametrize("release", ["22.05", "24.11"])
-    @pytest.mark.parametrize("name", ["cards", "counted", "hetjobs", "visible"])
+    @pytest.mark.parametrize("name", ["gpus", "counted", "hetjobs", "visible"])
     def test_scenario_matches_golden_with_real_slurmd_and_slurmdbd(self, name, release):
         assert_matches_golden(name, release, REAL_SLURM._replace(controller="flurm"))
 
