@@ -175,7 +175,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         self.assert_matches_model()
 
     @precondition(lambda self: self.model.root.up)
-    @rule(data=st.data(), what=st.sampled_from(("terminate_child", "restart_child", "delete_child")))
+    @rule(data=st.data(), method=st.sampled_from(("terminate_child", "restart_child", "delete_child")))
     def manage_child(self, data: Any, method: str) -> None:
         sup = self.draw_process(data, supervisors=True)
         parent = self.model.find(sup)

@@ -32,7 +32,7 @@ _LINE = re.compile(r"(?:@(\S+) )?(?:(alice|bob): )?(.*)")
 def read_scenario_conf(scenario: Path) -> tuple[str, ...]:
     """Return the slurm.conf lines of a scenario."""
     entries = (line[5:] for line in scenario.read_text().splitlines() if line.startswith("conf "))
-    texts = (entry if "=" in entry else (scenario.parents[1] / entry).read_text() for entry in entries)
+    texts = (entry if "=" in entry else (scenario.parent / entry).read_text() for entry in entries)
     return tuple(line for text in texts for line in text.splitlines())
 
 

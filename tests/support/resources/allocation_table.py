@@ -21,7 +21,7 @@ from tests.support.slurm.slurm_conf import NODES
 
 SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/resources"
 COUNT = 240
-SITE_CONF = tuple(Path(__file__).with_name("site.conf").read_text().splitlines())
+SITE_CONF = tuple((SCENARIO_DIR / "site.conf").read_text().splitlines())
 BACKGROUND_JOBS = ("-w n1 -n 1 --gres gpu:1", "-w n2 -n 1 -c 2 --gres gpu:v100:1", "-w n3 -n 2", "-w n4 -n 1")
 _INSPECT_SCRIPT = r"""
 scontrol -d show job $SLURM_JOB_ID | sed -n 's/^ *Nodes=//p'
