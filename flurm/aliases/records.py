@@ -1,10 +1,15 @@
 """Construction of public records with the field names of earlier releases."""
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, ParamSpec, TypeVar
 
 import msgspec
 
 from flurm.aliases import translate_fields
+
+_Params = ParamSpec("_Params")
+_Record = TypeVar("_Record")
+_construct: Any = msgspec.StructMeta.__call__
 
 
 class AcceptsOldFields(msgspec.StructMeta):
@@ -24,4 +29,7 @@ class AcceptsOldFields(msgspec.StructMeta):
             return _construct(cls, *args, **translated)
 
 
-_construct = msgspec.StructMeta.__call__
+def direct_constructor(record: Callable[_Params, _Record]) -> Callable[_Params, _Record]:
+    """Return a record's constructor without the call that `AcceptsOldFields` adds, for code that runs once per job."""
+    constructor: Callable[_Params, _Record] = _construct.__get__(record)
+    return constructor

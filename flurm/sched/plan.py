@@ -27,6 +27,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from flurm.aliases import install_aliases
+from flurm.aliases.records import direct_constructor
 from flurm.core.commands import PendingUpdate, StartDecision
 from flurm.core.jobs import arrays
 from flurm.core.jobs.preferences import uses_preferred_features, with_preferred_features
@@ -54,6 +55,8 @@ from flurm.sched.results import PendingReason, Plan
 from flurm.sched.timeline import YEAR_S, Timeline
 
 __all__ = ["Plan", "SchedulingCycle", "plan"]
+
+_new_pending_update = direct_constructor(PendingUpdate)
 
 
 class NoFit(NamedTuple):
@@ -486,7 +489,7 @@ def _record_pending_update(entry: QueueEntry, pending: PendingReason, updates: d
         or job.awaits_preemption is not is_preempting
         or abs(job.start_s - pending.start_s) > START_TOLERANCE_S
     ):
-        updates[job.id] = PendingUpdate(
+        updates[job.id] = _new_pending_update(
             job.id, pending.reason, pending.text, pending.start_s, pending.nodes, is_preempting
         )
     else:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from flurm.aliases.records import direct_constructor
 from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.burst_buffer import directives
 from flurm.bridge.context import Context
@@ -49,6 +50,8 @@ MAX_HET_COMPONENTS = 128
 _CommandBuilder = Callable[[JobDescription, Context], SubmitJob | Rejected]
 _KILL, _KEEP = int(JobFlag.KILL_INV_DEP), int(JobFlag.NO_KILL_INV_DEP)
 _STEPMGR = int(JobFlag.STEPMGR_ENABLED)
+
+_new_job_spec = direct_constructor(JobSpec)
 
 
 def submit(record: JobDescription, context: Context) -> Action:
@@ -177,7 +180,7 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     if isinstance(fields, Rejected):
         return fields
     spec_fields, script_fields = split_fields(fields)
-    spec = JobSpec(
+    spec = _new_job_spec(
         user_id=owner.uid,
         group_id=owner.gid,
         group_proven=True,
