@@ -55,8 +55,8 @@ slurm: ## install the Debian packages for the tests against real Slurm (needs ro
 compiled: $(READY) $(NATIVE)  # for the thousands of processes that may not write bytecode
 	@$(PY) -m compileall -q $(SOURCES)
 
-unit: compiled ## run the unit tests, which need neither root nor system packages (WORKERS=4)
-	$(PY) -m pytest $(TOGETHER) tests/unit
+unit: compiled ## run the unit tests, which need neither root nor system packages
+	$(PY) -m pytest -n auto --dist loadscope tests/unit
 
 test: compiled slurm ## run the standard test suite in parallel (WORKERS=4)
 	$(PY) -m pytest $(TOGETHER)
