@@ -25,7 +25,9 @@ def test_checkpoint_restores_cluster_with_corrupt_log():
         cluster.start()
         assert cluster.client.jobs().keys() == jobs
 
-        failure = cluster.wait_until("the failure is reported", lambda: cluster.fetch_json("/health").get("checkpoint_failure"))
+        failure = cluster.wait_until(
+            "the failure is reported", lambda: cluster.fetch_json("/health").get("checkpoint_failure")
+        )
         assert str(cluster.state_dir) not in failure, "the public health page must not reveal paths"
         assert "checkpoint writes are failing" in cluster.run("status").stdout
         assert cluster.metric("flurm_storage_checkpoint_failing") == 1
