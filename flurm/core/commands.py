@@ -241,6 +241,8 @@ class StartDecision(Record, frozen=True):
     """The selected licenses, if the job requested alternatives."""
     is_preferred: bool = False
     """Whether the nodes satisfy the job's --prefer."""
+    qos: str | None = None
+    """The QOS under which the job starts, if it requested several. It must be None for other jobs."""
 
 
 class Preemption(Record, frozen=True, metaclass=AcceptsOldFields):

@@ -37,7 +37,12 @@ class MachineVersion(msgspec.Struct, frozen=True):
     migrate: Callable[[Cluster], Cluster] = _no_migration
 
 
-VERSIONS: dict[int, MachineVersion] = {1: MachineVersion(), 2: MachineVersion(), 3: MachineVersion()}
+VERSIONS: dict[int, MachineVersion] = {
+    1: MachineVersion(),
+    2: MachineVersion(),
+    3: MachineVersion(),
+    4: MachineVersion(),
+}
 """The supported versions, numbered without gaps. Clusters older than the first one are refused."""
 NEWEST_VERSION = max(VERSIONS)
 

@@ -42,6 +42,15 @@ def clamp_priority(priority: int) -> int:
     return max(1, min(priority, UNLIMITED - 2))
 
 
+def priority_in(job: Job, partition_name: str, qos: str | None) -> int:
+    """Return a job's priority in one of its partitions and QOS. It is 0 if the job is held."""
+    if job.priorities and job.priority and not job.has_fixed_priority:
+        for offset in job.priorities:
+            if offset.partition == partition_name and offset.qos == qos:
+                return max(1, job.priority - offset.below)
+    return job.priority
+
+
 def next_basic_priority(cluster: Cluster, nice: int) -> tuple[Cluster, int]:
     """Return the updated cluster and the next priority under priority/basic."""
     return cluster.with_(next_priority=max(2, cluster.next_priority - 1)), clamp_priority(cluster.next_priority - nice)

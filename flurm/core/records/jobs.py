@@ -206,6 +206,11 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     """The license alternatives from which this run's `licenses` were chosen (`flurm.core.select.licenses`)."""
     original_request: OriginalCpuMemory | None = msgspec.field(default=None, name="unwidened")
     """The original request, on which updates are based. None if no limit has changed it."""
+    qos_choices: tuple[str, ...] = ()
+    """The QOS of `--qos=a,b`, highest QOS priority first; empty for a single QOS.
+
+    `qos` is the first of them while the job is pending, and the chosen one once it has started.
+    """
 
     @property
     def has_implicit_time_limit(self) -> bool:
@@ -363,6 +368,17 @@ class UndeliveredSignal(Record, frozen=True):
     step_id: int | None = None
 
 
+class PriorityOffset(Record, frozen=True):
+    """How far a job's priority in one partition and QOS is below its highest.
+
+    Unlike an absolute value, it stays valid when a nice value or `scontrol top` shifts the job, and jobs can share it.
+    """
+
+    partition: str
+    qos: str | None
+    below: int
+
+
 class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     """A job, or the meta record for the pending tasks of a job array."""
 
@@ -374,7 +390,7 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     reason: Reason = Reason.NONE
     reason_text: str | None = None
     priority: int = 0
-    """0 if the job is held."""
+    """The highest priority in any of the job's partitions and QOS; 0 if the job is held."""
     hold: str | None = None
     """None, "user" or "admin"."""
     array: ArrayTask | None = None
@@ -454,6 +470,8 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     """Nodes in `prolog_nodes` whose slurmd has the prolog request. A repeat would be reported as finished at once."""
     got_preferred: bool = False
     """Whether the nodes of the last start were selected by --prefer."""
+    priorities: tuple[PriorityOffset, ...] = ()
+    """The partitions and QOS in which the job ranks below `priority`. Read it with `policy.priority.priority_in`."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""
@@ -534,6 +552,11 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     def possible_partitions(self) -> tuple[str, ...]:
         """All requested partitions while the job is pending, otherwise only its assigned partition."""
         return self.spec.partitions if self.state is JobState.PENDING and self.spec.partitions else (self.partition,)
+
+    @property
+    def possible_qos(self) -> tuple[str | None, ...]:
+        """All requested QOS while the job is pending, otherwise only the one under which it started."""
+        return self.spec.qos_choices if self.spec.qos_choices and self.state is JobState.PENDING else (self.spec.qos,)
 
     @property
     def features(self) -> str | None:

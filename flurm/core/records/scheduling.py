@@ -65,6 +65,25 @@ class BackfillSettings(Record, frozen=True, metaclass=AcceptsOldFields):
     """bf_max_job_test, bf_max_job_part and bf_max_job_user: how many jobs to test behind a blocked job."""
     max_job_start: int = msgspec.field(default=0, name="most_starts")
     assoc_limit_stop: bool = msgspec.field(default=False, name="limits_block")
+    interval_s: int = 0
+    """bf_interval. 0 means unset, and -1 disables backfill."""
+    max_time_s: int = 0
+    """bf_max_time: how long one backfill sweep may take."""
+    max_job_assoc: int = 0
+    max_job_user_part: int = 0
+    """bf_max_job_assoc and bf_max_job_user_part: how many jobs to test per association, and per user in a partition."""
+    max_backfill_starts: int = 0
+    """bf_max_job_start: how many jobs one backfill sweep may start."""
+    max_array_reservations: int = 20
+    """bf_max_job_array_resv: how many tasks of one array get a backfill reservation."""
+    one_reservation_per_job: bool = False
+    """bf_one_resv_per_job: whether a job with several partitions gets a backfill reservation in only one."""
+    reserves_licenses: bool = False
+    """bf_licenses: whether backfill reservations include licenses."""
+    prefers_busy_nodes: bool = False
+    """bf_busy_nodes: whether backfill reservations prefer nodes that are in use."""
+    hetjob_priority: str = ""
+    """bf_hetjob_prio: rank a heterogeneous job by the "min", "avg" or "max" of its components. Empty if unset."""
 
 
 class SchedulingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
