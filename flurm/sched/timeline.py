@@ -7,7 +7,7 @@ fits can therefore be found by bisection. A job whose run overlaps a backfill re
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import reduce
 from operator import or_
 from typing import NamedTuple
@@ -18,6 +18,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select.core_bitmap import FreeCoreBitmap, core_bitmap_of
+from flurm.core.select.gres_select import has_all
 from flurm.core.select.placement import Demand, FreeResources, fits
 from flurm.sched.expected_ends import ReleaseSchedule, is_waiting_to_resume
 from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
@@ -43,16 +44,12 @@ def _no_closed_nodes(_: int) -> int:
 
 
 class BackfillReservation(NamedTuple):
-    """Resources set aside for a pending job from `start_s` to `end_s`.
-
-    `spare_mib` is the memory left on each of its nodes at the start.
-    """
+    """Resources set aside for a pending job from `start_s` to `end_s`."""
 
     start_s: int
     end_s: int
     job_id: int
     allocation: Allocation
-    spare_mib: dict[int, int]
     nodes: int
     cores: int
     bits: int
@@ -105,37 +102,69 @@ class Timeline:
         for view in (*self._views.values(), *self._tracking_copies):
             view.take(allocation)
         end_s = self.now_s + duration_s
-        self._reduce_spare_memory(allocation, self.now_s, end_s)
+        self._views.clear()
         if self._releases is None:
             self._started.append((end_s, allocation))
         else:
             self._releases.add(end_s, allocation)
 
     def reserve(
-        self, job_id: int, start_s: int, duration_s: int, allocation: Allocation, free_at_start: FreeResources
-    ) -> None:
-        """Add a backfill reservation that sets `allocation` aside for a pending job from `start_s`.
-
-        `free_at_start` holds the resources free at that time, as returned by `earliest_start`.
-        """
+        self, job_id: int, start_s: int, duration_s: int, allocation: Allocation,
+        free_at_start: FreeResources | None = None,
+    ) -> BackfillReservation:  # fmt: skip
+        """Add and return a backfill reservation that sets `allocation` aside for a pending job from `start_s`."""
         # Reserve the cores exclusively: until the start, they may belong to a job that does not share.
         allocation = allocation.with_(shared_in=None)
-        self._reduce_spare_memory(allocation, start_s, start_s + duration_s)
-        spare = {share.node: free_at_start.memory[share.node] - share.held.memory_mib for share in allocation.shares}
         cores = sum(share.cores.bit_count() for share in allocation.shares)
-        bits = core_bitmap_of(allocation, free_at_start.layout)
-        resv = BackfillReservation(
-            start_s, start_s + duration_s, job_id, allocation, spare, allocation.node_mask, cores, bits
-        )
-        insort(self.reservations, resv, key=lambda p: p[:3])
+        bits = core_bitmap_of(allocation, self.free.layout)
+        resv = BackfillReservation(start_s, start_s + duration_s, job_id, allocation, allocation.node_mask, cores, bits)
+        self.restore([resv])
+        return resv
+
+    def restore(self, reservations: Iterable[BackfillReservation]) -> None:
+        """Add reservations of an earlier cycle. One whose start has passed starts now."""
+        for resv in reservations:
+            insort(self.reservations, self._from_now(resv), key=lambda p: p[:3])
+            self._views.clear()
+
+    def cancel(self, reservations: Iterable[BackfillReservation]) -> None:
+        """Remove reservations."""
+        cancelled = [*map(self._from_now, reservations)]
+        self.reservations = [resv for resv in self.reservations if resv not in cancelled]
         self._views.clear()
 
-    def _reduce_spare_memory(self, allocation: Allocation, start_s: int, end_s: int) -> None:
-        """Deduct an allocation's memory from the backfill reservations that start within an interval."""
-        for resv in self.reservations:
-            for share in allocation.shares if start_s <= resv.start_s < end_s else ():
-                if share.node in resv.spare_mib:
-                    resv.spare_mib[share.node] -= share.held.memory_mib
+    def _from_now(self, resv: BackfillReservation) -> BackfillReservation:
+        late_s = self.now_s - resv.start_s
+        return resv._replace(start_s=self.now_s, end_s=resv.end_s + late_s) if late_s > 0 else resv
+
+    def is_available(self, reservation: BackfillReservation) -> bool:
+        """Return whether a reservation's nodes are usable and its resources are free throughout its interval."""
+        resv, free, releases = self._from_now(reservation), self.free.copy(), self._release_schedule()
+        releases.release_into(free, 0, bisect_right(releases.times_s, resv.start_s), ())
+        others = [e for e in self.reservations if e.start_s < resv.end_s and e.end_s > resv.start_s]
+        _, free = _subtract_reservations(free, others, resv.start_s, self._spare_mib)
+        return not resv.nodes & ~free.usable and all(
+            not share.cores & ~free.cores[share.node]
+            and share.held.memory_mib <= free.memory[share.node]
+            and has_all(free.devices_on(share.node), share.gres)
+            for share in resv.allocation.shares
+        )
+
+    def may_fit_now(self, demand: Demand, candidates: int, duration_s: int) -> int:
+        """Return the mask of the candidates that may serve a job that starts now, or 0 if they are too few."""
+        free = self.free_for(duration_s)
+        return candidates & free.usable & (-1 if demand.shared_in else free.nodes_with_cores(1))
+
+    def _spare_mib(self, resv: BackfillReservation) -> dict[int, int]:
+        """Return the memory left on each node of a reservation at its start."""
+        releases, spare = self._release_schedule(), {node: self.free.memory[node] for node in bit_indexes(resv.nodes)}
+        changes = [(1, e) for at_s in releases.times_s if at_s <= resv.start_s for e in releases.released_at(at_s)]
+        changes += [(-1, e.allocation) for e in self.reservations if e.start_s <= resv.start_s < e.end_s]
+        for sign, allocation in changes:
+            for share in allocation.shares:
+                if share.node in spare:
+                    spare[share.node] += sign * share.held.memory_mib
+        return spare
 
     def reserve_planned_nodes(self, cluster: Cluster) -> None:
         """Reserve the whole nodes that earlier cycles planned for pending jobs, from their expected starts."""
@@ -149,7 +178,7 @@ class Timeline:
             start_s = max(job.start_s, self.now_s)
             self.reserve(job_id, start_s, YEAR_S if limit >= UNLIMITED else limit * 60, allocation, self.free)
 
-    def free_for(self, duration_s: int) -> FreeResources:
+    def free_for(self, duration_s: int, nodes: int = -1) -> FreeResources:
         """Return the resources that a job starting now can use without delaying a backfill reservation."""
         end_s, count = self.now_s + duration_s, 0
         for resv in self.reservations:
@@ -162,14 +191,15 @@ class Timeline:
         if view is None:
             view = self.free.copy()
             for resv in self.reservations[:count]:
-                view.take(resv.allocation, resv.spare_mib)
+                view.take(resv.allocation, self._spare_mib(resv))
             self._views[count] = view
         return view
 
     def earliest_start(
         self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None,
         constraints: ReservationConstraints = UNCONSTRAINED,
-        ignored: Container[int] = (),
+        ignored: Container[int] = (), not_before_s: int = 0, not_after_s: int | None = None,
+        prefer_busy: bool = False,
     ) -> tuple[int, Allocation, FreeResources] | None:  # fmt: skip
         """Return (start time, allocation, resources free then) for the earliest fit, or None.
 
@@ -180,6 +210,10 @@ class Timeline:
             demand, candidates, duration_s, closed_at or _no_closed_nodes, constraints, ignored
         )
         for time_s, available, free_at_start, window in starts:
+            if not_after_s is not None and time_s > not_after_s:
+                break
+            if time_s < not_before_s:
+                continue
             if (allocation := constraints.place(demand, window, available, time_s, time_s + duration_s)) is not None:
                 return time_s, allocation, free_at_start
         return None
@@ -214,7 +248,7 @@ class Timeline:
                     continue
             available = candidates & ~closed_at(time_s)
             if not self._is_too_full(demand, free, available, time_s):
-                yield time_s, available, *_subtract_reservations(free, overlapping, time_s)
+                yield time_s, available, *_subtract_reservations(free, overlapping, time_s, self._spare_mib)
 
     def _probe_times(self, times_s: list[int], passed: int, constraints: ReservationConstraints) -> Iterator[int]:
         """Yield start times to test: the first possible one, then later ends of jobs and reservations.
@@ -277,7 +311,10 @@ class Timeline:
 
 
 def _subtract_reservations(
-    free: FreeResources, overlapping: list[BackfillReservation], start_s: int
+    free: FreeResources,
+    overlapping: list[BackfillReservation],
+    start_s: int,
+    spare_mib: Callable[[BackfillReservation], dict[int, int]],
 ) -> tuple[FreeResources, FreeResources]:
     """Return the resources that backfill reservations leave free at a run's start and throughout it."""
     if not overlapping:
@@ -287,5 +324,5 @@ def _subtract_reservations(
         free_at_start.take(resv.allocation)
     window = free_at_start.copy()
     for resv in (other for other in overlapping if other.start_s > start_s):
-        window.take(resv.allocation, resv.spare_mib)
+        window.take(resv.allocation, spare_mib(resv))
     return free_at_start, window
