@@ -40,7 +40,9 @@ from flurm.core.records.triggers import TriggerKind
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.raft.events import Read
 from flurm.sched import local_time
+from flurm.storage.errors import StorageError
 from flurm.storage.state import referenced_blobs
+from flurm.util.throttle import throttled
 
 TICK_INTERVAL_S = 1.0
 FORWARD_RETRY_DELAY_S = 0.05
@@ -317,8 +319,19 @@ class JobManager(GenServer[ControllerEnvironment]):
         if self.monotonic_s() - state.collected_s < BLOB_GC_INTERVAL_S:
             return
         state.collected_s = self.monotonic_s()
-        removed = self.system.env.store.blobs.collect(referenced_blobs(self._cluster()))
-        log.debug("deleted unused job scripts and environments", removed=len(removed))
+        self.system.beside(self._delete_unused_blobs, "deletes unused job scripts")
+
+    def _delete_unused_blobs(self) -> None:
+        """Delete unused scripts and environments. This visits every job, so it runs on a background thread."""
+        try:
+            with throttled():
+                removed = self.system.env.store.blobs.collect(referenced_blobs(self._cluster()))
+        except Exception as error:
+            is_bug = not isinstance(error, StorageError | OSError)
+            log.error("cannot delete unused job scripts and environments", reason=str(error), exc_info=is_bug)
+            self._failures.report("deleting unused job scripts", str(error))
+        else:
+            log.debug("deleted unused job scripts and environments", removed=len(removed))
 
     def _propose(self, command: c.AnyCommand, sender: Sender | None = None) -> None:
         """Propose a command to consensus. `sender`, if given, gets the reply after the commit."""

@@ -47,6 +47,7 @@ from flurm.raft.events import SnapshotTaken
 from flurm.raft.records import Configuration, Entry, EntryKind
 from flurm.storage.errors import BlobsLostError, StorageError
 from flurm.util.os_errors import describe_error
+from flurm.util.throttle import throttled
 
 SNAPSHOT_RETRY = "snapshot retry"
 SNAPSHOT_COOLDOWN_ENDED = "snapshot cooldown ended"
@@ -59,6 +60,12 @@ SNAPSHOT_COOLDOWN_FACTOR = 25
 """Under heavy load, a snapshot is followed by a cooldown of this multiple of its duration."""
 JOBS_PER_INTERVAL_IN_COOLDOWN = 10_000
 """Replaces JOBS_PER_INTERVAL during a cooldown. At this spacing, snapshots cost one written job per log entry."""
+MAX_REPLAY_S = 1.0
+"""Outside a cooldown, a snapshot is also due once the entries since the last one have taken this long to apply.
+
+A restart repeats that work, and one entry can cost a thousand times as much as another. The limit is scaled by
+JOBS_PER_INTERVAL too.
+"""
 
 T = TypeVar("T")
 log = structlog.get_logger(__name__)
@@ -82,6 +89,8 @@ class State(msgspec.Struct):
     is_active_leader: bool = False
     cooldowns: int = 0
     """The number of recent snapshots whose cooldown has not ended."""
+    replay_s: float = 0.0
+    """The time spent applying entries since the last snapshot began."""
 
     @property
     def applied(self) -> PublishedState:
@@ -116,7 +125,9 @@ class StateManager(GenServer[ControllerEnvironment]):
         state.term, state.leading_term = recovered.term, recovered.leading_term
         state.configuration = recovered.configuration
         self._skip_accounting_to_snapshot(state)
+        started_s = self.monotonic_s()
         self._replay(state, recovered.entries)
+        state.replay_s = self.monotonic_s() - started_s
         state.recovered_index = state.index
         self._publish(state)
         self._fetch_missing_blobs()
@@ -325,7 +336,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         published_index = self._published_index()
         effects: list[Effect] = []
         replies: list[tuple[Sender, Reply]] = []
-        configured = False
+        configured, started_s = False, self.monotonic_s()
         for entry, token in zip(entries, tokens, strict=True):
             # If the recovered snapshot was written after a restarted consensus read its storage, the snapshot's entries
             # are committed again.
@@ -362,6 +373,7 @@ class StateManager(GenServer[ControllerEnvironment]):
             if isinstance(token, m.Proposal) and token.reply_to is not None:
                 replies.append((token.reply_to, outcome.reply))
         state.cluster = cluster
+        state.replay_s += self.monotonic_s() - started_s
         self._publish(state)
         for sender, reply in replies:
             self.reply(sender, reply)
@@ -423,10 +435,14 @@ class StateManager(GenServer[ControllerEnvironment]):
             self.cast(JOB_MANAGER, m.ExecuteEffects(tuple(for_jobs)))
 
     def _maybe_snapshot(self, state: State) -> None:
-        """Start a snapshot if enough entries have been applied since the last one."""
+        """Start a snapshot if the entries since the last one are numerous or slow to replay."""
         config = self.system.env.config
         jobs = JOBS_PER_INTERVAL_IN_COOLDOWN if state.cooldowns else JOBS_PER_INTERVAL
-        interval = config.raft_snapshot_interval * max(1, len(state.cluster.jobs) // jobs)
+        scale = max(1, len(state.cluster.jobs) // jobs)
+        if not state.cooldowns and state.replay_s >= MAX_REPLAY_S * scale:
+            self._start_snapshot(state)
+            return
+        interval = config.raft_snapshot_interval * scale
         if state.index - state.snapshot_index <= interval // 2:
             return
         # Stagger the members' snapshots, because a controller is slower while it writes a large state.
@@ -443,7 +459,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         """
         if state.snapshot_in_progress or self.system.env.published.is_diverged:
             return
-        state.snapshot_in_progress = True
+        state.snapshot_in_progress, state.replay_s = True, 0.0
         applied = state.applied
         self.system.beside(lambda: self._take_snapshot(applied), "takes a snapshot")
 
@@ -457,7 +473,8 @@ class StateManager(GenServer[ControllerEnvironment]):
         try:
             if self.system.env.published.log_writer is None:
                 raise StorageError("the Raft log is being reopened")
-            write_snapshot(self.system.env, applied)
+            with throttled():
+                write_snapshot(self.system.env, applied)
         except (StorageError, OSError) as problem:
             error, lost = str(problem), problem if isinstance(problem, BlobsLostError) else None
         except Exception as problem:
@@ -491,14 +508,13 @@ class StateManager(GenServer[ControllerEnvironment]):
             self.send_after(checkpoints.start_if_due(self.system.beside), CHECKPOINT)
 
     def _on_snapshot_taken(self, result: m.SnapshotFinished, stats: m.SnapshotStats, state: State) -> None:
-        """Record a successful snapshot, notify consensus, and start a cooldown if the state is large."""
+        """Record a successful snapshot, notify consensus, and start a cooldown."""
         state.snapshot_in_progress, state.snapshot_index = False, result.index
         self.system.env.published.snapshots = m.SnapshotStats(stats.taken + 1, result.took_s, stats.failed)
         log.info("cluster state snapshot taken", index=result.index, took_s=round(result.took_s, 3))
         self.cast(CONSENSUS, SnapshotTaken(result.index, result.term))
-        if len(state.cluster.jobs) > JOBS_PER_INTERVAL_IN_COOLDOWN:
-            state.cooldowns += 1
-            self.send_after(SNAPSHOT_COOLDOWN_FACTOR * result.took_s, SNAPSHOT_COOLDOWN_ENDED)
+        state.cooldowns += 1
+        self.send_after(SNAPSHOT_COOLDOWN_FACTOR * result.took_s, SNAPSHOT_COOLDOWN_ENDED)
 
     def _on_snapshot_failed(self, result: m.SnapshotFinished, reason: str, stats: m.SnapshotStats) -> None:
         """Record a failed snapshot and schedule a retry, or crash if job scripts were lost."""

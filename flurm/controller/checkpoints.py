@@ -24,6 +24,7 @@ from flurm.storage.errors import StorageError, StorageFullError
 from flurm.storage.files import TEMP_SUFFIX, make_directory
 from flurm.storage.state import AppliedState
 from flurm.util.os_errors import describe_error
+from flurm.util.throttle import throttled
 
 __all__ = ["CheckpointSchedule", "CheckpointWriter", "CheckpointedState"]
 
@@ -127,8 +128,12 @@ class CheckpointWriter:
     def _take_checkpoint(self) -> None:
         """Write a checkpoint and record the outcome. Runs on a background thread."""
         failure, started_s = None, self._env.clock.monotonic()
+        failures = self._env.failures
         try:
-            with self._env.failures.watch_for_stall("checkpoints", str(self.file.parent)):
+            with (
+                failures.watch_for_stall("checkpoints", str(self.file.parent)),
+                throttled(lambda: failures.record_progress("checkpoints")),
+            ):
                 self._write(self.file)
         except (StorageError, OSError) as error:
             failure = str(error)

@@ -74,6 +74,11 @@ class FailureTracker:
         finally:
             self._watched.pop(task, None)
 
+    def record_progress(self, task: str) -> None:
+        """Restart the stall timer of a task, from inside its `watch_for_stall` block."""
+        _, awaited, explain = self._watched[task]
+        self._watched[task] = self._now_s(), awaited, explain
+
     def current_problems(self) -> dict[str, str]:
         """Return the reason for each task that is currently failing persistently or stalled."""
         return {

@@ -14,6 +14,7 @@ from flurm.controller.published import PublishedState
 from flurm.core import snapshot
 from flurm.storage.errors import StorageError
 from flurm.util.threads import run_in_thread
+from flurm.util.throttle import yielding
 
 __all__ = ["snapshot_now", "write_snapshot"]
 
@@ -26,7 +27,7 @@ def write_snapshot(env: BaseEnvironment, applied: PublishedState) -> None:
     """Write a snapshot and compact the log. This blocks on the disk. Raises StorageError, OSError."""
     for outbox in env.outboxes:
         outbox.save(applied.index)
-    content = snapshot.dump_chunks(applied.cluster)
+    content = yielding(snapshot.dump_chunks(applied.cluster), every=1)
     env.store.take_snapshot(applied.index, applied.term, content, env.published.log_writer, applied.configuration)
 
 

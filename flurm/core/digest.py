@@ -18,7 +18,7 @@ import functools
 import hashlib
 import operator
 from collections.abc import Callable, Iterator
-from itertools import compress
+from itertools import compress, islice
 from typing import Any
 
 import msgspec
@@ -26,11 +26,14 @@ from immutables import Map
 
 from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import JobSpec
 
 __all__ = ["Digester", "canonical", "digest_of"]
 
 DIGEST_BYTES = 16
-ROWS_BETWEEN_PAUSES = 50
+ROWS_BETWEEN_PAUSES = 20
+SCANNED_ROWS_BETWEEN_PAUSES = 1000
+"""Comparing a row with its previous version is much cheaper than hashing it."""
 
 _EMPTY = Cluster()
 _ALREADY_CANONICAL = frozenset({str, int, bytes, type(None)})
@@ -59,13 +62,17 @@ class Digester:
 
     def digest(self, cluster: Cluster) -> bytes:
         """Return the digest of a state. The result does not depend on earlier calls; only the cost does."""
-        total = self._sum
-        for count, (sign, row) in enumerate(_changed_rows(self._cluster, cluster), 1):
+        total, removed = self._sum, []
+        for count, (sign, row) in enumerate(_changed_rows(self._cluster, cluster, self._pause), 1):
             row_hash = hashlib.blake2b(_encode(canonical(row)), digest_size=DIGEST_BYTES)
             total += sign * int.from_bytes(row_hash.digest())
+            if sign < 0:
+                removed.append(row[-1])
             if count % ROWS_BETWEEN_PAUSES == 0:
                 self._pause()
         self._cluster, self._sum = cluster, total % (1 << 8 * DIGEST_BYTES)
+        while removed:  # Otherwise, dropping the previous state would free all of these in one long C call.
+            removed.pop()
         return self._sum.to_bytes(DIGEST_BYTES)
 
 
@@ -74,7 +81,9 @@ def digest_of(cluster: Cluster) -> bytes:
     return Digester().digest(cluster)
 
 
-def _changed_rows(before: Cluster, after: Cluster) -> Iterator[tuple[int, tuple[object, ...]]]:
+def _changed_rows(
+    before: Cluster, after: Cluster, pause: Callable[[], object]
+) -> Iterator[tuple[int, tuple[object, ...]]]:
     """Yield (sign, row) for each stored table row or field that differs between two cluster states.
 
     The sign is -1 for a row that was removed and +1 for one that was added.
@@ -84,16 +93,18 @@ def _changed_rows(before: Cluster, after: Cluster) -> Iterator[tuple[int, tuple[
         if old is new:
             continue
         if name in snapshot.TABLES:
-            yield from ((sign, (stored_name, key, row)) for sign, key, row in _table_changes(old, new))
+            yield from ((sign, (stored_name, key, row)) for sign, key, row in _table_changes(old, new, pause))
         else:
             default = getattr(_EMPTY, name)
             yield from ((sign, (stored_name, value)) for sign, value in ((-1, old), (1, new)) if value != default)
 
 
-def _table_changes(old: Map[Any, Any], new: Map[Any, Any]) -> Iterator[tuple[int, object, object]]:
+def _table_changes(
+    old: Map[Any, Any], new: Map[Any, Any], pause: Callable[[], object]
+) -> Iterator[tuple[int, object, object]]:
     """Yield (sign, key, row) with +1 for each new row version and -1 for each replaced or removed one."""
     added, old_row_of = 0, old.get
-    for key, row in new.items():
+    for key, row in _scan(new, pause):
         if (old_row := old_row_of(key, msgspec.UNSET)) is not row:
             yield 1, key, row
             if old_row is msgspec.UNSET:
@@ -101,7 +112,16 @@ def _table_changes(old: Map[Any, Any], new: Map[Any, Any]) -> Iterator[tuple[int
             else:
                 yield -1, key, old_row
     if len(old) + added > len(new):
-        yield from ((-1, key, row) for key, row in old.items() if key not in new)
+        yield from ((-1, key, row) for key, row in _scan(old, pause) if key not in new)
+
+
+def _scan(table: Map[Any, Any], pause: Callable[[], object]) -> Iterator[tuple[Any, Any]]:
+    """Yield the keys and rows of a table, and call `pause` regularly."""
+    items = iter(table.items())
+    for _ in range(len(table) // SCANNED_ROWS_BETWEEN_PAUSES):
+        yield from islice(items, SCANNED_ROWS_BETWEEN_PAUSES)
+        pause()
+    yield from items
 
 
 def canonical(value: Any) -> Any:
@@ -115,6 +135,8 @@ def canonical(value: Any) -> Any:
 @functools.cache
 def _converter(kind: type) -> Callable[[Any], Any]:
     """Return the function that converts values of a type to the form that the state digest hashes."""
+    if kind is JobSpec:
+        return _reuse_last_result(_record_converter(kind))
     if issubclass(kind, msgspec.Struct):
         return _record_converter(kind)
     if issubclass(kind, enum.Enum):
@@ -126,6 +148,23 @@ def _converter(kind: type) -> Callable[[Any], Any]:
     if issubclass(kind, dict | Map):
         return lambda mapping: [(canonical(key), canonical(mapping[key])) for key in sorted(mapping)]
     raise TypeError(f"cannot compute the state digest: type {kind.__name__} has no canonical encoding")
+
+
+def _reuse_last_result(convert: Callable[[Any], object]) -> Callable[[Any], object]:
+    """Wrap a converter so that consecutive calls with the same object convert it only once.
+
+    The new and old versions of a job are hashed in turn, and they usually share their request.
+    """
+    last: tuple[object, object] = None, None
+
+    def convert_once(value: object) -> object:
+        """Return the canonical form of `value`. Thread-safe."""
+        nonlocal last
+        if (entry := last)[0] is not value:
+            entry = last = value, convert(value)
+        return entry[1]
+
+    return convert_once
 
 
 def _canonical_number(number: float) -> object:

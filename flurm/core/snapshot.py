@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -27,6 +28,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.record import is_index, stored_names
 from flurm.core.records.snapshot_jobs import JobReader
 from flurm.core.records.tables import rebuild_indexes
+from flurm.util.merge_sort import merge_sorted
 
 MAGIC = b"FLURM-3\n"
 ROWS_PER_SECTION = 500
@@ -94,9 +96,8 @@ def dump_chunks(cluster: Cluster) -> Iterator[bytes]:
     yield _encode_section("", _Header(**{name: getattr(cluster, name) for name in _Header.__struct_fields__}))
     for name in TABLES:
         table = getattr(cluster, name)
-        keys = sorted(table)
-        for first in range(0, len(keys), ROWS_PER_SECTION):
-            rows = [(key, table[key]) for key in keys[first : first + ROWS_PER_SECTION]]
+        keys = merge_sorted(table)
+        while rows := [(key, table[key]) for key in islice(keys, ROWS_PER_SECTION)]:
             yield _encode_section(STORED_NAMES[name], rows)
 
 

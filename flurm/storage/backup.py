@@ -24,7 +24,7 @@ import uuid
 import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from datetime import UTC, datetime
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 
 import msgspec
@@ -35,15 +35,18 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.restore import hold_all_jobs, prepare_restored_state
 from flurm.raft.records import Configuration, Entry, HardState
 from flurm.storage import dump, read_only
+from flurm.storage.archive import CompressedContent, write_archive
 from flurm.storage.blobs import BlobMissingError, BlobStore
 from flurm.storage.errors import CorruptBlobError, CorruptFileError, StorageError, from_os_error
-from flurm.storage.files import atomic_writer, make_directory, write_atomically
+from flurm.storage.files import make_directory, write_atomically
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.install_state import RESTORED_HISTORY, check_empty, find_old_state_dir, staged_install
 from flurm.storage.layout import Store, check_holds_state
 from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state, referenced_blobs, replay
+from flurm.util.merge_sort import merge_sorted
+from flurm.util.throttle import yielding
 
 FORMAT = 1
 _MANIFEST, _SNAPSHOT, _BLOBS = "manifest.json", "snapshot", "blobs/"
@@ -52,6 +55,9 @@ _STAGING = "restoring.tmp"
 _MAX_MEMBER_BYTES = 4 * 1024**3
 _BATCH_BYTES = 8 * 1024 * 1024
 _ATTEMPTS = 3
+_JSON_TOKENS_PER_CHUNK = 4000
+_HEAD_BYTES = 4096
+_INDEX_LINE = re.compile(rb'^ "index": (\d+),$', re.MULTILINE)
 _TEMP_NAME = re.compile(r".+\.\d+-\d+\.tmp|backup-[0-9a-f]{32}\.tar\.gz")
 """Matches the temporary names that `atomic_writer` and `temp_backup_path` create."""
 _ABANDONED_AFTER_S = 3600
@@ -83,7 +89,7 @@ class Manifest(msgspec.Struct, frozen=True):
 
     def summary(self) -> dict[str, object]:
         """Return the manifest as plain data, without the per-file checksums."""
-        fields = msgspec.to_builtins(self)
+        fields = msgspec.structs.asdict(self)
         return {name: value for name, value in fields.items() if name != "files"}
 
 
@@ -107,17 +113,55 @@ def create(
     for _ in range(_ATTEMPTS):
         state = get_state()
         digests = referenced_blobs(state.cluster)
-        if not store.blobs.missing(digests):
+        if not (missing := store.blobs.missing(digests)):
             break
-    contents = snapshot.dump(state.cluster)
-    hashes, missing = {_SNAPSHOT: hashlib.sha256(contents).hexdigest()}, []
-    for digest in sorted(digests):
+    contents = CompressedContent(snapshot.dump_chunks(state.cluster))
+    page_hashes: dict[str, str] = {}
+    page_sizes: list[int] = []
+
+    def write(missing: set[str]) -> Manifest:
+        """Write the archive without the blobs in `missing`, and return its manifest."""
+        hashes = {_SNAPSHOT: contents.sha256}
+        for digest in yielding(merge_sorted(yielding(digests))):
+            if digest not in missing:
+                hashes[_BLOBS + digest] = digest
+        hashes.update(page_hashes)
+        manifest = _build_manifest(cluster_name, state, hashes, len(digests) - len(missing), missing)
+        history_file.seek(0)
+        head = (_MANIFEST, CompressedContent(_encode_manifest(manifest))), (_SNAPSHOT, contents)
+        blobs = ((name, store.blobs.get(digest)) for name, digest in hashes.items() if name.startswith(_BLOBS))
+        write_archive(file, chain(head, blobs, zip(page_hashes, map(history_file.read, page_sizes), strict=True)))
+        return manifest
+
+    try:
+        # Buffer the history, because the manifest comes first and needs its hashes.
+        with tempfile.TemporaryFile(dir=file.parent) as history_file:
+            for number, page in enumerate(history):
+                page_hashes[f"{_HISTORY}{number}"] = hashlib.sha256(page).hexdigest()
+                page_sizes.append(history_file.write(page))
+            try:
+                return write(missing)
+            except (BlobMissingError, CorruptBlobError):
+                # The manifest must list the unreadable blobs. They are rare, so they are searched for only now.
+                return write(set(_unreadable_blobs(store.blobs, digests)))
+    except OSError as error:
+        raise from_os_error("writing", file, error) from error
+
+
+def _unreadable_blobs(blobs: BlobStore, digests: Iterable[str]) -> Iterator[str]:
+    """Yield the digests of the job scripts and environments that are missing or corrupt."""
+    for digest in yielding(digests):
         try:
-            store.blobs.get(digest)
-            hashes[_BLOBS + digest] = digest
+            blobs.get(digest)
         except (BlobMissingError, CorruptBlobError):
-            missing.append(digest)
-    manifest = Manifest(
+            yield digest
+
+
+def _build_manifest(
+    cluster_name: str, state: AppliedState, hashes: dict[str, str], blob_count: int, missing: set[str]
+) -> Manifest:
+    """Describe a backup of `state` that is taken now. `hashes` has the SHA-256 of each file by name."""
+    return Manifest(
         cluster=cluster_name,
         version=__version__,
         created=datetime.now(UTC).isoformat(timespec="seconds"),
@@ -125,23 +169,17 @@ def create(
         term=state.term,
         jobs=len(state.cluster.jobs),
         nodes=len(state.cluster.nodes),
-        blobs=len(digests) - len(missing),
-        missing=tuple(missing),
+        blobs=blob_count,
+        missing=tuple(sorted(missing)),
         files=hashes,
     )
-    try:
-        # Buffer the history, because the manifest comes first and needs its hashes.
-        with tempfile.TemporaryFile(dir=file.parent) as history_file:
-            sizes = []
-            for number, page in enumerate(history):
-                hashes[f"{_HISTORY}{number}"] = hashlib.sha256(page).hexdigest()
-                sizes.append(history_file.write(page))
-            history_file.seek(0)
-            blobs = (store.blobs.get(name.removeprefix(_BLOBS)) for name in hashes if name.startswith(_BLOBS))
-            _write_archive(file, manifest, chain([contents], blobs, map(history_file.read, sizes)))
-    except OSError as error:
-        raise from_os_error("writing", file, error) from error
-    return manifest
+
+
+def _encode_manifest(manifest: Manifest) -> Iterator[bytes]:
+    """Yield a backup's manifest as JSON, in chunks that are each quick to encode."""
+    tokens = json.JSONEncoder(indent=1).iterencode(msgspec.structs.asdict(manifest))
+    while chunk := "".join(islice(tokens, _JSON_TOKENS_PER_CHUNK)):
+        yield chunk.encode()
 
 
 def check_replaceable(file: Path) -> None:
@@ -211,6 +249,10 @@ def check(file: Path) -> Manifest:
 
 def read_log_index(file: Path) -> int:
     """Return the log index of a backup from its manifest alone. Raises CorruptBackupError or StorageError."""
+    # The manifest has two lines for each job, and decoding it blocks all threads. The index is among its first lines.
+    with contextlib.suppress(OSError, EOFError, zlib.error), gzip.open(file) as stream:
+        if _has_backup_header(file) and (match := _INDEX_LINE.search(stream.read(_HEAD_BYTES))):
+            return int(match[1])
     with contextlib.closing(_read_verified_members(file)) as files:
         return _parse_manifest(file, next(files)[1]).index
 
@@ -262,25 +304,6 @@ def _intact_entries(directory: Path, after: int) -> Iterator[Entry]:
             if entry.index != index:
                 return
             yield entry
-
-
-def _write_archive(file: Path, manifest: Manifest, contents: Iterable[bytes]) -> None:
-    """Atomically write a backup's .tar.gz: the manifest, then `contents` as `manifest.files` names them."""
-    with (
-        atomic_writer(file) as raw,
-        gzip.GzipFile(filename="", mode="wb", compresslevel=6, fileobj=raw) as compressed,
-        tarfile.open(fileobj=compressed, mode="w|") as tar,
-    ):
-        _add_member(tar, _MANIFEST, json.dumps(msgspec.to_builtins(manifest), indent=1).encode())
-        for name, content in zip(manifest.files, contents, strict=True):
-            _add_member(tar, name, content)
-
-
-def _add_member(tar: tarfile.TarFile, name: str, content: bytes) -> None:
-    """Add `content` to a tar archive as the file `name`, with mode 0600 and the current time."""
-    member = tarfile.TarInfo(name)
-    member.size, member.mode, member.mtime = len(content), 0o600, int(time.time())
-    tar.addfile(member, io.BytesIO(content))
 
 
 def _read_verified_members(file: Path) -> Generator[tuple[str, bytes], None, None]:

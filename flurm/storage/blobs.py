@@ -18,6 +18,7 @@ import hashlib
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from itertools import chain
 from pathlib import Path
 
 import structlog
@@ -33,6 +34,7 @@ from flurm.storage.files import (
     write_private,
 )
 from flurm.storage.packs import PackFiles
+from flurm.util.throttle import yielding
 
 PACK_THRESHOLD_BYTES = 128 * 1024
 GRACE_S = 3600.0
@@ -154,7 +156,7 @@ class BlobStore:
 
     def missing(self, digests: Iterable[str]) -> set[str]:
         """Return the given digests that are not stored."""
-        return {digest for digest in digests if digest not in self}
+        return {digest for digest in yielding(digests) if digest not in self}
 
     def get(self, digest: str) -> bytes:
         """Return a blob's content. Raises BlobMissingError, CorruptBlobError or StorageError."""
@@ -190,7 +192,11 @@ class BlobStore:
 
     def digests(self) -> set[str]:
         """Return the digests of all stored blobs."""
-        return self.packs.digests() | set(self._file_digests()) | set(self._staged_files) | set(self._in_memory)
+        return set(self._iter_digests())
+
+    def _iter_digests(self) -> Iterator[str]:
+        """Iterate over the digests of all stored blobs, possibly with duplicates, while other threads write."""
+        return chain(self.packs.iter_digests(), self._file_digests(), list(self._staged_files), list(self._in_memory))
 
     def delete(self, digest: str) -> None:
         """Remove a blob if it exists; space in a shared pack file is reclaimed later, by `collect`."""
@@ -210,7 +216,9 @@ class BlobStore:
 
     def garbage(self, keep: Set[str]) -> set[str]:
         """Return the digests of the blobs that are neither in `keep` nor stored too recently to delete."""
-        return {digest for digest in self.digests() - keep if not self._is_recent(digest)}
+        return {
+            digest for digest in yielding(self._iter_digests()) if digest not in keep and not self._is_recent(digest)
+        }
 
     def collect(self, keep: Set[str]) -> set[str]:
         """Delete the blobs that are neither in `keep` nor recently stored, and return their digests.
@@ -218,15 +226,15 @@ class BlobStore:
         The pack files that hold small blobs are then compacted.
         """
         collected = set()
-        for digest in self.garbage(keep):
+        for digest in yielding(self.garbage(keep)):
             with self._lock:
                 if not self._is_recent(digest):
                     self._remove(digest)
                     collected.add(digest)
-        with self._lock:
-            self._touched = {
-                digest: touched_s for digest, touched_s in self._touched.items() if self._is_recent(digest)
-            }
+        for digest in yielding(list(self._touched)):
+            with self._lock:
+                if not self._is_recent(digest):
+                    self._touched.pop(digest, None)
         self.packs.compact()
         return collected
 

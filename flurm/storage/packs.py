@@ -19,31 +19,43 @@ import hashlib
 import os
 import struct
 import threading
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO
 
 import google_crc32c
 
 from flurm.portable.files import drop_page_cache
 from flurm.storage.errors import BlobsLostError, CorruptBlobError, StorageError, from_os_error
 from flurm.storage.files import Device, make_directory, remove_leftovers, sync_directory, write_atomically
+from flurm.util.throttle import yielding
 
 PACK_BYTES = 16 * 1024 * 1024
 _HEAD = struct.Struct("<I32s")
 _CRC = struct.Struct("<I")
 _OVERHEAD = _HEAD.size + _CRC.size
+_OFFSET_BITS, _LENGTH_BITS = 48, 32
+_SCAN_BUFFER_BYTES = 256 * 1024
 _NAME = "pack-{:010d}.blobs"
 _SYNCED = struct.Struct("<QQ")
 _ADVICE = "Restore the file from a backup, or resubmit the job that needs it."
 
 
-class _BlobLocation(NamedTuple):
-    """The pack file number, byte offset and length of a stored job script or environment."""
+def _encode_location(pack: int, offset: int, length: int) -> int:
+    """Combine a blob's pack number, byte offset and length in one integer.
 
-    pack: int
-    offset: int
-    length: int
+    The index has two blobs for each job. A tuple would take three times the memory and burden the garbage collector.
+    """
+    return (pack << _OFFSET_BITS | offset) << _LENGTH_BITS | length
+
+
+def _decode_location(location: int) -> tuple[int, int, int]:
+    """Split the result of `_encode_location` into the pack number, byte offset and length."""
+    position, length = divmod(location, 1 << _LENGTH_BITS)
+    pack, offset = divmod(position, 1 << _OFFSET_BITS)
+    return pack, offset, length
 
 
 class _WriteBatch:
@@ -82,7 +94,9 @@ class PackFiles:
         self.damaged: list[CorruptBlobError] = []
         self.torn: list[CorruptBlobError] = []
         self._device = device or Device()
-        self._index: dict[str, _BlobLocation] = {}
+        self._index: dict[str, int] = {}
+        """Each blob's encoded location, by digest."""
+        self._is_closed = False
         self._fd = -1
         self._current_pack = 0
         self._end = 0
@@ -109,9 +123,9 @@ class PackFiles:
         """Return whether a pack file holds the blob with this SHA-256 digest, durably or not."""
         return digest in self._index
 
-    def digests(self) -> set[str]:
-        """Return the digests of all stored blobs, and of those lost in a failed sync and not yet rewritten."""
-        return set(self._index) | self._lost
+    def iter_digests(self) -> Iterator[str]:
+        """Iterate over the digests of the stored blobs, and of those lost in a failed sync and not yet rewritten."""
+        return chain(list(self._index), list(self._lost))
 
     def put(self, blobs: Mapping[str, bytes]) -> None:
         """Make ``blobs`` (digest to content) durable together with those of other callers. Raises StorageError."""
@@ -210,18 +224,22 @@ class PackFiles:
     def get(self, digest: str) -> bytes:
         """Return a blob's verified content. Raises KeyError, CorruptBlobError or StorageError."""
         location = self._index[digest]
-        path = self._path(location.pack)
+        pack, offset, length = _decode_location(location)
         try:
-            with path.open("rb") as file:
-                data = os.pread(file.fileno(), location.length, location.offset)
+            # Creating a Path and a file object would take longer than the read.
+            fd = os.open(f"{self.directory}/{_NAME.format(pack)}", os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                data = os.pread(fd, length, offset)
+            finally:
+                os.close(fd)
         except OSError as error:
             if self._index.get(digest) != location:
                 return self.get(digest)
-            raise from_os_error("reading a job script or environment from", path, error) from error
+            raise from_os_error("reading a job script or environment from", self._path(pack), error) from error
         if hashlib.sha256(data).hexdigest() != digest:
             raise CorruptBlobError(
-                path,
-                location.offset,
+                self._path(pack),
+                offset,
                 f"checksum mismatch in a job script or environment: expected content with SHA-256 {digest}",
                 _ADVICE,
             )
@@ -238,12 +256,15 @@ class PackFiles:
     def compact(self) -> int:
         """Rewrite each full pack that is less than half used, and return the bytes freed. Raises StorageError."""
         freed, emptied = 0, []
-        for path in self._paths():
+        current_pack = self._current_pack  # Read it first: earlier packs gain no blobs while the index is scanned.
+        digests_by_pack, bytes_by_pack = self._usage_by_pack()
+        for path in yielding(self._paths(), every=1):
+            if self._is_closed:  # Another process may own the directory by now.
+                return 0
             number, size = _pack_number(path), path.stat().st_size
-            if number >= self._current_pack:
+            if number >= current_pack:
                 break
-            live = [digest for digest, location in self._index.copy().items() if location.pack == number]
-            used = sum(self._index[digest].length + _OVERHEAD for digest in live)
+            live, used = digests_by_pack[number], bytes_by_pack[number]
             if live and used * 2 >= size:
                 continue
             if live:
@@ -256,6 +277,16 @@ class PackFiles:
             path.unlink()
         return freed
 
+    def _usage_by_pack(self) -> tuple[defaultdict[int, list[str]], Counter[int]]:
+        """Return the digests of the stored blobs and the bytes that they occupy, both by pack number."""
+        digests, sizes = defaultdict[int, list[str]](list), Counter[int]()
+        for digest in yielding(list(self._index)):
+            if (location := self._index.get(digest)) is not None:
+                pack, _, length = _decode_location(location)
+                digests[pack].append(digest)
+                sizes[pack] += length + _OVERHEAD
+        return digests, sizes
+
     def _read_existing(self, digests: Iterable[str]) -> dict[str, bytes]:
         """Return the contents of the given blobs, skipping any that were removed concurrently."""
         contents = {}
@@ -266,6 +297,7 @@ class PackFiles:
 
     def close(self) -> None:
         """Close the files without syncing."""
+        self._is_closed = True
         self._close_pack()
         while self._unsynced:
             os.close(self._unsynced.popitem()[1])
@@ -323,7 +355,7 @@ class PackFiles:
         for digest, content in blobs.items():
             head = _HEAD.pack(len(content), bytes.fromhex(digest))
             records.append(head + _CRC.pack(google_crc32c.value(head)) + content)
-            locations[digest] = _BlobLocation(self._current_pack, offset + _OVERHEAD, len(content))
+            locations[digest] = _encode_location(self._current_pack, offset + _OVERHEAD, len(content))
             offset += len(records[-1])
         self._write(b"".join(records))
         if sync:
@@ -394,7 +426,11 @@ class PackFiles:
         synced = self._read_synced_position() or (_pack_number(paths[-1]) if paths else 0, 0)
         for path in paths:
             self._current_pack = _pack_number(path)
-            self._end = self._scan(path, synced)
+            with path.open("rb", _SCAN_BUFFER_BYTES) as file:
+                if self._current_pack >= synced[0]:  # After a failed sync, cached pages can differ from the disk.
+                    os.fsync(file.fileno())
+                    drop_page_cache(file.fileno())
+                self._end = self._scan(path, file, synced)
         if self._read_only:
             return
         if paths and self._end == paths[-1].stat().st_size:
@@ -421,27 +457,25 @@ class PackFiles:
         number, offset = _SYNCED.unpack_from(data)
         return number, offset
 
-    def _scan(self, path: Path, synced: tuple[int, int]) -> int:
+    def _scan(self, path: Path, file: BinaryIO, synced: tuple[int, int]) -> int:
         """Index the blobs in a pack file, and return the offset up to which it is readable.
 
         Content from `synced` (pack number, offset) onward is verified, because a power failure may have torn it.
         """
-        data, offset, number = _read_from_disk(path), 0, _pack_number(path)
-        while offset < len(data):
-            start = offset + _OVERHEAD
-            head = data[offset : offset + _HEAD.size]
-            intact = start <= len(data) and google_crc32c.value(head) == _CRC.unpack_from(data, start - _CRC.size)[0]
+        size, offset, number = os.fstat(file.fileno()).st_size, 0, _pack_number(path)
+        while offset < size:
+            start = file.seek(offset) + _OVERHEAD
+            head = file.read(_HEAD.size)
+            intact = file.read(_CRC.size) == _CRC.pack(google_crc32c.value(head))
             length, digest = _HEAD.unpack(head) if intact else (0, b"")
             is_unsynced = (number, offset) >= synced
             problems = self.torn if is_unsynced else self.damaged
-            if not intact or start + length > len(data):
-                problem = (
-                    f"expected a stored job script or environment, found {len(data) - offset} bytes of invalid data"
-                )
+            if not intact or start + length > size:
+                problem = f"expected a stored job script or environment, found {size - offset} bytes of invalid data"
                 problems.append(CorruptBlobError(path, offset, problem, "The invalid bytes were left in the file."))
                 return offset
-            if not is_unsynced or hashlib.sha256(data[start : start + length]).digest() == digest:
-                self._index[digest.hex()] = _BlobLocation(number, start, length)
+            if not is_unsynced or hashlib.sha256(file.read(length)).digest() == digest:
+                self._index[digest.hex()] = _encode_location(number, start, length)
             else:
                 problem = (
                     f"checksum mismatch in a job script or environment: expected content with SHA-256 {digest.hex()}"
@@ -462,11 +496,3 @@ class PackFiles:
 def _pack_number(path: Path) -> int:
     """Return the sequence number in a file name of the form `pack-N.blobs`."""
     return int(path.stem.removeprefix("pack-"))
-
-
-def _read_from_disk(path: Path) -> bytes:
-    """Read a whole file from the disk, bypassing cached pages."""
-    with path.open("rb") as file:
-        os.fsync(file.fileno())
-        drop_page_cache(file.fileno())
-        return file.read()

@@ -18,6 +18,7 @@ from flurm.raft import machine_versions as log_machine
 from flurm.raft.records import Entry, EntryKind
 from flurm.storage.layout import Store
 from flurm.storage.snapshots import Snapshot
+from flurm.util.throttle import yielding
 
 
 class AppliedState(msgspec.Struct, frozen=True):
@@ -61,8 +62,10 @@ def replay(
 def referenced_blobs(cluster: Cluster) -> set[str]:
     """Return the digests of all scripts and environments that the cluster's jobs and steps refer to."""
     steps = (step for job_steps in cluster.steps.values() for step in (*job_steps.running, *job_steps.queued))
-    step_digests = {digest for step in steps for digest in step.spec.launch_digests}
-    return step_digests | {digest for job in cluster.jobs.values() for digest in job_blob_digests(job)}
+    digests = {digest for step in yielding(steps) for digest in step.spec.launch_digests}
+    for job in yielding(cluster.jobs.values()):
+        digests |= job_blob_digests(job)
+    return digests
 
 
 def job_blob_digests(job: Job) -> set[str]:

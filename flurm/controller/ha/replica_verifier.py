@@ -29,6 +29,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import OtpError, SystemPort
 from flurm.storage.errors import StorageError
 from flurm.util.threads import background_thread
+from flurm.util.throttle import throttled, yield_cpu
 
 __all__ = ["CALLS", "ReplicaVerifier"]
 
@@ -38,7 +39,6 @@ MAX_DIGESTS = 16
 CALL_TIMEOUT_S = 2.0
 OLD_RELEASE_RETRY_S = 600.0
 """A release without digests logs a warning for each request, so it is rarely asked."""
-HASHING_PAUSE_S = 0.002
 IDLE_REST_FACTOR = 20
 """Digests of an idle log are at least this many times their own duration apart."""
 MAX_IDLE_REST_S = 60.0
@@ -71,7 +71,7 @@ class ReplicaVerifier:
         self._round_lock = threading.Lock()
         self._sampler = Sampler()
         self._sample: tuple[int, Cluster] | None = None
-        self._digester = Digester(lambda: self._env.clock.sleep(HASHING_PAUSE_S))
+        self._digester = Digester(yield_cpu)
         self._digests: dict[int, bytes] = {}
         self._previous_index = 0
         self._next_idle_digest_s = 0.0
@@ -116,7 +116,8 @@ class ReplicaVerifier:
             sample, self._sample = self._sample, None
             digests = {}
             if others := members.members - {member}:
-                self._compute_digests(sample)
+                with throttled():
+                    self._compute_digests(sample)
                 digests = {peer: self._fetch_digests(peer) for peer in others}
             self._update_status(compare(member, digests | {member: self._digests}, members))
             if self._env.published.is_diverged:

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from actors.state_manager import SNAPSHOT_COOLDOWN_ENDED
 from flurm.otp import Supervisor
 from flurm.otp.specs import resolve_start
 from flurm.simulation.tree.controller import TREE_SPEC
@@ -54,8 +53,7 @@ def test_scenario_covers_every_message_kind_of_every_actor():
         for handler in ((method, message), (method, "*"))
     }
     known = {(actor, *handler) for actor in actor_classes(TREE_SPEC) for handler in find_handled_messages(actor)}
-    # Needs 10,000 jobs; see test_many_jobs.py.
-    unseen = {handler for handler in known - seen if handler[2] != SNAPSHOT_COOLDOWN_ENDED}
+    unseen = known - seen
     assert known and unseen == set(), "extend SCENARIO or EXTRA_MESSAGES to cover these, or change the seed"
 
 

@@ -117,7 +117,7 @@ def test_backup_on_full_disk_keeps_previous_backup(tmp_path, source, monkeypatch
     def raise_enospc(*_):
         raise OSError(28, os.strerror(28))
 
-    monkeypatch.setattr(tarfile.TarFile, "addfile", raise_enospc)
+    monkeypatch.setattr(gzip.GzipFile, "write", raise_enospc)
     with pytest.raises(StorageError, match="No space left"):
         backup.create_offline(source, target, "linux")
     assert target.read_bytes() == b"the old one"

@@ -1,0 +1,68 @@
+"""Throttling of background work, so that it does not compete with requests for the GIL.
+
+A thread that computes without pause delays every other thread by a switch interval at each handoff, and a job start has
+dozens of handoffs. Long loops therefore call `yield_cpu` or iterate through `yielding`. These sleep regularly on a
+thread that is inside `throttled`, and do nothing elsewhere, so the same code runs at full speed when a user waits.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
+__all__ = ["throttled", "yield_cpu", "yielding"]
+
+SLICE_S = 0.002
+"""The CPU time that a throttled thread may use between two pauses."""
+CPU_SHARE = 1 / 3
+MAX_PAUSE_S = 0.1
+
+T = TypeVar("T")
+
+
+class _Throttle(threading.local):
+    """The calling thread's current time slice. `on_progress` is None unless the thread is throttled."""
+
+    on_progress: Callable[[], object] | None = None
+    start_cpu_s = 0.0
+    start_s = 0.0
+
+    def begin_slice(self) -> None:
+        """Start measuring the thread's CPU time and the elapsed time from now."""
+        self.start_cpu_s, self.start_s = time.thread_time(), time.monotonic()
+
+
+_throttle = _Throttle()
+
+
+@contextlib.contextmanager
+def throttled(on_progress: Callable[[], object] = lambda: None) -> Iterator[None]:
+    """Limit this thread to CPU_SHARE of a core during the block, and call `on_progress` after each slice."""
+    outer, _throttle.on_progress = _throttle.on_progress, on_progress
+    _throttle.begin_slice()
+    try:
+        yield
+    finally:
+        _throttle.on_progress = outer
+
+
+def yield_cpu() -> None:
+    """Pause if this thread is throttled and has used up its time slice. Do not call this with a lock held."""
+    if _throttle.on_progress is None or (used_s := time.thread_time() - _throttle.start_cpu_s) < SLICE_S:
+        return
+    _throttle.on_progress()
+    # Time spent waiting for the GIL or a disk counts as a pause.
+    if (pause_s := used_s / CPU_SHARE - (time.monotonic() - _throttle.start_s)) > 0:
+        time.sleep(min(pause_s, MAX_PAUSE_S))
+    _throttle.begin_slice()
+
+
+def yielding(items: Iterable[T], every: int = 100) -> Iterator[T]:
+    """Iterate over `items`, and call `yield_cpu` each time that `every` of them have been processed."""
+    for count, item in enumerate(items, 1):
+        yield item
+        if count % every == 0:
+            yield_cpu()
