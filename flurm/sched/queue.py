@@ -27,7 +27,24 @@ _RESERVATION_BOOST = 1 << 29
 _PENDING, _NO_FLAGS = JobState.PENDING, JobFlag.NONE
 
 
-def queue_order(cluster: Cluster, now_s: int) -> tuple[int, ...]:
+class QueueOrder(tuple[int, ...]):
+    """The IDs of all ready pending jobs except those in `excluded`, in the standard order.
+
+    A planner can follow such an order from the changed jobs alone. It has to read any other sequence in full.
+    """
+
+    excluded: frozenset[int] = frozenset()
+
+    def without(self, ids: Iterable[int]) -> QueueOrder:
+        """Return the order without these jobs."""
+        if not (removed := frozenset(ids)):
+            return self
+        order = QueueOrder(filterfalse(removed.__contains__, self))
+        order.excluded = self.excluded | removed
+        return order
+
+
+def queue_order(cluster: Cluster, now_s: int) -> QueueOrder:
     """Return the IDs of the ready pending jobs in scheduling order. An array record is one entry."""
     return PendingQueue(cluster, now_s).order
 
@@ -51,8 +68,7 @@ class PendingQueue:
         """Set `order` to the sorted job IDs, without the jobs that are too expensive to evaluate."""
         expensive = sorted(self._excess_work.items(), key=lambda item: self._sort_keys[item[0]])
         self.over_budget = find_over_budget(self._cluster, expensive)
-        excluded = {*self.over_budget.to_hold, *self.over_budget.deferred}
-        self.order = tuple(filterfalse(excluded.__contains__, self._ids) if excluded else self._ids)
+        self.order = QueueOrder(self._ids).without((*self.over_budget.to_hold, *self.over_budget.deferred))
 
     def advance(self, cluster: Cluster, now_s: int) -> PendingQueue:
         """Return the queue for a new state: this one updated in place, or a new one if that is cheaper."""
