@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -29,7 +30,7 @@ from flurm.controller.rpc.manager_calls import ManagerCall, ManagerCoroutine
 from flurm.controller.rpc.sibling_auth import accept_sibling, is_sibling_handshake
 from flurm.controller.tracing.spans import Span
 from flurm.net.server.listener import IncomingRequest
-from flurm.net.server.sockets import send_all
+from flurm.net.server.sockets import send_all, send_blocks
 from flurm.otp import (
     CallTimeout,
     Crash,
@@ -49,6 +50,7 @@ from flurm.portable.sockets import has_hung_up
 from flurm.raft.events import TransferLeadership
 from flurm.storage.errors import StorageError
 from flurm.util.threads import hand_off_dispatcher, set_blocking_hook
+from protocol.chunked_body import ChunkedBody
 from protocol.errors import DecodeError
 from protocol.persist import PersistTarget, detect_persist_target
 
@@ -312,10 +314,13 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
 
     def _send(self, connection: Any, reply: ReplyFrame) -> None:
         """Send a reply to the client, or to the controller that forwarded the request. Raises OSError."""
+        head, body = reply
         if isinstance(connection, ForwardedConnection):
-            connection.send(reply)
+            connection.send((head, bytes(body)))
+        elif isinstance(body, ChunkedBody):
+            send_blocks(connection, chain((head,), body.blocks()), self._send_timeout_s())
         else:
-            send_all(connection, reply, self._send_timeout_s())
+            send_all(connection, (head, body), self._send_timeout_s())
 
     def _send_quietly(self, connection: Any, data: ReplyFrame) -> None:
         """Send a reply, tolerating a client that has disconnected."""

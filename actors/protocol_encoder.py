@@ -2,12 +2,14 @@
 
 Calls: "status" -> dict.
 Infos: "sweep" evicts listings that are unused or whose jobs are gone, and trims the heap after a large purge.
+"reset" replaces the cache after a hot upgrade.
 Continue: "populate" fills the acceptor pool. The encoder starts last, so the decoder and the cache exist by then.
-Effects: sets `Published.response_cache`. A job is encoded once per version and copied into later listings.
+Effects: sets `Published.response_cache`. A job is encoded once per version and reused in later listings.
 """
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 from flurm.bridge.info.response_cache import ResponseCache
@@ -17,6 +19,7 @@ from flurm.portable import kernel
 
 SWEEP_INTERVAL_S = 30.0
 MIN_PURGED_JOBS_FOR_TRIM = 2000
+_ENCODING_PACKAGES = ("flurm.bridge.", "flurm.core.policy.")
 
 
 class ProtocolEncoder(GenServer[ControllerEnvironment]):
@@ -45,8 +48,10 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
         return Reply(self.format_status(state), state)
 
     def handle_info(self, message: Any, state: ResponseCache) -> NoReply:
-        """On the "sweep" timer, prune the response cache and release memory after a large job purge."""
-        if message == "sweep":
+        """Replace the response cache, or prune it and release memory after a large job purge."""
+        if message == "reset":
+            state = self.system.env.published.response_cache = ResponseCache()
+        elif message == "sweep":
             cluster = self.system.env.published.known_cluster
             if cluster is not None:
                 with self.system.env.failures.guard("pruning the cache of encoded job records"):
@@ -54,6 +59,15 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
                     _trim_heap_after_purge(state, len(cluster.jobs))
             self.send_after(SWEEP_INTERVAL_S, "sweep")
         return NoReply(state)
+
+    def code_change(self, old_vsn: Any, state: ResponseCache, extra: Any) -> ResponseCache:
+        """Discard the cache after a hot upgrade, because the new code may build other records."""
+        self.info(self.pid, "reset")
+        return state
+
+    def runs_code_of(self, state: ResponseCache) -> tuple[str, ...]:
+        """Return the modules whose results the cache may hold."""
+        return tuple(name for name in sys.modules.copy() if name.startswith(_ENCODING_PACKAGES))
 
     def format_status(self, state: ResponseCache) -> Any:
         """Return the size of the response cache."""

@@ -43,6 +43,7 @@ from flurm.core.records.jobs import JobSpec, Script
 from flurm.core.records.nodes import NodeFacts
 from flurm.otp import GenServer, NoReply, Ok, Response
 from flurm.util.gc_tuning import tune_gc, untrack_map_nodes
+from protocol.chunked_body import Body, iter_blocks
 from protocol.messages import JobInfoRequest
 from protocol.versions import NEWEST
 from tests.support.controller.in_process import write_config
@@ -191,7 +192,7 @@ class ScaleBenchmark:
             self._published.cluster, NEWEST, 0, 0, int(time.time()), response_cache=self._published.response_cache
         )
         _, body = queries.job_info(JobInfoRequest(), context)
-        if not isinstance(body, bytes) or int.from_bytes(body[:4], "big") != self.jobs:
+        if not isinstance(body, Body) or int.from_bytes(next(iter_blocks(body))[:4], "big") != self.jobs:
             raise BenchError("jobs are missing from the listing")
 
     def _run_jobs(self) -> None:

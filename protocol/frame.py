@@ -40,7 +40,7 @@ __all__ = [
     "RetItem",
     "decode_frame",
     "encode_frame",
-    "encode_frame_parts",
+    "encode_frame_head",
 ]
 
 _LENGTH = Struct(">I")
@@ -166,11 +166,11 @@ class FrameReader:
 
 def encode_frame(frame: Frame) -> bytes:
     """Encode a frame, including its length prefix. Raises EncodeError."""
-    return b"".join(encode_frame_parts(frame))
+    return encode_frame_head(frame, len(frame.body)) + frame.body
 
 
-def encode_frame_parts(frame: Frame) -> tuple[bytes, bytes]:
-    """Encode a frame as (bytes before the body, body), to avoid copying a large body. Raises EncodeError."""
+def encode_frame_head(frame: Frame, body_size: int) -> bytes:
+    """Encode what precedes a body of this size, so that a large body need not be copied. Raises EncodeError."""
     if not versions.is_supported(frame.version):
         raise EncodeError("frame", "version", f"unknown protocol version {versions.name(frame.version)}")
     if (frame.auth is None) != bool(frame.flags & _NO_AUTH):
@@ -179,15 +179,15 @@ def encode_frame_parts(frame: Frame) -> tuple[bytes, bytes]:
         )
     out = bytearray(4)
     try:
-        if (head := _encode_header_fast(frame)) is not None:
-            return head, frame.body
-        _write_header(out, frame)
+        if (head := _encode_header_fast(frame, body_size)) is not None:
+            return head
+        _write_header(out, frame, body_size)
         if frame.auth is not None:
             _write_auth(out, frame.auth)
-        _LENGTH.pack_into(out, 0, len(out) - 4 + len(frame.body))
+        _LENGTH.pack_into(out, 0, len(out) - 4 + body_size)
     except (StructError, ValueError, TypeError, AttributeError) as error:
         raise EncodeError("frame", "header", str(error)) from error
-    return bytes(out), frame.body
+    return bytes(out)
 
 
 def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame:
@@ -225,11 +225,11 @@ def _decode_frame_fast(data: bytes) -> Frame | None:
     return Frame(msg_type, version, flags, data[end:], AuthSection(AUTH_PLUGIN_MUNGE, token))
 
 
-def _encode_header_fast(frame: Frame) -> bytes | None:
+def _encode_header_fast(frame: Frame, size: int) -> bytes | None:
     """Encode everything before the body of a plain MUNGE or unsigned frame. Return None for others."""
     if frame.forward is not None or frame.ret_list or frame.orig_addr != _NO_ADDRESS:
         return None
-    auth, size = frame.auth, len(frame.body)
+    auth = frame.auth
     if auth is None:
         return _FAST_HEADER_UNSIGNED.pack(
             _FAST_HEADER_UNSIGNED.size - 4 + size, frame.version, frame.flags, frame.msg_type, size
@@ -275,10 +275,10 @@ def _read_header(data: bytes, max_ret_items: int) -> tuple[Frame, int, int]:
     return frame, offset, body_length
 
 
-def _write_header(out: bytearray, frame: Frame) -> None:
+def _write_header(out: bytearray, frame: Frame, body_size: int) -> None:
     """Append a Slurm message header with its forwarding section, node replies and origin address."""
     forward_count = frame.forward.count if frame.forward is not None else 0
-    out += _HEADER.pack(frame.version, frame.flags, frame.msg_type, len(frame.body), forward_count)
+    out += _HEADER.pack(frame.version, frame.flags, frame.msg_type, body_size, forward_count)
     if frame.forward is not None and forward_count:
         _write_forward(out, frame.forward, frame.version, frame.flags)
     out += _U16.pack(len(frame.ret_list))

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from flurm.bridge.admin_requests import AdminRequest
 from flurm.core.commands import AnyCommand
 from flurm.core.effects import Done, Rejected
+from protocol.chunked_body import Body
 from protocol.constants import MessageType
 from protocol.schema import Record
 
@@ -24,8 +25,8 @@ class ManagerCall(NamedTuple):
 Action = ManagerCall | AdminRequest | Rejected | Done
 """The action that a request maps to. `Done` acknowledges the request without doing anything."""
 
-RpcResponse = tuple[MessageType, Record | bytes | None]
-"""The message type and body of a response. The body is bytes if it is assembled from cached encodings."""
+RpcResponse = tuple[MessageType, Record | Body | None]
+"""The message type and body of a response. The body is already encoded if it is assembled from cached records."""
 
 
 def to_job_manager(command: AnyCommand) -> ManagerCall:

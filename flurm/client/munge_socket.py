@@ -20,6 +20,7 @@ from protocol.auth import ANY, Authenticator, Signer, body_digest
 from protocol.auth.identity import check_body_hash
 from protocol.auth.munge import CredentialError, MungeKey
 from protocol.auth.munged import DecodeRequest, DecodeResponse, EncodeRequest, EncodeResponse
+from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12
 from protocol.errors import DecodeError
 from protocol.frame import AuthSection, Frame
@@ -42,7 +43,7 @@ class MungeSocketSigner(Signer, frozen=True):
         return cls(MungeKey(bytes(32)), uid, gid, path=path)
 
     def auth_section(
-        self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
+        self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
         """Return the auth section for a frame with this body. munged supplies the timestamp."""
         payload = bytes((HASH_K12,)) + body_digest(msg_type, body)

@@ -36,6 +36,7 @@ from protocol.auth.munge import ANY, CredentialError, ExpiredCredential, MungeKe
 from protocol.auth.replay_cache import ReplayCache
 from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, parse_unverified_claims, verify_slurm_token
 from protocol.auth.tokens import TokenKey, read_unverified_header, verify_jwt
+from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_JWT, AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, AUTH_PLUGIN_SLURM
 from protocol.frame import AuthSection, Frame
 
@@ -61,7 +62,7 @@ class NoneSigner(msgspec.Struct, frozen=True):
     host: str
 
     def auth_section(
-        self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
+        self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
         """Return an unsigned auth section with this signer's uid, gid and host, regardless of the frame."""
         return AuthSection(AUTH_PLUGIN_NONE, uid=self.uid, gid=self.gid, hostname=self.host)

@@ -33,6 +33,7 @@ from protocol.auth.munge import (
     unseal,
 )
 from protocol.auth.replay_cache import ReplayCache
+from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, HASH_K12, HASH_NONE, HASH_SHA3
 from protocol.frame import AuthSection, Frame
 from protocol.versions import OLDEST
@@ -93,7 +94,7 @@ class FrameSigner(Protocol):
     """Interface for creating a frame's credential on behalf of this process or its user."""
 
     def auth_section(
-        self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
+        self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
         """Return the auth section for a frame with this type and body, usable only by `restrict_uid`."""
 
@@ -107,7 +108,7 @@ class Signer(msgspec.Struct, frozen=True):
     ttl_s: int = DEFAULT_TTL_S
 
     def auth_section(
-        self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
+        self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
         """Return a MUNGE auth section for a frame with this body. Only `restrict_uid` may decode it."""
         return sign(msg_type, body, self.key, self.uid, self.gid, now_s, restrict_uid=restrict_uid, ttl_s=self.ttl_s)
@@ -127,7 +128,7 @@ class Signer(msgspec.Struct, frozen=True):
 
 def sign(
     msg_type: int,
-    body: bytes,
+    body: Body,
     key: MungeKey,
     uid: int,
     gid: int,

@@ -15,6 +15,7 @@ import msgspec
 from flurm.aliases import install_aliases
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
 from protocol.auth.tokens import TokenKey, sign_jwt, verify_jwt
+from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_JWT
 from protocol.frame import AuthSection
 from protocol.logout import LogoutRequest
@@ -53,7 +54,7 @@ class JwtSigner(msgspec.Struct, frozen=True):
     user_name: str | None = None
 
     def auth_section(
-        self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
+        self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
         """Return an auth section with the token, regardless of the frame's content."""
         return AuthSection(AUTH_PLUGIN_JWT, self.token, self.user_name)

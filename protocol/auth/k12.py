@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
+from protocol.chunked_body import Body, ChunkedBody, iter_blocks
 from protocol.native import core
 
 __all__ = ["DIGEST_SIZE", "body_digest", "clear_digest_cache"]
@@ -15,7 +16,7 @@ __all__ = ["DIGEST_SIZE", "body_digest", "clear_digest_cache"]
 DIGEST_SIZE = 32
 
 
-def body_digest(msg_type: int, body: bytes) -> bytes:
+def body_digest(msg_type: int, body: Body) -> bytes:
     """Return the K12 digest of a message's type and body. Results for tiny and large bodies are cached."""
     if len(body) <= _MAX_TINY_BYTES:
         return _cached_digest(msg_type, bytes(body))
@@ -34,21 +35,26 @@ def clear_digest_cache() -> None:
 
 _MAX_TINY_BYTES = 4
 _MIN_LARGE_BYTES = 1 << 18
-_large_body_cache: dict[int, tuple[bytes, bytes]] = {}
+_large_body_cache: dict[int, tuple[Body, bytes]] = {}
 """The last large body and its digest, by message type. An unchanged info response reuses the same object."""
 
 
-def _compute_digest(msg_type: int, body: bytes) -> bytes:
+def _compute_digest(msg_type: int, body: Body) -> bytes:
     """Compute the K12 digest with the C extension, falling back to pycryptodome."""
-    digest: bytes | None = None if core is None else core.k12(msg_type, body)
+    data = body.chunks if isinstance(body, ChunkedBody) else body
+    digest: bytes | None = None if core is None else core.k12(msg_type, data)
     if digest is not None:
         return digest
     from Crypto.Hash import KangarooTwelve
 
     custom = msg_type.to_bytes(2, "big")
-    if hasattr(KangarooTwelve, "digest"):  # Faster for short bodies, but missing in older pycryptodome.
+    # This is faster for short bodies, but missing in older pycryptodome.
+    if hasattr(KangarooTwelve, "digest") and not isinstance(body, ChunkedBody):
         return KangarooTwelve.digest(body, length=DIGEST_SIZE, custom=custom)
-    return KangarooTwelve.new(body, custom=custom).read(DIGEST_SIZE)
+    state = KangarooTwelve.new(custom=custom)
+    for block in iter_blocks(body):
+        state.update(block)
+    return state.read(DIGEST_SIZE)
 
 
 _cached_digest = lru_cache(256)(_compute_digest)

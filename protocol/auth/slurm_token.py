@@ -33,6 +33,7 @@ from protocol.auth.k12 import body_digest
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
 from protocol.auth.net_claims import LegacyNetClaim, NetClaim
 from protocol.auth.tokens import TokenKey, read_unverified_payload, sign_jwt, verify_jwt
+from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_SLURM, HASH_K12
 from protocol.frame import AuthSection
 from protocol.versions import NEWEST
@@ -111,7 +112,7 @@ class TokenSigner(msgspec.Struct, frozen=True):
     ttl_s: int = TOKEN_TTL_S
 
     def auth_section(
-        self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = NEWEST
+        self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = NEWEST
     ) -> AuthSection:
         """Return an auth/slurm auth section for a frame with this body. Only `restrict_uid` may use it."""
         payload = bytes((HASH_K12,)) + body_digest(msg_type, body)

@@ -62,6 +62,6 @@ def _libcrypto_candidates() -> list[str]:
     return paths + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])
 
 
-core, _status = _load(sources="71c49a80cc17728c")
+core, _status = _load(sources="46005342e369f146")
 
 install_aliases(__name__)

@@ -32,8 +32,8 @@ def is_plain(record: object, records: type, /) -> bool:
     Descends into lists and instances of `records`. Also returns False if the record is too large or deep to check.
     """
 
-def k12(msg_type: int, body: bytes, /) -> bytes | None:
-    """Return the KangarooTwelve digest of a message body."""
+def k12(msg_type: int, body: bytes | tuple[tuple[bytes, ...], ...], /) -> bytes | None:
+    """Return the KangarooTwelve digest of a message body, which may be given as `ChunkedBody.chunks`."""
 
 def use_libcrypto(library: bytes, /) -> bool:
     """Load libcrypto from `library` or its dependencies, unless already loaded. Return whether it is available."""

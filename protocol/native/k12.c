@@ -83,11 +83,60 @@ static void finish(Sponge *sponge, uint8_t domain, uint8_t digest[DIGEST])
         digest[i] = (uint8_t)(sponge->lanes[i / 8] >> 8 * (i % 8));
 }
 
+/* The unread part of a body, which is one bytes object or a tuple of tuples of them. All are immutable and kept alive
+ * by the caller, so they can be read without the GIL. */
+typedef struct {
+    size_t size;
+    Span piece;
+    PyObject *groups;
+    Py_ssize_t group, index; /* where the next piece is */
+    uint8_t *buffer;         /* room for four chunks, for reads that span pieces */
+} Body;
+
+/* Add the sizes of all pieces to the body's size. Return false if an item has the wrong type. */
+static bool measure(Body *body)
+{
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(body->groups); i++) {
+        PyObject *group = PyTuple_GET_ITEM(body->groups, i);
+        if (!PyTuple_CheckExact(group))
+            return false;
+        Span piece;
+        for (Py_ssize_t j = 0; j < PyTuple_GET_SIZE(group); j++)
+            if (!as_bytes(PyTuple_GET_ITEM(group, j), &piece) || (body->size += piece.size) > PY_SSIZE_T_MAX)
+                return false;
+    }
+    return true;
+}
+
+/* Consume and return the next `size` bytes: at most four chunks, and no more than the body has left. */
+static const uint8_t *read_body(Body *body, size_t size)
+{
+    body->size -= size;
+    if (size <= body->piece.size)
+        return take(&body->piece, size);
+    for (size_t filled = 0; filled < size;) {
+        while (!body->piece.size) {
+            PyObject *group = PyTuple_GET_ITEM(body->groups, body->group);
+            if (body->index < PyTuple_GET_SIZE(group)) {
+                as_bytes(PyTuple_GET_ITEM(group, body->index), &body->piece);
+                body->index++;
+            } else {
+                body->group++;
+                body->index = 0;
+            }
+        }
+        size_t part = Py_MIN(size - filled, body->piece.size);
+        memcpy(body->buffer + filled, take(&body->piece, part), part);
+        filled += part;
+    }
+    return body->buffer;
+}
+
 /* Absorb the next chunk of the concatenation of `body` and `suffix`. */
-static void absorb_chunk(Sponge *sponge, Span *body, Span *suffix)
+static void absorb_chunk(Sponge *sponge, Body *body, Span *suffix)
 {
     size_t body_size = Py_MIN(body->size, (size_t)CHUNK), suffix_size = Py_MIN(suffix->size, CHUNK - body_size);
-    absorb(sponge, take(body, body_size), body_size);
+    absorb(sponge, read_body(body, body_size), body_size);
     absorb(sponge, take(suffix, suffix_size), suffix_size);
 }
 
@@ -115,7 +164,7 @@ __attribute__((target("avx2"))) static void absorb_four_leaves(Sponge *final, co
 }
 #endif
 
-static void hash(Span body, Span suffix, uint8_t digest[DIGEST])
+static void hash(Body body, Span suffix, uint8_t digest[DIGEST])
 {
     Sponge final = {{0}, 0};
     uint64_t leaves = (body.size + suffix.size - 1) / CHUNK;
@@ -124,7 +173,7 @@ static void hash(Span body, Span suffix, uint8_t digest[DIGEST])
         absorb(&final, (const uint8_t[8]){3}, 8);
 #ifdef __x86_64__
         while (body.size >= 4 * CHUNK && __builtin_cpu_supports("avx2"))
-            absorb_four_leaves(&final, take(&body, 4 * CHUNK));
+            absorb_four_leaves(&final, read_body(&body, 4 * CHUNK));
 #endif
         while (suffix.size) {
             Sponge leaf = {{0}, 0};
@@ -145,14 +194,23 @@ static void hash(Span body, Span suffix, uint8_t digest[DIGEST])
 FUNCTION(k12)
 {
     uint64_t number;
-    Span body;
-    if (count != 2 || !as_unsigned(args[0], 2, &number) || !as_bytes(args[1], &body))
+    uint8_t buffer[4 * CHUNK];
+    Body body = {.piece = {buffer, 0}, .buffer = buffer};
+    if (count != 2 || !as_unsigned(args[0], 2, &number))
+        return fall_back();
+    if (PyTuple_CheckExact(args[1]))
+        body.groups = args[1];
+    else if (as_bytes(args[1], &body.piece))
+        body.size = body.piece.size;
+    else
         return fall_back();
     uint8_t suffix[SUFFIX] = {0, 0, 2, 1}, digest[DIGEST]; /* message type, then length_encode(2) */
     store_be(suffix, 2, number);
-    PyThreadState *thread_state = body.size >= RELEASE_GIL_SIZE ? PyEval_SaveThread() : NULL;
-    hash(body, (Span){suffix, SUFFIX}, digest);
+    PyThreadState *thread_state = body.groups || body.size >= RELEASE_GIL_SIZE ? PyEval_SaveThread() : NULL;
+    bool is_valid = !body.groups || measure(&body);
+    if (is_valid)
+        hash(body, (Span){suffix, SUFFIX}, digest);
     if (thread_state)
         PyEval_RestoreThread(thread_state);
-    return PyBytes_FromStringAndSize((const char *)digest, DIGEST);
+    return is_valid ? PyBytes_FromStringAndSize((const char *)digest, DIGEST) : fall_back();
 }

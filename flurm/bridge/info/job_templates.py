@@ -1,7 +1,8 @@
-"""Fast encoding of jobs from pre-encoded templates that similar jobs share.
+"""Fast encoding of jobs from templates that similar jobs share.
 
 Jobs from a loop or an array, and most jobs of one user, differ only in IDs, times, script strings and nodes. Everything
-else is encoded once, from the `JobInfo` of the first such job, leaving gaps for those fields (see `protocol.template`).
+else is computed once, as the `JobInfo` of the first such job. Once many jobs in a row differ only in their numbers, the
+other fields are also encoded only once (see `protocol.template`).
 
 Every `Job` field is part of the template key unless it is excluded here, so a new field is reported correctly by
 default. Tests compare the result with the ordinary encoding of `flurm.bridge.info.jobs`.
@@ -23,15 +24,17 @@ from flurm.core.records.federation import origin_of
 from flurm.core.records.jobs import Job, JobSpec, Script
 from protocol.codec import pack
 from protocol.constants import NO_VAL, ShowFlag
-from protocol.encode_cache import STRING_CACHE
 from protocol.errors import EncodeError
-from protocol.messages import JobInfo
-from protocol.template import PACK_ERRORS, EncodedChunks, PartialEncoding, RecordTemplate
+from protocol.messages import JobInfo, StepId
+from protocol.template import PACK_ERRORS, PartialEncoding, RecordTemplate
 
-__all__ = ["JobEncoder"]
+__all__ = ["UNENCODABLE_COMMENT", "JobEncoder"]
 
+UNENCODABLE_COMMENT = "some fields of this job cannot be shown"
 MAX_TEMPLATES = 4096
-"""The maximum number of cached templates (3 KiB each), and of cached placements."""
+"""The maximum number of cached templates (2 KiB each), and of cached placements."""
+MIN_REPEATS = 12
+"""Pre-encoding a template takes about as long as it saves for this many jobs."""
 
 _VARIABLE_FIELDS = {
     *("id", "array", "priority", "script", "dependencies", "allocation", "node_names", "planned_nodes"),
@@ -49,44 +52,40 @@ _NUMBERS = (
     *("job_id", "step_id.job_id", "array_job_id", "array_task_id", "priority"),
     *("submit_time", "eligible_time", "accrue_time", "start_time", "end_time", "last_sched_eval", "preemptable_time"),
 )
-_FIELD_GROUPS = {
-    "script": info_jobs.SCRIPT_FIELDS,
-    "placement": info_jobs.PLACEMENT_FIELDS,
-    "dependency": ("dependency",),
-}
 _HELD, _NODE, _GRES = attrgetter("held", "gres"), attrgetter("node"), attrgetter("gres")
-_NO_DEPENDENCY = (STRING_CACHE[None],)
 
 T = TypeVar("T")
-_Prepared = tuple[Script | None, object, EncodedChunks, PartialEncoding]
-"""A script, a placement key, the script's encoded fields, and the template with both filled in."""
+
+
+class _Prepared:
+    """A template's `JobInfo` with one script and placement, and its partial encoding once enough jobs have used it."""
+
+    __slots__ = ("encoding", "info", "placement", "repeats", "script")
+
+    def __init__(self, info: JobInfo, script: Script | None, placement: object) -> None:
+        """Store a record that shows `script` and the nodes with the cache key `placement`."""
+        self.info, self.script, self.placement = info, script, placement
+        self.repeats = 0
+        self.encoding: PartialEncoding = ()
 
 
 class _JobTemplate:
-    """A pre-encoded `JobInfo` record that similar jobs share, with gaps for the fields that differ.
+    """The `JobInfo` of the last of several similar jobs, and constants for computing their priorities and times."""
 
-    It also holds the constants for computing a job's priority and time fields, and the strings that were last filled
-    in.
-    """
+    __slots__ = ("exempt_s", "expected_s", "is_blocked", "last", "shows_priority")
 
-    __slots__ = ("exempt_s", "expected_s", "is_blocked", "last", "segments", "shows_priority")
-
-    def __init__(self, job: Job, info: JobInfo, segments: EncodedChunks) -> None:
-        """Build a `JobInfo` template from the first of several similar jobs.
-
-        `info` is that job's record, and `segments` are its encoded shared fields.
-        """
-        self.segments = segments
+    def __init__(self, job: Job, info: JobInfo) -> None:
+        """Build a template from the first of several similar jobs and its record."""
         self.shows_priority, self.is_blocked = not job.suspension.is_manual, info_jobs.has_unknown_eligible_time(job)
         self.expected_s = info_jobs.expected_duration_s(info.time_limit) if job.state is JobState.PENDING else None
         self.exempt_s = info.preemptable_time - job.start_s if info.preemptable_time else None
-        self.last: _Prepared = None, None, (), ()
+        self.last = _Prepared(info, None, None)
 
 
 class JobEncoder:
     """An encoder of `JobInfo` records for one protocol version and set of show flags.
 
-    Similar jobs share a pre-encoded template. The encoder is valid while partitions, settings and nodes are unchanged.
+    Similar jobs share a template. The encoder is valid while partitions, settings and nodes are unchanged.
     Threads share it without a lock.
     """
 
@@ -97,7 +96,7 @@ class JobEncoder:
         self._layout = _record_layout(version)
         self._spec_cache = SpecInfoCache()
         self._templates: dict[object, _JobTemplate] = {}
-        self._placements: dict[object, EncodedChunks] = {}
+        self._placements: dict[object, tuple[Any, ...]] = {}
 
     def encode(self, cluster: Cluster, user_name: UserNameLookup, jobs: list[Job]) -> list[bytes]:
         """Return each job's encoded record for a RESPONSE_JOB_INFO."""
@@ -119,16 +118,16 @@ class JobEncoder:
             script = Script(name=job.script.name, digest=job.script.digest)
             minimal = Job(job.id, spec, script, state=job.state, partition=job.partition, priority=min(job.priority, 1))
             info = self._job_info(cluster, minimal, user_name)
-            info.system_comment = f"some fields of this job cannot be shown: {error}"
+            info.system_comment = f"{UNENCODABLE_COMMENT}: {error}"
             return pack(info, self._version)
 
     def _encode_from_templates(self, cluster: Cluster, jobs: list[Job], user_name: UserNameLookup) -> list[bytes]:
-        """Encode each job's `JobInfo` by filling in a pre-encoded template that similar jobs share.
+        """Encode each job's `JobInfo` by filling in a template that similar jobs share.
 
         This is one loop because each call would add a tenth to a job's cost.
         """
         encoded: list[bytes] = []
-        fill, get_template = self._layout.fill, self._templates.get
+        fill_encoding, fill_record, get_template = self._layout.fill, self._fill_record, self._templates.get
         for job in jobs:
             array, allocation, start_s, job_id = job.array, job.allocation, job.start_s, job.id
             key = (
@@ -143,12 +142,16 @@ class JobEncoder:
                 job.federation and (job.federation.viable, job.federation.active, origin_of(job_id)),
             )  # fmt: skip
             template = get_template(key) or self._add_template(cluster, job, key, user_name)
-            script, placement, _, prepared = template.last
-            if placement != job.planned_nodes or job.node_names or job.dependencies or script != job.script:
-                prepared = self._prepare_template(cluster, job, template)
+            last = template.last
+            if last.placement != job.planned_nodes or job.node_names or job.dependencies or last.script != job.script:
+                last = template.last = self._prepare(cluster, job, last)
+            elif not last.encoding:
+                self._count_repeat(last)
+            prepared: Any = last.encoding
+            fill = fill_encoding if prepared else fill_record
             eligible_s = 0 if template.is_blocked else job.startable_s if array else job.eligible_s
             record = fill(
-                prepared, job_id, job_id,
+                prepared or last.info, job_id, job_id,
                 array.job_id if array else 0, NO_VAL if array is None or array.task_id is None else array.task_id,
                 job.priority if template.shows_priority else 0,
                 job.resubmitted_s if job.queued_s else job.submit_s,  # Equivalent, but avoids the property call.
@@ -165,30 +168,46 @@ class JobEncoder:
         return info_jobs.job_info(cluster, job, self._version, self._show_flags, user_name, self._spec_cache)
 
     def _add_template(self, cluster: Cluster, job: Job, key: object, user_name: UserNameLookup) -> _JobTemplate:
-        """Encode the `JobInfo` fields that `job` shares with similar jobs, and cache them under `key`."""
-        info = self._job_info(cluster, job, user_name)
-        layout = _record_layout(self._version, is_federated=True) if info.has_fed_origin_str else self._layout
-        return _cache_put(self._templates, key, _JobTemplate(job, info, layout.encode_fixed(info)))
+        """Compute the `JobInfo` fields that `job` shares with similar jobs, and cache them under `key`."""
+        info = info_jobs.shared_job_info(cluster, job, self._version, self._show_flags, user_name, self._spec_cache)
+        return _cache_put(self._templates, key, _JobTemplate(job, info))
 
-    def _prepare_template(self, cluster: Cluster, job: Job, template: _JobTemplate) -> PartialEncoding:
-        """Fill a job's name, paths, nodes and dependency into a pre-encoded `JobInfo` template.
+    def _prepare(self, cluster: Cluster, job: Job, last: _Prepared) -> _Prepared:
+        """Return a template's record with a job's name, paths, nodes and dependency filled in."""
+        key = self._placement_key(job) if job.allocation or job.node_names else job.planned_nodes
+        has_other_script, has_other_nodes = last.script != job.script, key is None or last.placement != key
+        if not (has_other_script or has_other_nodes or job.dependencies):
+            return last
+        info = last.info.__copy__()
+        if has_other_script:
+            info_jobs.set_script_values(info, _restore_all(info_jobs.script_values(cluster, job, self._version)))
+        if has_other_nodes:
+            info_jobs.set_placement_values(info, self._placements.get(key) or self._add_placement(cluster, job, key))
+        if job.dependencies:
+            info.dependency = format_dependencies(job.dependencies)
+        return _Prepared(info, job.script, key)
 
-        Only the numeric fields stay open. The template remembers the result for the next job.
-        """
-        script, _, texts, _ = template.last
-        if script != job.script:
-            texts = self._layout.encode_set(
-                "script", _restore_all(info_jobs.script_values(cluster, job, self._version))
-            )
-        placement_key = self._placement_key(job) if job.allocation or job.node_names else job.planned_nodes
-        placement = self._placements.get(placement_key) or self._encode_placement(cluster, job, placement_key)
-        dependency = (STRING_CACHE[format_dependencies(job.dependencies)],) if job.dependencies else _NO_DEPENDENCY
-        prepared = self._layout.combine(template.segments, texts, placement, dependency)
-        template.last = job.script, placement_key, texts, prepared
-        return prepared
+    def _count_repeat(self, prepared: _Prepared) -> None:
+        """Note that another job differs only in its numbers, and pre-encode the rest if that is worthwhile."""
+        prepared.repeats += 1
+        if prepared.repeats >= MIN_REPEATS:
+            is_federated = prepared.info.has_fed_origin_str
+            layout = _record_layout(self._version, is_federated=True) if is_federated else self._layout
+            prepared.encoding = layout.encode_fixed(prepared.info)
+
+    def _fill_record(self, template: JobInfo, *numbers: int) -> bytes:
+        """Encode a copy of `template` with these values of the `_NUMBERS` fields."""
+        info = template.__copy__()
+        info.step_id = step_id = StepId(step_id=NO_VAL, step_het_comp=NO_VAL)
+        (
+            info.job_id, step_id.job_id, info.array_job_id, info.array_task_id, info.priority,
+            info.submit_time, info.eligible_time, info.accrue_time, info.start_time, info.end_time,
+            info.last_sched_eval, info.preemptable_time,
+        ) = numbers  # fmt: skip
+        return pack(info, self._version)
 
     def _placement_key(self, job: Job) -> object:
-        """Return the cache key for an allocated job's encoded node fields, or None if not cacheable."""
+        """Return the cache key for an allocated job's node fields, or None if not cacheable."""
         if job.allocation is None or info_jobs.remaining_nodes(job):
             return None
         shares = job.allocation.shares
@@ -198,12 +217,10 @@ class JobEncoder:
             return job.node_names, job.allocation, job.spec
         return job.node_names, *map(_NODE, shares)
 
-    def _encode_placement(self, cluster: Cluster, job: Job, placement_key: object) -> EncodedChunks:
-        """Encode the `JobInfo` fields about a job's nodes, caching them unless `placement_key` is None."""
-        encoded = self._layout.encode_set(
-            "placement", info_jobs.placement_values(cluster, job, self._version, self._show_flags)
-        )
-        return encoded if placement_key is None else _cache_put(self._placements, placement_key, encoded)
+    def _add_placement(self, cluster: Cluster, job: Job, key: object) -> tuple[Any, ...]:
+        """Compute the `JobInfo` values about a job's nodes, caching them unless `key` is None."""
+        values = info_jobs.placement_values(cluster, job, self._version, self._show_flags)
+        return values if key is None else _cache_put(self._placements, key, values)
 
 
 @cache
@@ -212,9 +229,7 @@ def _record_layout(version: int, *, is_federated: bool = False) -> RecordTemplat
 
     The federated and unfederated layouts have the same gaps and are interchangeable.
     """
-    return RecordTemplate(
-        JobInfo, version, _FIELD_GROUPS, _NUMBERS, {"has_accrue_time": True, "has_fed_origin_str": is_federated}
-    )
+    return RecordTemplate(JobInfo, version, _NUMBERS, {"has_accrue_time": True, "has_fed_origin_str": is_federated})
 
 
 def _restore_all(texts: tuple[str | None, ...]) -> tuple[str | None, ...]:

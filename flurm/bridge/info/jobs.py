@@ -11,13 +11,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from copy import copy
-from operator import attrgetter
+from typing import Any
 
 from flurm.bridge.info import gres
 from flurm.bridge.info.requested import fill_requested_resources, requested_cpus
 from flurm.bridge.info.resources import NodeSizesCache, format_tres_amounts, job_resources, node_bits, node_list
-from flurm.bridge.jobs.fields import SCRIPT_INFO_FIELDS, spec_to_info
+from flurm.bridge.jobs.fields import spec_to_info
 from flurm.bridge.slurm_versions import default_output
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.dependencies import format_dependencies as describe_dependencies
@@ -50,9 +49,7 @@ from protocol.versions import Version
 from protocol.wire import Bits
 
 __all__ = [
-    "PLACEMENT_FIELDS",
     "REASON_CODES",
-    "SCRIPT_FIELDS",
     "SpecInfoCache",
     "expected_duration_s",
     "has_unknown_eligible_time",
@@ -62,6 +59,9 @@ __all__ = [
     "reason_code",
     "remaining_nodes",
     "script_values",
+    "set_placement_values",
+    "set_script_values",
+    "shared_job_info",
     "time_limit_min",
     "wire_array_throttle",
 ]
@@ -97,18 +97,26 @@ def job_info(
     cache: SpecInfoCache | None = None,
 ) -> JobInfo:
     """Build a job's record for a client of `version`. `user_name` resolves a uid to a name or None."""
+    info = shared_job_info(cluster, job, version, show_flags, user_name, SpecInfoCache() if cache is None else cache)
+    set_script_values(info, script_values(cluster, job, version))
+    set_placement_values(info, placement_values(cluster, job, version, show_flags))
+    info.dependency = describe_dependencies(job.dependencies)
+    return info
+
+
+def shared_job_info(
+    cluster: Cluster, job: Job, version: int, show_flags: int, user_name: UserNameLookup, cache: SpecInfoCache
+) -> JobInfo:
+    """Build a job's record without its script, nodes and dependencies, in which similar jobs differ."""
     spec = job.spec
     partition = cluster.partitions.get(job.partition)
-    info = _base_record(cluster, job, partition, version, show_flags, SpecInfoCache() if cache is None else cache)
+    info = _base_record(cluster, job, partition, version, show_flags, cache)
     info.step_id = StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL)
     info.job_id = job.id
     info.bitflags = _bitflags(job)
     info.mail_user = spec.mail_user or spec.user_name or user_name(spec.user_id)
     info.priority = 0 if job.suspension.is_manual else job.priority
     info.restart_cnt = min(job.restarts, 0xFFFF)
-    values = *script_values(cluster, job, version), *placement_values(cluster, job, version, show_flags)
-    for name, value in zip(SCRIPT_FIELDS + PLACEMENT_FIELDS, values, strict=True):
-        setattr(info, name, value)
     info.batch_flag = 1 + job.launch_failures if _is_batch(cluster, job) else 0
     _fill_state(info, job, version)
     _fill_times(info, job, partition)
@@ -124,24 +132,26 @@ def job_info(
     return info
 
 
-SCRIPT_FIELDS = (*SCRIPT_INFO_FIELDS.values(), "std_err", "std_in", "std_out", "command")
-_GET_SCRIPT_VALUES = attrgetter(*SCRIPT_INFO_FIELDS)
-
-
 def script_values(cluster: Cluster, job: Job, version: int) -> tuple[str | None, ...]:
-    """Return the `JobInfo` strings that describe a job's script, in `SCRIPT_FIELDS` order.
-
-    They include the job's name, its standard I/O paths and its command.
-    """
+    """Return the `JobInfo` strings that describe a job's script, for `set_script_values`."""
     script = job.script
-    default = default_output(version, is_array_task=job.array is not None) if _is_batch(cluster, job) else None
+    std_out = _resolve_in_work_dir(script, script.std_out)
+    if std_out is None and _is_batch(cluster, job):
+        std_out = default_output(version, is_array_task=job.array is not None)
+    std_err = _resolve_in_work_dir(script, script.std_err) if script.std_err else None
+    std_in = _resolve_in_work_dir(script, script.std_in) or "/dev/null"
     return (
-        *_GET_SCRIPT_VALUES(script),
-        _resolve_in_work_dir(script, script.std_err),
-        _resolve_in_work_dir(script, script.std_in) or "/dev/null",
-        _resolve_in_work_dir(script, script.std_out) or default,
-        _command(script, version),
-    )
+        script.name, script.comment, script.extra, script.submit_line, script.work_dir,
+        std_err, std_in, std_out, _command(script, version),
+    )  # fmt: skip
+
+
+def set_script_values(info: JobInfo, values: tuple[str | None, ...]) -> None:
+    """Store the result of `script_values` in a job's record."""
+    (
+        info.name, info.comment, info.extra, info.submit_line, info.work_dir,
+        info.std_err, info.std_in, info.std_out, info.command,
+    ) = values  # fmt: skip
 
 
 def _is_batch(cluster: Cluster, job: Job) -> bool:
@@ -149,14 +159,16 @@ def _is_batch(cluster: Cluster, job: Job) -> bool:
     return (cluster.components_of(job)[0] if job.het_components else job).script.digest is not None
 
 
-PLACEMENT_FIELDS = ("batch_host", "sched_nodes", "nodes", "node_inx", "job_resrcs", "gres_total", "gres_detail_str")
+def set_placement_values(info: JobInfo, values: tuple[Any, ...]) -> None:
+    """Store the result of `placement_values` in a job's record."""
+    (
+        info.batch_host, info.sched_nodes, info.nodes, info.node_inx,
+        info.job_resrcs, info.gres_total, info.gres_detail_str,
+    ) = values  # fmt: skip
 
 
-def placement_values(cluster: Cluster, job: Job, version: int, show_flags: int) -> tuple[object, ...]:
-    """Return the `JobInfo` values about a job's allocated or planned nodes.
-
-    They are in the order of `PLACEMENT_FIELDS`.
-    """
+def placement_values(cluster: Cluster, job: Job, version: int, show_flags: int) -> tuple[Any, ...]:
+    """Return the `JobInfo` values about a job's allocated or planned nodes, for `set_placement_values`."""
     allocation = job.allocation
     if allocation is None:
         return job.batch_host, node_list(cluster, job.planned_nodes), None, None, JobResources(), None, []
@@ -222,7 +234,7 @@ def _base_record(
         if len(cache.records) >= _MAX_CACHED_SPECS:
             cache.records.clear()
         cached = cache.records[key] = spec, info
-    return copy(cached[1])
+    return cached[1].__copy__()
 
 
 def job_run_time_s(job: Job, now_s: int) -> int:
@@ -261,7 +273,7 @@ def wire_job_state(job: Job) -> int:
 
 
 def _fill_state(info: JobInfo, job: Job, version: int) -> None:
-    """Set the state, reason, exit code, dependency and burst buffer fields of a job's info record."""
+    """Set the state, reason, exit code and burst buffer fields of a job's info record."""
     info.job_state = wire_job_state(job)
     info.state_reason = reason_code(job, version)
     info.state_desc = (
@@ -279,7 +291,6 @@ def _fill_state(info: JobInfo, job: Job, version: int) -> None:
         _fill_burst_buffer(info, job)
     info.exit_code = job.exit_status
     info.derived_ec = job.derived_exit_status
-    info.dependency = describe_dependencies(job.dependencies)
 
 
 def _fill_burst_buffer(info: JobInfo, job: Job) -> None:

@@ -1,82 +1,46 @@
-"""A RESPONSE_JOB_INFO body with an index of its jobs, so that the next body can be mostly copied.
+"""A RESPONSE_JOB_INFO body divided by job page, so that the next body reuses the pages that have not changed.
 
-A job's bytes stay valid while the identical `Job` object is listed, so no invalidation is needed. They are stored only
-in the body itself. The index takes 12 bytes per job.
+A listing only refers to the records in `job_records`, so it takes 8 bytes per job.
 """
 
 from __future__ import annotations
 
-from array import array
-from collections.abc import Callable, Iterator
-from io import BytesIO
-from itertools import accumulate, count, groupby
+from collections.abc import Callable
 from struct import Struct
 from typing import NamedTuple
 
+from flurm.bridge.info.job_pages import JobPage
 from flurm.core.records.jobs import Job
+from protocol.chunked_body import Body, Chunk, make_body
 
-__all__ = ["JobListing", "build_listing"]
+__all__ = ["JobListing", "build_listing", "encode_header"]
 
-_COUNT_AND_TIMES = Struct(">Iqq")
-_BATCH_SIZE = 256
-"""The number of jobs to encode before appending them to the body, so that batches reuse memory."""
+encode_header = Struct(">Iqq").pack
+"""Encodes the record count, the update time and the time of the last backfill cycle."""
 
 
 class JobListing(NamedTuple):
-    """An encoded RESPONSE_JOB_INFO body with its jobs, their encoded lengths and its header times."""
+    """The encoded records of a job listing, in order."""
 
-    jobs: list[Job]
-    lengths: array[int]
-    now_s: int
-    backfill_s: int
-    body: bytes
+    pages: dict[int, tuple[Chunk, int]]
+    """The records and their total size in bytes, by `JobPage.serial`."""
+    job_count: int
 
-    def with_times(self, now_s: int, backfill_s: int) -> JobListing:
-        """Return a copy of the encoded job list with new update and last-backfill times in its header."""
-        records = memoryview(self.body)[_COUNT_AND_TIMES.size :]
-        body = _COUNT_AND_TIMES.pack(len(self.jobs), now_s, backfill_s) + records
-        return JobListing(self.jobs, self.lengths, now_s, backfill_s, body)
+    def body(self, now_s: int, backfill_s: int) -> Body:
+        """Return the RESPONSE_JOB_INFO body with these update and last-backfill times."""
+        header, pages = encode_header(self.job_count, now_s, backfill_s), self.pages.values()
+        return make_body(header, [records for records, _ in pages], [size for _, size in pages])
 
 
 def build_listing(
-    jobs: list[Job],
-    now_s: int,
-    backfill_s: int,
-    pack: Callable[[list[Job]], list[bytes]],
-    previous: JobListing | None = None,
+    pages: list[JobPage], encode: Callable[[list[Job]], Chunk], previous: JobListing | None = None
 ) -> JobListing:
-    """Encode a RESPONSE_JOB_INFO body, reusing the bytes of jobs that are unchanged in `previous`.
-
-    The jobs keep their order, and `pack` encodes the new or changed ones. `backfill_s` is the time of the last backfill
-    cycle.
-    """
-    previous = previous or JobListing([], array("I"), 0, 0, b"")
-    starts, old = array("Q", accumulate(previous.lengths, initial=_COUNT_AND_TIMES.size)), memoryview(previous.body)
-    body, lengths = BytesIO(), array("I")
-    body.write(_COUNT_AND_TIMES.pack(len(jobs), now_s, backfill_s))
-    for first, end, shift in _matching_runs(previous.jobs, jobs):
-        if shift is not None:
-            body.write(old[starts[first + shift] : starts[end + shift]])
-            lengths += previous.lengths[first + shift : end + shift]
-            continue
-        for start in range(first, end, _BATCH_SIZE):
-            records = pack(jobs[start : min(start + _BATCH_SIZE, end)])
-            body.write(b"".join(records))
-            lengths.extend(map(len, records))
-    return JobListing(jobs, lengths, now_s, backfill_s, body.getvalue())
-
-
-def _matching_runs(previous: list[Job], jobs: list[Job]) -> Iterator[tuple[int, int, int | None]]:
-    """Yield (start, end, shift) for each run of `jobs` that is also consecutive in `previous`.
-
-    `shift` is the old index minus the new index, or None for a run of new or changed jobs.
-    """
-    if not previous:
-        yield 0, len(jobs), None
-        return
-    old_indices = map(dict(zip(map(id, previous), count())).get, map(id, jobs))
-    first = 0
-    for shift, run in groupby([None if old is None else old - new for new, old in enumerate(old_indices)]):
-        end = first + len(list(run))
-        yield first, end, shift
-        first = end
+    """List the jobs of `pages`. `encode` selects and encodes the jobs of each page that `previous` lacks."""
+    known, encoded, job_count = previous.pages if previous else {}, {}, 0
+    for page in pages:
+        if (entry := known.get(page.serial)) is None:
+            records = encode(page.by_position)
+            entry = records, sum(map(len, records))
+        encoded[page.serial] = entry
+        job_count += len(entry[0])
+    return JobListing(encoded, job_count)

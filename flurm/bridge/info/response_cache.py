@@ -1,10 +1,14 @@
-"""A cache of the last encoded job listing for each protocol version, set of show flags and filter.
+"""The caches that let an info response cost time in proportion to what has changed since the previous one.
 
-Each new listing is built from the previous one. Cached data stays valid while its other inputs (partitions, settings,
-registry, node order and sizes) compare equal, so a reconfigure that changes none of them costs nothing.
+A job listing is built in four layers:
 
-While no job changes, the same bytes are returned, including the timestamp. A client that sends this timestamp back
-learns that nothing has changed. The body is therefore not copied again, and is hashed only once between two sweeps.
+1. `job_pages` divides the job table into pages, and knows which pages have changed and which belong to a user.
+2. `listing` keeps the result for each page, for one protocol version, set of show flags and filter.
+3. `job_records` keeps each job's encoded record, which listings with different filters share.
+4. `job_templates` encodes new and changed jobs.
+
+While no job changes, the same body is returned, including the timestamp. A client that sends this timestamp back
+learns that nothing has changed. The body is therefore hashed only once between two sweeps.
 """
 
 from __future__ import annotations
@@ -14,29 +18,32 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
+from io import BytesIO
 from itertools import filterfalse
 from typing import NamedTuple
 
-from flurm.bridge.info.job_filter import in_listing_order, is_revoked, without_hidden_jobs
+from flurm.bridge.info.job_filter import is_revoked, without_hidden_jobs
+from flurm.bridge.info.job_pages import PAGE_SIZE, JobPage, JobPages
+from flurm.bridge.info.job_records import JobRecords
 from flurm.bridge.info.job_templates import JobEncoder
 from flurm.bridge.info.jobs import UserNameLookup
 from flurm.bridge.info.last_update import ChangeTracker, job_tables, node_tables, partition_tables
-from flurm.bridge.info.listing import JobListing, build_listing
+from flurm.bridge.info.listing import JobListing, build_listing, encode_header
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.util.threads import blocking_section
 from protocol.auth.k12 import clear_digest_cache
+from protocol.chunked_body import Body, Chunk
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 
 __all__ = ["ListingFilter", "ResponseCache"]
 
 MAX_VARIANTS = 8
-"""The number of (version, flags) combinations to cache. The oldest is evicted first."""
+"""The number of (version, flags) combinations to cache. The least recently used is evicted first."""
 MAX_LISTINGS = 256
 MAX_RECORDS_PER_JOB = 4
-"""Encoded records in all listings, per existing job.
+"""The limit on encoded records, and on entries of all listings, per existing job.
 
 Above this or MAX_LISTINGS, the least recently used listing is evicted.
 """
@@ -56,88 +63,46 @@ class ListingFilter(NamedTuple):
     skips_revoked: bool = False
     """Whether to omit revoked jobs even with SHOW_ALL."""
 
-    def jobs(self, cluster: Cluster) -> list[Job]:
-        """Return the jobs of the selected user, or of all users, in slurmctld's order."""
-        user_jobs: Iterable[Job] | None = None
-        if self.user_id is not None:
-            user_jobs = (job for job in cluster.jobs.values() if job.spec.user_id == self.user_id)
-        jobs = map(cluster.jobs.__getitem__, in_listing_order(cluster, user_jobs))
-        return list(filterfalse(is_revoked, jobs) if self.skips_revoked else jobs)
+    def select(self, cluster: Cluster, jobs: Iterable[Job], show_flags: int) -> list[Job]:
+        """Return those of `jobs` that the filter and the show flags select."""
+        if (user_id := self.user_id) is not None:
+            jobs = [job for job in jobs if job.spec.user_id == user_id]
+        if self.skips_revoked:
+            jobs = filterfalse(is_revoked, jobs)
+        return list(without_hidden_jobs(cluster, jobs, show_flags, self.denied_partitions))
 
 
 _ALL_JOBS = ListingFilter()
 
 
-class _EncodingInputs:
-    """The cluster state, other than the jobs, that encoded job records depend on."""
-
-    __slots__ = ("_inputs", "_sizes")
-
-    def __init__(self, cluster: Cluster) -> None:
-        """Remember the partitions, settings, accounting data and node sizes used to encode job records."""
-        self._inputs = self._inputs_of(cluster)
-        self._sizes = self._node_sizes(cluster)
-
-    def matches(self, cluster: Cluster) -> bool:
-        """Return whether `cluster` still has the non-job state that job records were encoded with.
-
-        Values are compared by identity before equality.
-        """
-        inputs = self._inputs_of(cluster)
-        if all(old is new for old, new in zip(self._inputs[:-1], inputs[:-1], strict=True)):
-            if self._inputs[-1] == inputs[-1]:
-                return True
-        elif self._inputs[:-1] != inputs[:-1]:
-            return False
-        if self._sizes != self._node_sizes(cluster):
-            return False
-        self._inputs = inputs
-        return True
-
-    @staticmethod
-    def _inputs_of(cluster: Cluster) -> tuple[object, ...]:
-        """Return the non-job state that encoded job records depend on, with `shape_version` last."""
-        policies = cluster.settings, cluster.scheduling, cluster.registry
-        return cluster.partitions, *policies, cluster.node_order, cluster.shape_version
-
-    @staticmethod
-    def _node_sizes(cluster: Cluster) -> list[tuple[int, ...]]:
-        """Return each node's (CPUs, sockets, cores per socket, threads per core, MiB) in index order."""
-        nodes = map(cluster.nodes.__getitem__, cluster.node_order)
-        return [(n.cpus, n.sockets, n.cores_per_socket, n.threads_per_core, n.real_memory_mib) for n in nodes]
-
-
-@dataclass(slots=True, eq=False)
-class _Variant:
-    """The job encoder for one protocol version and set of show flags."""
-
-    key: tuple[int, int]
-    inputs: _EncodingInputs
-    encoder: JobEncoder
-
-
 @dataclass(slots=True)
 class _CachedListing:
-    """A cached RESPONSE_JOB_INFO body and a weak reference to the job table it was built from.
+    """A cached job listing, the times in its header and a weak reference to the job table it was built from.
 
     `idle_sweeps` counts the periodic cache cleanups since its last use.
     """
 
     listing: JobListing
     table: Callable[[], object]
+    now_s: int
+    backfill_s: int
+    body: Body | None = None
     idle_sweeps: int = 0
 
 
 class ResponseCache:
     """A cache of encoded job listings, with change trackers for jobs, nodes and partitions.
 
-    Thread-safe: every access is a single dict operation, and listings are never modified in place.
+    Thread-safe: the job pages and each listing have their own lock, and every other access is one dict operation.
     """
 
     def __init__(self) -> None:
         """Start with no cached job info responses and new change trackers for jobs, nodes and partitions."""
-        self._variants: dict[tuple[int, int], _Variant] = {}
-        self._listings: dict[tuple[_Variant, ListingFilter], _CachedListing] = {}
+        self._pages = JobPages()
+        self._variants: dict[tuple[int, int], JobRecords] = {}
+        self._listings: dict[tuple[JobRecords, ListingFilter], _CachedListing] = {}
+        self._pages_lock, self._variants_lock = threading.Lock(), threading.Lock()
+        self._pages_idle_sweeps = 0
         self._locks: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
         self.peak_job_count = 0
         """The largest job count seen by a sweep since the heap was last trimmed."""
@@ -147,89 +112,115 @@ class ResponseCache:
             ChangeTracker(partition_tables),
         )
 
+    def job_pages(self, cluster: Cluster, user_id: int | None = None) -> list[JobPage]:
+        """Return the pages of the cluster's job table, or only those that list a job of this user."""
+        with _holding(self._pages_lock):
+            index, self._pages = self._pages, JobPages()  # If the update raises, the next request starts afresh.
+            purged = index.update(cluster.jobs)
+            self._pages, self._pages_idle_sweeps = index, 0
+            for variant in self._variants.copy().values():
+                variant.discard(purged)
+            return index.pages(user_id)
+
+    def ordered_jobs(self, cluster: Cluster, user_id: int | None = None) -> list[Job]:
+        """Return the jobs of one user, or of all users, in slurmctld's order."""
+        pages = self.job_pages(cluster, user_id)
+        return [job for page in pages for job in page.by_position if user_id is None or job.spec.user_id == user_id]
+
     def encode_all_jobs(
         self, cluster: Cluster, version: int, show_flags: int, now_s: int, backfill_s: int, user_name: UserNameLookup,
         view: ListingFilter = _ALL_JOBS,
-    ) -> bytes:  # fmt: skip
+    ) -> Body:  # fmt: skip
         """Return the RESPONSE_JOB_INFO body for all jobs that the filter and the show flags select."""
         changed_s = self.job_changes.changed_s(cluster, now_s)
-        with self._locked((version, show_flags, view)):
+        # The first build of a listing may take seconds and should happen once.
+        with _holding(self._locks.setdefault((version, show_flags, view), threading.Lock())):
             variant = self._get_variant(cluster, version, show_flags)
+
+            def encode(jobs: list[Job]) -> Chunk:
+                """Return the records of the selected jobs of one page."""
+                return variant.encode(cluster, user_name, view.select(cluster, jobs, show_flags))
+
             entry = self._listings.get((variant, view))
             if entry is None or entry.table() is not cluster.jobs:
-                jobs = list(without_hidden_jobs(cluster, view.jobs(cluster), show_flags, view.denied_partitions))
-                pack = partial(variant.encoder.encode, cluster, user_name)
-                listing = build_listing(jobs, now_s, backfill_s, pack, entry.listing if entry else None)
-            elif entry.listing.backfill_s != backfill_s or entry.listing.now_s <= changed_s:
+                listing = build_listing(self.job_pages(cluster, view.user_id), encode, entry.listing if entry else None)
+                entry = _CachedListing(listing, weakref.ref(cluster.jobs), now_s, backfill_s)
+            elif entry.backfill_s != backfill_s or (entry.now_s <= changed_s and entry.now_s != now_s):
                 # A listing stamped in the second of the last change needs a newer time, or its client would refetch it
                 # forever.
-                listing = entry.listing.with_times(now_s, backfill_s)
-            else:
-                listing = entry.listing
+                entry = _CachedListing(entry.listing, entry.table, now_s, backfill_s)
+            body = entry.body or entry.listing.body(entry.now_s, entry.backfill_s)
+            # A small body is a copy of its records, which is not worth keeping for each user.
+            entry.body = None if view.user_id is not None and isinstance(body, bytes) else body
+            entry.idle_sweeps = self._pages_idle_sweeps = 0
             self._listings.pop((variant, view), None)
-            self._listings[variant, view] = _CachedListing(listing, weakref.ref(cluster.jobs))
+            self._listings[variant, view] = entry
         self._evict(cluster)
-        return listing.body
+        return body
 
     def encode_jobs(
         self, cluster: Cluster, jobs: list[Job], version: int, show_flags: int, now_s: int, backfill_s: int,
         user_name: UserNameLookup,
     ) -> bytes:  # fmt: skip
         """Return the RESPONSE_JOB_INFO body for the given jobs, in order."""
-        pack = partial(self._get_variant(cluster, version, show_flags).encoder.encode, cluster, user_name)
-        return build_listing(jobs, now_s, backfill_s, pack).body
+        encoder, body = self._get_variant(cluster, version, show_flags).encoder, BytesIO()
+        body.write(encode_header(len(jobs), now_s, backfill_s))
+        for start in range(0, len(jobs), PAGE_SIZE):
+            body.writelines(encoder.encode(cluster, user_name, jobs[start : start + PAGE_SIZE]))
+        return body.getvalue()
 
     def sweep(self, cluster: Cluster) -> None:
-        """Evict job info responses that are idle or mostly list purged jobs, and drop cached user names."""
+        """Evict what is idle or mostly describes purged jobs, and drop cached user names."""
+        max_jobs = 2 * len(cluster.jobs)
         for key, entry in self._listings.copy().items():
             entry.idle_sweeps += 1
-            if entry.idle_sweeps > MAX_IDLE_SWEEPS or len(entry.listing.jobs) > 2 * len(cluster.jobs):
+            if entry.idle_sweeps > MAX_IDLE_SWEEPS or max(entry.listing.job_count, key[0].size) > max_jobs:
                 self._listings.pop(key, None)
+        in_use = {variant for variant, _ in self._listings.copy()}
         for variant in self._variants.copy().values():
             variant.encoder = JobEncoder(*variant.key)
+            if variant not in in_use and variant.size and not self._locks:  # A lock means that a build is in progress.
+                self._variants.pop(variant.key, None)
+        self._pages_idle_sweeps += 1
+        if self._pages_idle_sweeps > MAX_IDLE_SWEEPS or self._pages.job_count > max_jobs:
+            self._pages = JobPages()
         clear_digest_cache()
 
     @property
     def size(self) -> int:
-        """The number of encoded job records in the cache."""
-        return sum(len(entry.listing.jobs) for entry in self._listings.copy().values())
-
-    @contextmanager
-    def _locked(self, key: object) -> Iterator[None]:
-        """Hold the lock that serializes requests for the job info response identified by `key`.
-
-        Its first build may take seconds and should happen once.
-        """
-        lock = self._locks.setdefault(key, threading.Lock())
-        if not lock.acquire(blocking=False):
-            with blocking_section():
-                lock.acquire()
-        try:
-            yield
-        finally:
-            lock.release()
+        """The number of jobs in all cached listings."""
+        return sum(entry.listing.job_count for entry in self._listings.copy().values())
 
     def _evict(self, cluster: Cluster) -> None:
-        """Evict the least recently used job info responses until the cache is within its limits.
-
-        Responses whose encoder is no longer cached are evicted too.
-        """
-        budget = MAX_RECORDS_PER_JOB * len(cluster.jobs)
+        """Evict the least recently used job records and listings until the cache is within its limits."""
+        record_budget = listing_budget = MAX_RECORDS_PER_JOB * len(cluster.jobs)
+        for variant in reversed(self._variants.copy().values()):
+            record_budget -= variant.size
+            if record_budget < 0:
+                self._variants.pop(variant.key, None)
         for rank, (key, entry) in enumerate(reversed(self._listings.copy().items())):
-            budget -= len(entry.listing.jobs)
-            if budget < 0 or rank >= MAX_LISTINGS or self._variants.get(key[0].key) is not key[0]:
+            listing_budget -= entry.listing.job_count
+            if listing_budget < 0 or rank >= MAX_LISTINGS or self._variants.get(key[0].key) is not key[0]:
                 self._listings.pop(key, None)
 
-    def _get_variant(self, cluster: Cluster, version: int, show_flags: int) -> _Variant:
-        """Return the cached job encoder entry for a protocol version and show flags.
-
-        A missing or outdated one is created, evicting the oldest if there are too many.
-        """
+    def _get_variant(self, cluster: Cluster, version: int, show_flags: int) -> JobRecords:
+        """Return the valid job records for a protocol version and show flags, marking them as recently used."""
         key = (version, show_flags if version < Version.V24_11 else show_flags & _RELEVANT_FLAGS)
-        variant = self._variants.get(key)
-        if variant is None or not variant.inputs.matches(cluster):
-            self._variants.pop(key, None)
-            for oldest in list(self._variants)[: 1 - MAX_VARIANTS]:
-                self._variants.pop(oldest, None)
-            variant = self._variants[key] = _Variant(key, _EncodingInputs(cluster), JobEncoder(*key))
+        with _holding(self._variants_lock):
+            variants = self._variants.copy()
+            known = variants.pop(key, None)
+            variant = variants[key] = JobRecords(cluster, *key) if known is None else known.for_state(cluster)
+            self._variants = dict(list(variants.items())[-MAX_VARIANTS:])
         return variant
+
+
+@contextmanager
+def _holding(lock: threading.Lock) -> Iterator[None]:
+    """Hold a lock, telling the pool of connection handlers if the thread has to wait for it."""
+    if not lock.acquire(blocking=False):
+        with blocking_section():
+            lock.acquire()
+    try:
+        yield
+    finally:
+        lock.release()

@@ -9,7 +9,6 @@ value.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from copy import copy
 from functools import cache
 from itertools import compress
 from operator import attrgetter, is_not, ne
@@ -23,7 +22,6 @@ from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
 __all__ = [
     "FIELDS",
-    "SCRIPT_INFO_FIELDS",
     "SPECIAL_FIELDS",
     "Changes",
     "JobField",
@@ -214,10 +212,6 @@ _UNSET = tuple(_DEFAULTS[field.desc_name] for field in FIELDS if field.desc_name
 _INFO_FIELDS = tuple(field for field in FIELDS if field.info_name and field.name not in _SCRIPT_FIELDS)
 _INFO_VALUES = attrgetter(*(field.name for field in _INFO_FIELDS))
 _INFO_DEFAULTS = _INFO_VALUES(JobSpec())
-SCRIPT_INFO_FIELDS = {
-    field.name: field.info_name for field in FIELDS if field.info_name and field.name in _SCRIPT_FIELDS
-}
-"""The `Script` fields that are reported unchanged, with their names in JobInfo."""
 
 
 def split_fields(fields: Changes) -> tuple[Changes, Changes]:
@@ -264,8 +258,8 @@ def _parse_memory(value: int) -> Changes:
 
 def spec_to_info(spec: JobSpec) -> JobInfo:
     """Build a `JobInfo` with the fields that all jobs with this spec share."""
-    info = copy(_default_info())
-    info.boards_per_node = copy(info.boards_per_node)
+    info = _default_info().__copy__()
+    info.boards_per_node = info.boards_per_node.__copy__()
     _copy_to_info(info, spec, compress(_INFO_FIELDS, map(is_not, _INFO_VALUES(spec), _INFO_DEFAULTS)))
     info.container__2 = info.container  # Clients before 24.05 receive the field twice and keep the second.
     return info

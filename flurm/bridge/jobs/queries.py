@@ -61,8 +61,8 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
     show_flags = authorization.effective_show_flags(context, show_flags)
     if authorization.is_hidden_from_caller(context, PrivateData.JOBS):
         if _sees_other_users_jobs(context):
-            jobs = authorization.filter_visible_jobs(context, ListingFilter(user_id).jobs(context.cluster), show_flags)
-            return _jobs_response(context, list(jobs), show_flags)
+            jobs = context.response_cache.ordered_jobs(context.cluster, user_id)
+            return _jobs_response(context, [*authorization.filter_visible_jobs(context, jobs, show_flags)], show_flags)
         if user_id not in (None, context.uid):
             return _jobs_response(context, [], show_flags)
         user_id = context.uid
@@ -174,8 +174,10 @@ def _visible_job(context: Context, job_id: int) -> Job | None:
 def _all_visible_jobs(context: Context) -> list[Job]:
     """Return all jobs that PrivateData lets the caller see."""
     if not authorization.is_hidden_from_caller(context, PrivateData.JOBS):
-        return ListingFilter().jobs(context.cluster)
-    jobs = ListingFilter(None if _sees_other_users_jobs(context) else context.uid).jobs(context.cluster)
+        return context.response_cache.ordered_jobs(context.cluster)
+    jobs = context.response_cache.ordered_jobs(
+        context.cluster, None if _sees_other_users_jobs(context) else context.uid
+    )
     return list(authorization.filter_visible_jobs(context, jobs, ShowFlag.ALL))
 
 

@@ -11,11 +11,12 @@ import msgspec
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.controller.base_environment import Clock
 from protocol.auth import Authenticator, Identity
+from protocol.chunked_body import Body
 from protocol.codec import encode_body, message_name
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
 from protocol.exchange import is_signed_reply
-from protocol.frame import Frame, encode_frame_parts
+from protocol.frame import Frame, encode_frame_head
 from protocol.messages import ReturnCode
 from protocol.schema import Record
 from protocol.versions import NEWEST
@@ -24,7 +25,7 @@ __all__ = ["ReplyFrame", "ReplyFramer", "RequestRefusedError", "RpcRequest"]
 
 _NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
 
-ReplyFrame = tuple[bytes, bytes]
+ReplyFrame = tuple[bytes, Body]
 """An encoded reply as (header and credential, body)."""
 
 
@@ -88,10 +89,10 @@ class ReplyFramer:
         self._authority = authority
         self._clock = clock
 
-    def reply(self, request: Frame, msg_type: int, body: Record | bytes | None) -> ReplyFrame:
+    def reply(self, request: Frame, msg_type: int, body: Record | Body | None) -> ReplyFrame:
         """Encode a reply frame. Replies are signed up to Slurm 22.05 and carry no credential from 23.02 on."""
-        data = body if isinstance(body, bytes) else encode_body(msg_type, body, request.version)
-        reply = Frame(msg_type, request.version, request.flags & ~_NO_CREDENTIAL, data)
+        data = body if isinstance(body, Body) else encode_body(msg_type, body, request.version)
+        reply = Frame(msg_type, request.version, request.flags & ~_NO_CREDENTIAL)
         if not is_signed_reply(msg_type, request.version):
             reply.flags |= _NO_CREDENTIAL
         else:
@@ -99,7 +100,7 @@ class ReplyFramer:
             reply.auth = signer.auth_section(
                 msg_type, data, self._clock.time(), request.sender_uid, version=request.version
             )
-        return encode_frame_parts(reply)
+        return encode_frame_head(reply, len(data)), data
 
     def return_code(self, request: Frame, code: int) -> ReplyFrame:
         """Encode a RESPONSE_SLURM_RC reply."""

@@ -20,7 +20,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import LimitKey, SubmittedCount
 
-__all__ = ["changed_jobs", "changed_limit_keys", "changed_nodes"]
+__all__ = ["changed_jobs", "changed_limit_keys", "changed_nodes", "iter_changed_jobs"]
 
 R = TypeVar("R")
 _BATCH_SIZE = 64
@@ -41,6 +41,20 @@ def changed_jobs(before: Cluster, after: Cluster) -> list[int]:
             tuple(compress(ids, map(is_not, map(old.get, ids), map(new.get, ids)))),
         )
     return list(last[2])
+
+
+def iter_changed_jobs(before: Map[int, Job], after: Map[int, Job]) -> Iterator[tuple[int, Job | None, Job | None]]:
+    """Yield (ID, old record, new record) for each job that differs between two tables, in arbitrary order."""
+    if not before:
+        for job in after.values():
+            yield job.id, None, job
+        return
+    for job in _unshared_records(before, after, Job):
+        new = after.get(job.id)
+        if new is None:
+            yield job.id, job, None
+        elif new is job and (old := before.get(job.id)) is not job:
+            yield job.id, old, job
 
 
 def changed_nodes(before: Cluster, after: Cluster) -> list[str]:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import select
 import socket
+import time
 from collections.abc import Iterable, Sequence
 from itertools import product
 
 from flurm.net.ports import address_families, bind_address
 from flurm.util.threads import blocking_section
 
-__all__ = ["accept_connection", "bind_sockets", "recv_available", "send_all"]
+__all__ = ["accept_connection", "bind_sockets", "recv_available", "send_all", "send_blocks"]
 
 
 def bind_sockets(host: str, ports: Iterable[int], *, in_each_family: bool = False) -> list[socket.socket]:
@@ -56,6 +57,17 @@ def recv_available(connection: socket.socket, max_bytes: int, timeout_s: float) 
     poller.register(connection, select.POLLIN)
     poller.poll(timeout_s * 1000)
     return connection.recv(max_bytes, socket.MSG_DONTWAIT)
+
+
+def send_blocks(connection: socket.socket, blocks: Iterable[bytes], timeout_s: float) -> None:
+    """Send a large reply as its blocks are produced. Raises OSError when all of it takes longer than `timeout_s`."""
+    deadline_s = time.monotonic() + timeout_s
+    with blocking_section():
+        for block in blocks:
+            if (remaining_s := deadline_s - time.monotonic()) <= 0:
+                raise TimeoutError("timed out")
+            connection.settimeout(remaining_s)
+            connection.sendall(block)
 
 
 def send_all(connection: socket.socket, parts: Sequence[bytes], timeout_s: float) -> None:
