@@ -1,36 +1,34 @@
 """Free resources over time: those free now, those that jobs will release, and backfill reservations.
 
-Only job ends free resources (`expected_ends`). Apart from backfill reservations, the earliest time at which a demand
-fits can therefore be found by bisection. A job whose run overlaps a backfill reservation may not use its cores.
+Job ends free resources (`expected_ends`). A job may not use the cores, memory or GRES of a backfill reservation that
+its run overlaps. A `Timeline` is cheap to create and to fill with reservations: the work is done by the queries, for
+the nodes that they concern, and is reused by later timelines with the same active job index (`availability`).
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right, insort
-from collections.abc import Callable, Container, Iterable, Iterator
-from functools import reduce
-from operator import or_
-from typing import NamedTuple
+from collections.abc import Container, Iterable, Iterator
+from operator import attrgetter
 
 from flurm.core.policy.active_job_index import ActiveJobIndex
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.record import UNLIMITED
-from flurm.core.select.core_bitmap import FreeCoreBitmap, core_bitmap_of
-from flurm.core.select.gres_select import has_all
-from flurm.core.select.placement import Demand, FreeResources, fits
-from flurm.sched.expected_ends import ReleaseSchedule, is_waiting_to_resume
+from flurm.core.select.gres_select import available_devices, has_all
+from flurm.core.select.node_share import NodeAvailability, select_share
+from flurm.core.select.placement import Demand, FreeResources
+from flurm.sched.availability.earliest_start import ClosedAt, Start, StartSearch, need_of
+from flurm.sched.availability.immediate_fit import ImmediateFit
+from flurm.sched.availability.node_profile import NEVER_S, BackfillReservation
+from flurm.sched.availability.profiles import Profiles, RunWindow
+from flurm.sched.expected_ends import is_waiting_to_resume, release_of
 from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
+
+__all__ = ["YEAR_S", "BackfillReservation", "ClosedAt", "Timeline", "has_unlimited_time"]
 
 YEAR_S = 365 * 24 * 3600
 """The assumed duration of a job without a time limit."""
-
-MAX_PROBES = 100
-"""This many start times are tried consecutively. Up to as many more are sampled from the rest."""
-
-
-ClosedAt = Callable[[int], int]
 
 
 def has_unlimited_time(job: Job) -> bool:
@@ -43,37 +41,21 @@ def _no_closed_nodes(_: int) -> int:
     return 0
 
 
-class BackfillReservation(NamedTuple):
-    """Resources set aside for a pending job from `start_s` to `end_s`."""
-
-    start_s: int
-    end_s: int
-    job_id: int
-    allocation: Allocation
-    nodes: int
-    cores: int
-    bits: int
-
-
 class Timeline:
     """A scheduling cycle's view of current and future free resources; it allocates from `free`."""
 
     def __init__(
-        self, cluster: Cluster, now_s: int, free: FreeResources, active_jobs: ActiveJobIndex | None = None
-    ) -> None:
+        self, cluster: Cluster, now_s: int, free: FreeResources, active_jobs: ActiveJobIndex | None = None,
+        soon_s: int | None = None,
+    ) -> None:  # fmt: skip
         """Start from the resources in `free`, which is modified in place, with no backfill reservations.
 
         The cores of suspended jobs that will resume automatically are blocked. `active_jobs` is built if not given.
         """
         self.now_s = now_s
-        self.soon_s = (now_s // 60 + 1) * 60
-        """The time at which overdue jobs are assumed to end."""
+        self.soon_s = (now_s // 60 + 1) * 60 if soon_s is None else soon_s
+        """The time at which overdue jobs are assumed to end, by default the next full minute."""
         self.free = free
-        self.reservations: list[BackfillReservation] = []
-        self._cluster = cluster
-        self._releases: ReleaseSchedule | None = None
-        self._started: list[tuple[int, Allocation]] = []
-        self._views: dict[int, FreeResources] = {}
         self._tracking_copies: list[FreeResources] = []
         self.taken: dict[int, int] = {}
         """The cores allocated in this cycle, by node index."""
@@ -84,6 +66,13 @@ class Timeline:
             for share in job.allocation.shares if job.allocation else ():
                 free.block_cores(share.node, share.cores)
                 self.contested.add(share.node)
+        self._profiles = Profiles(cluster, now_s, self.soon_s, free, self.active_jobs)
+        self._immediate = ImmediateFit(self._profiles)
+
+    @property
+    def reservations(self) -> list[BackfillReservation]:
+        """The backfill reservations in order of their start."""
+        return sorted(self._profiles.reservations, key=attrgetter("start_s"))
 
     def tracking_copy(self, source: FreeResources | None = None) -> FreeResources:
         """Return a copy of the free resources from which all later job starts are also deducted."""
@@ -92,21 +81,16 @@ class Timeline:
 
     def nodes_reserved_before(self, end_s: int) -> int:
         """Return the mask of nodes with a backfill reservation that starts before `end_s`."""
-        return reduce(or_, (resv.nodes for resv in self.reservations if resv.start_s < end_s), 0)
+        return self._immediate.reserved_before(end_s)
 
     def start(self, allocation: Allocation, duration_s: int) -> None:
         """Deduct the allocation of a job that starts now, and schedule its release."""
         self.free.take(allocation)
         for share in allocation.shares:
             self.taken[share.node] = self.taken.get(share.node, 0) | share.cores
-        for view in (*self._views.values(), *self._tracking_copies):
+        for view in self._tracking_copies:
             view.take(allocation)
-        end_s = self.now_s + duration_s
-        self._views.clear()
-        if self._releases is None:
-            self._started.append((end_s, allocation))
-        else:
-            self._releases.add(end_s, allocation)
+        self._profiles.add_start(allocation, self.now_s + duration_s)
 
     def reserve(
         self, job_id: int, start_s: int, duration_s: int, allocation: Allocation,
@@ -114,215 +98,129 @@ class Timeline:
     ) -> BackfillReservation:  # fmt: skip
         """Add and return a backfill reservation that sets `allocation` aside for a pending job from `start_s`."""
         # Reserve the cores exclusively: until the start, they may belong to a job that does not share.
-        allocation = allocation.with_(shared_in=None)
-        cores = sum(share.cores.bit_count() for share in allocation.shares)
-        bits = core_bitmap_of(allocation, self.free.layout)
-        resv = BackfillReservation(start_s, start_s + duration_s, job_id, allocation, allocation.node_mask, cores, bits)
-        self.restore([resv])
-        return resv
+        reservation = self._new_reservation(job_id, start_s, duration_s, allocation.with_(shared_in=None))
+        self.restore([reservation])
+        return reservation
+
+    def _new_reservation(self, job_id: int, start_s: int, duration_s: int, held: Allocation) -> BackfillReservation:
+        end_s, all_cores = start_s + duration_s, self.free.layout.all_cores
+        parts = [(share.node, (start_s, release_of(held, share, end_s, held.counted_in))) for share in held.shares]
+        full_nodes = sum([1 << node for node, (_, release) in parts if not all_cores[node] & ~release.cores])
+        return BackfillReservation(start_s, end_s, job_id, held, held.node_mask, full_nodes, tuple(parts))
+
+    def _from_now(self, item: BackfillReservation) -> BackfillReservation:
+        """Return a reservation, moved to the present if its start has passed."""
+        if item.start_s >= self.now_s:
+            return item
+        return self._new_reservation(item.job_id, self.now_s, item.end_s - item.start_s, item.allocation)
 
     def restore(self, reservations: Iterable[BackfillReservation]) -> None:
-        """Add reservations of an earlier cycle. One whose start has passed starts now."""
-        for resv in reservations:
-            insort(self.reservations, self._from_now(resv), key=lambda p: p[:3])
-            self._views.clear()
+        """Add reservations of an earlier cycle. They may overlap anything. One whose start has passed starts now."""
+        self._profiles.reservations.extend(map(self._from_now, reservations))
 
     def cancel(self, reservations: Iterable[BackfillReservation]) -> None:
-        """Remove reservations."""
-        cancelled = [*map(self._from_now, reservations)]
-        self.reservations = [resv for resv in self.reservations if resv not in cancelled]
-        self._views.clear()
+        """Remove reservations. Those that were never added are ignored."""
+        cancelled: dict[int, list[BackfillReservation]] = {}
+        for item in reservations:
+            cancelled.setdefault(item.job_id, []).append(self._from_now(item))
+        if cancelled:
+            kept = [item for item in self._profiles.reservations if item not in cancelled.get(item.job_id, ())]
+            self._profiles.replace_reservations(kept)
+            self._immediate = ImmediateFit(self._profiles)
 
-    def _from_now(self, resv: BackfillReservation) -> BackfillReservation:
-        late_s = self.now_s - resv.start_s
-        return resv._replace(start_s=self.now_s, end_s=resv.end_s + late_s) if late_s > 0 else resv
+    def is_available(self, reservation: BackfillReservation, ignored: Container[int] = ()) -> bool:
+        """Return whether a reservation's nodes are usable and its resources are free throughout its interval.
 
-    def is_available(self, reservation: BackfillReservation) -> bool:
-        """Return whether a reservation's nodes are usable and its resources are free throughout its interval."""
-        resv, free, releases = self._from_now(reservation), self.free.copy(), self._release_schedule()
-        releases.release_into(free, 0, bisect_right(releases.times_s, resv.start_s), ())
-        others = [e for e in self.reservations if e.start_s < resv.end_s and e.end_s > resv.start_s]
-        _, free = _subtract_reservations(free, others, resv.start_s, self._spare_mib)
-        return not resv.nodes & ~free.usable and all(
-            not share.cores & ~free.cores[share.node]
-            and share.held.memory_mib <= free.memory[share.node]
-            and has_all(free.devices_on(share.node), share.gres)
-            for share in resv.allocation.shares
-        )
+        `ignored` contains the IDs of suspended jobs that need not be waited for.
+        """
+        if reservation.nodes & ~self.free.usable:
+            return False
+        self._profiles.prepare(ignored or ())
+        start_s, duration_s = max(reservation.start_s, self.now_s), reservation.end_s - reservation.start_s
+        for node, (_, held) in reservation.by_node:
+            profile = self._profiles.get(node)
+            (cores, memory_mib, grants), _ = profile.window(start_s, duration_s)
+            if held.cores & self.free.layout.all_cores[node] & ~cores or held.memory_mib > memory_mib:
+                return False
+            if held.gres and not has_all(available_devices(profile.devices, grants, profile.held_gres), held.gres):
+                return False
+        return True
+
+    def reserve_planned_nodes(self, job: Job, demand: Demand, duration_s: int, nodes: int) -> None:
+        """Reconstruct, on the nodes in a mask, the reservation behind a pending job's expected start.
+
+        The record names only the planned nodes, so the job is assumed to take an equal share of each, as soon after its
+        expected start as that is free. It takes the whole node if no such share can be selected.
+        """
+        layout, count = self.free.layout, job.planned_nodes.bit_count()
+        cpus = max(demand.min_node_cpus, -(-demand.cpus // (count * demand.task_cpus)) * demand.task_cpus)
+        gres_counts = [-(-request.per_job // count) if request.is_job_level else 0 for request in demand.gres]
+        need, planned_s = need_of(demand, layout, job.planned_nodes), max(job.start_s, self.now_s)
+        shares: dict[int, list[NodeShare]] = {}
+        self._profiles.prepare()
+        for node in bit_indexes(job.planned_nodes & nodes):
+            start_s, share = planned_s, None
+            if need[0] < layout.all_cores[node].bit_count():
+                profile = self._profiles.get(node)
+                if (free_s := profile.next_start_s(need, planned_s, duration_s)) < NEVER_S:
+                    start_s, (cores, memory_mib, grants) = free_s, profile.window(free_s, duration_s)[0]
+                    devices = available_devices(profile.devices, grants, profile.held_gres)
+                    free = NodeAvailability(layout.nodes[node], cores, memory_mib, devices)
+                    share = select_share(demand, free, cpus, gres_counts)
+            shares.setdefault(start_s, []).append(share or NodeShare(node, layout.all_cores[node]))
+        counted_in = demand.quota.partition if demand.quota else None
+        for start_s, group in shares.items():
+            self.reserve(job.id, start_s, duration_s, Allocation(tuple(group), counted_in=counted_in))
 
     def may_fit_now(self, demand: Demand, candidates: int, duration_s: int) -> int:
-        """Return the mask of the candidates that may serve a job that starts now, or 0 if they are too few."""
-        free = self.free_for(duration_s)
-        return candidates & free.usable & (-1 if demand.shared_in else free.nodes_with_cores(1))
+        """Return the mask of the candidates that meet a demand's per-node minimums now and delay no reservation.
 
-    def _spare_mib(self, resv: BackfillReservation) -> dict[int, int]:
-        """Return the memory left on each node of a reservation at its start."""
-        releases, spare = self._release_schedule(), {node: self.free.memory[node] for node in bit_indexes(resv.nodes)}
-        changes = [(1, e) for at_s in releases.times_s if at_s <= resv.start_s for e in releases.released_at(at_s)]
-        changes += [(-1, e.allocation) for e in self.reservations if e.start_s <= resv.start_s < e.end_s]
-        for sign, allocation in changes:
-            for share in allocation.shares:
-                if share.node in spare:
-                    spare[share.node] += sign * share.held.memory_mib
-        return spare
-
-    def reserve_planned_nodes(self, cluster: Cluster) -> None:
-        """Reserve the whole nodes that earlier cycles planned for pending jobs, from their expected starts."""
-        for job_id in cluster.planned:
-            job = cluster.jobs[job_id]
-            if not job.start_s:
-                continue
-            nodes = [(index, self.free.layout.all_cores[index]) for index in bit_indexes(job.planned_nodes)]
-            allocation = Allocation(tuple(NodeShare(index, cores) for index, cores in nodes))
-            limit = job.spec.time_limit_min or cluster.partitions[job.partition].max_time_min
-            start_s = max(job.start_s, self.now_s)
-            self.reserve(job_id, start_s, YEAR_S if limit >= UNLIMITED else limit * 60, allocation, self.free)
+        The result is 0 if they are clearly too few. A job cannot start on any other node.
+        """
+        return self._immediate.viable_nodes(demand, candidates, duration_s)
 
     def free_for(self, duration_s: int, nodes: int = -1) -> FreeResources:
-        """Return the resources that a job starting now can use without delaying a backfill reservation."""
-        end_s, count = self.now_s + duration_s, 0
-        for resv in self.reservations:
-            if resv.start_s >= end_s:
-                break
-            count += 1
-        if not count:
+        """Return the resources that a job starting now can use without delaying a backfill reservation.
+
+        The result is right only on the nodes in the mask `nodes`, and must not be modified.
+        """
+        nodes &= self.nodes_reserved_before(self.now_s + duration_s)
+        if not self.free.shared:
+            nodes &= self.free.nodes_with_cores(1)
+        if not nodes:
             return self.free
-        view = self._views.get(count)
-        if view is None:
-            view = self.free.copy()
-            for resv in self.reservations[:count]:
-                view.take(resv.allocation, self._spare_mib(resv))
-            self._views[count] = view
-        return view
+        self._profiles.prepare()
+        return RunWindow(self.free, self._profiles.get, duration_s).at(self.now_s, nodes)
 
     def earliest_start(
         self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None,
-        constraints: ReservationConstraints = UNCONSTRAINED,
-        ignored: Container[int] = (), not_before_s: int = 0, not_after_s: int | None = None,
-        prefer_busy: bool = False,
-    ) -> tuple[int, Allocation, FreeResources] | None:  # fmt: skip
-        """Return (start time, allocation, resources free then) for the earliest fit, or None.
+        constraints: ReservationConstraints = UNCONSTRAINED, ignored: Container[int] = (),
+        not_before_s: int = 0, not_after_s: int | None = None, prefer_busy: bool = False,
+    ) -> Start | None:  # fmt: skip
+        """Return (start time, allocation, resources free on its nodes) for the earliest fit in the bounds, or None.
 
         `closed_at` gives the nodes that are unavailable at a time. `ignored` contains the IDs of suspended jobs that
-        need not be waited for.
+        need not be waited for. With `prefer_busy`, nodes that are in use now are chosen if they suffice at that time.
         """
-        starts = self.candidate_starts(
-            demand, candidates, duration_s, closed_at or _no_closed_nodes, constraints, ignored
-        )
-        for time_s, available, free_at_start, window in starts:
-            if not_after_s is not None and time_s > not_after_s:
-                break
-            if time_s < not_before_s:
-                continue
-            if (allocation := constraints.place(demand, window, available, time_s, time_s + duration_s)) is not None:
-                return time_s, allocation, free_at_start
-        return None
+        self._profiles.prepare(ignored or ())
+        closed_at = closed_at or _no_closed_nodes
+        search = StartSearch(self._profiles, demand, candidates, duration_s, closed_at, constraints, prefer_busy)
+        return search.find(max(self.now_s, not_before_s), NEVER_S if not_after_s is None else not_after_s + 1)
 
     def candidate_starts(
         self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _no_closed_nodes,
-        constraints: ReservationConstraints = UNCONSTRAINED,
-        ignored: Container[int] = (),
+        constraints: ReservationConstraints = UNCONSTRAINED, ignored: Container[int] = (),
+        not_before_s: int = 0, other_nodes: int = -1,
     ) -> Iterator[tuple[int, int, FreeResources, FreeResources]]:  # fmt: skip
-        """Yield the times at which a job may fit on the nodes in the mask `candidates`.
+        """Yield start times to try for a heterogeneous job, from the earliest start of one of its components.
 
-        Each item is (time, available nodes, resources free at that time, resources free for the whole run). `closed_at`
-        gives the nodes that are unavailable at a time. `ignored` contains the IDs of suspended jobs that need not be
-        waited for.
+        Each item is (time, available candidates, free resources, free resources). The resources are those free for the
+        whole run on `candidates` and on `other_nodes`, the mask of the nodes that the other components may use.
         """
-        releases = self._release_schedule()
-        free, passed = self._first_fit(demand, candidates, closed_at, ignored)
-        core_map: FreeCoreBitmap | None = None
-        for time_s in self._probe_times(releases.times_s, passed, constraints):
-            before, passed = passed, bisect_right(releases.times_s, time_s)
-            releases.release_into(free, before, passed, ignored)
-            if core_map is not None:
-                core_map.add_released(
-                    free, (item for at_s in releases.times_s[before:passed] for item in releases.released_at(at_s))
-                )
-            overlapping = [
-                item for item in self.reservations if item.start_s < time_s + duration_s and item.end_s > time_s
-            ]
-            if overlapping and demand.jobs_per_core == 1:
-                core_map = core_map or FreeCoreBitmap(free, candidates)
-                if core_map.count_excluding(item.bits for item in overlapping) * free.layout.max_threads < demand.cpus:
-                    continue
-            available = candidates & ~closed_at(time_s)
-            if not self._is_too_full(demand, free, available, time_s):
-                yield time_s, available, *_subtract_reservations(free, overlapping, time_s, self._spare_mib)
-
-    def _probe_times(self, times_s: list[int], passed: int, constraints: ReservationConstraints) -> Iterator[int]:
-        """Yield start times to test: the first possible one, then later ends of jobs and reservations.
-
-        `times_s` lists the expected job ends in order, of which the first `passed` must occur before the job can fit.
-        """
-        yield (first_s := times_s[passed - 1] if passed else self.now_s)
-        probes = [first_s, *times_s[bisect_right(times_s, first_s) :]]
-        for end_s in (resv.end_s for resv in self.reservations if resv.end_s > first_s):
-            if probes[(index := bisect_right(probes, end_s)) - 1] != end_s:
-                probes.insert(index, end_s)
-        if len(probes) > MAX_PROBES:
-            step = -(-len(probes) // MAX_PROBES)
-            probes = [*probes[:MAX_PROBES], *probes[MAX_PROBES::step], probes[-1]]
-        if constraints.others:
-            probes = sorted(
-                {*probes, *(end_s for time_s in (first_s, probes[-1]) for _, end_s in constraints.next_windows(time_s))}
-            )
-        yield from probes[1:]
-
-    def _first_fit(
-        self, demand: Demand, candidates: int, closed_at: ClosedAt, ignored: Container[int]
-    ) -> tuple[FreeResources, int]:
-        """Return the free resources when a job first fits, and how many job end times have passed by then.
-
-        Backfill reservations are ignored. If the job never fits, the result is that after the last end.
-        """
-        releases = self._release_schedule()
-        free, times_s = self.free.copy(), releases.times_s
-        if not times_s or fits(demand, free, candidates & ~closed_at(self.now_s)):
-            return free, 0
-        low, high = 1, len(times_s)
-        while low < high:
-            middle = min((low + high) // 2, 2 * low + 16)  # The fit is usually early.
-            probe = free.copy()
-            releases.release_into(probe, low - 1, middle, ignored)
-            if fits(demand, probe, candidates & ~closed_at(times_s[middle - 1])):
-                high = middle
-            else:
-                free, low = probe, middle + 1
-        releases.release_into(free, low - 1, low, ignored)
-        return free, low
-
-    def _is_too_full(self, demand: Demand, free: FreeResources, candidates: int, time_s: int) -> bool:
-        """Return whether a cheap bound shows that active backfill reservations leave too few cores."""
-        if demand.jobs_per_core > 1:
-            return False
-        active = [resv for resv in self.reservations if resv.start_s <= time_s < resv.end_s]
-        reserved = sum([resv.cores for resv in active if not resv.nodes & ~candidates])
-        remaining = free.cores_in(candidates & free.usable) - reserved
-        return remaining * free.layout.max_threads < demand.cpus
-
-    def _release_schedule(self) -> ReleaseSchedule:
-        """Return the schedule by which active jobs release their resources, building it on first use."""
-        if self._releases is None:
-            self._releases = ReleaseSchedule(self._cluster, self.active_jobs, self.now_s, self.soon_s)
-            for end_s, allocation in self._started:
-                self._releases.add(end_s, allocation)
-        return self._releases
-
-
-def _subtract_reservations(
-    free: FreeResources,
-    overlapping: list[BackfillReservation],
-    start_s: int,
-    spare_mib: Callable[[BackfillReservation], dict[int, int]],
-) -> tuple[FreeResources, FreeResources]:
-    """Return the resources that backfill reservations leave free at a run's start and throughout it."""
-    if not overlapping:
-        return free, free
-    free_at_start = free.copy()
-    for resv in (other for other in overlapping if other.start_s <= start_s):
-        free_at_start.take(resv.allocation)
-    window = free_at_start.copy()
-    for resv in (other for other in overlapping if other.start_s > start_s):
-        window.take(resv.allocation, spare_mib(resv))
-    return free_at_start, window
+        self._profiles.prepare(ignored or ())
+        search = StartSearch(self._profiles, demand, candidates, duration_s, closed_at, constraints)
+        if first := search.find(max(self.now_s, not_before_s), NEVER_S):
+            nodes = (candidates | other_nodes) & self.free.usable
+            for time_s in search.probe_times(first[0], NEVER_S, nodes):
+                free = search.window.at(time_s, nodes)
+                yield time_s, candidates & ~closed_at(time_s), free, free

@@ -1,10 +1,11 @@
 """Index of the jobs that hold resources, with groupings built on demand. Its owner reports changes."""
 
+from collections import defaultdict
 from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
 
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, NodeShare
 
 K = TypeVar("K", bound=Hashable)
 JobsById = dict[int, Job]
@@ -19,6 +20,24 @@ class ActiveJobIndex:
         self.jobs: JobsById = {job.id: job for job in cluster.active_jobs()}
         self._groups: dict[Callable[[Job], Any], dict[Any, JobsById]] = {}
         self._caches: dict[Callable[[Job], Any], dict[Any, Any]] = {}
+        self._shares: dict[int, dict[int, NodeShare]] | None = None
+        self._changed_nodes: set[int] = set()
+        self.node_cache: object = None
+        """Data that the scheduler derives from `shares_on`, and keeps current through `pop_changed_nodes`."""
+
+    def shares_on(self, node: int) -> dict[int, NodeShare]:
+        """Return the shares that jobs hold on a node, by job ID. The caller must not modify the result."""
+        if self._shares is None:
+            self._shares = defaultdict(dict)
+            for job in self.jobs.values():
+                for share in _held_shares(job):
+                    self._shares[share.node][job.id] = share
+        return self._shares[node]
+
+    def pop_changed_nodes(self) -> set[int]:
+        """Return the indexes of the nodes whose jobs have changed since the last call, or the first `shares_on`."""
+        changed, self._changed_nodes = self._changed_nodes, set()
+        return changed
 
     def group_by(self, key_func: Callable[[Job], K]) -> dict[K, JobsById]:
         """Return the jobs in non-empty groups by key. The caller must not modify the result."""
@@ -44,6 +63,10 @@ class ActiveJobIndex:
     def add(self, job: Job) -> None:
         """Add a job that now holds resources."""
         self.jobs[job.id] = job
+        if self._shares is not None:
+            for share in _held_shares(job):
+                self._shares[share.node][job.id] = share
+                self._changed_nodes.add(share.node)
         for key_func, groups in self._groups.items():
             groups.setdefault(key := key_func(job), {})[job.id] = job
             self._caches[key_func].pop(key, None)
@@ -51,8 +74,18 @@ class ActiveJobIndex:
     def remove(self, job_id: int) -> None:
         """Remove a job that has released its resources or is being replaced by a newer record."""
         job = self.jobs.pop(job_id)
+        if self._shares is not None:
+            for share in _held_shares(job):
+                del self._shares[share.node][job_id]
+                self._changed_nodes.add(share.node)
         for key_func, groups in self._groups.items():
             del groups[key := key_func(job)][job_id]
             self._caches[key_func].pop(key, None)
             if not groups[key]:
                 del groups[key]
+
+
+def _held_shares(job: Job) -> tuple[NodeShare, ...]:
+    """Return a job's shares, except those that it has released while completing."""
+    shares = job.allocation.shares if job.allocation else ()
+    return tuple(share for share in shares if job.completing >> share.node & 1) if job.is_completing else shares

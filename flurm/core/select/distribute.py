@@ -68,7 +68,7 @@ class NodeCapacities(dict[int, int]):
         """Return the node with the fewest free CPUs that has `cpus`, or None. A GRES job gets the first fit."""
         free = self._free
         for gres in self._job_gres:
-            nodes &= free.nodes_with_gres(gres, gres.per_job)
+            nodes = free.nodes_with_gres(gres, gres.per_job, nodes)
         if self._demand.gres or self._demand.max_node_cpus == cpus:
             return self._first_fit(nodes, cpus)
         if free.layout.max_threads > 1:

@@ -7,7 +7,7 @@ only a few integer operations.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from copy import copy
 from operator import attrgetter
 
@@ -23,11 +23,15 @@ from flurm.core.select.oversubscription import SharedCores
 from flurm.core.select.partition_cpu_limits import CpuQuota, held_allocation, quota_of
 from flurm.core.select.topology_tree import ResolvedSwitch, find_islands, resolve_switches
 
+MAX_MEMORY_MASKS = 256
+"""The number of memory sizes whose node masks are cached."""
+
 
 class FreeResources:
     """Free cores, memory and GRES by node index. `usable` is the mask of nodes that may start jobs."""
 
     __slots__ = (
+        "_memory_planes",
         "_with_cores",
         "_with_gres",
         "_with_memory",
@@ -59,9 +63,11 @@ class FreeResources:
         """The cores in use by each partition that has CPU limits, whether or not others share them."""
         self.core_counts = [bits.bit_count() for bits in cores]
         self._with_cores = _threshold_masks(self.core_counts, layout.max_cores)
+        self._memory_planes = _bit_planes(memory)
         self._with_memory: dict[int, int] = {}
         self.granted: dict[int, Grants] = {}
-        self._with_gres: dict[tuple[GresRequest, int], int] = {}
+        self._with_gres: dict[tuple[str, str, int], tuple[int, int]] = {}
+        """By GRES name, type and count: the mask of the nodes that have it, and that of the nodes to check again."""
 
     @classmethod
     def from_cluster(cls, cluster: Cluster, layout: NodeLayout | None = None) -> FreeResources:
@@ -100,7 +106,8 @@ class FreeResources:
 
     def _load_gres(self, node: Node) -> None:
         """Record a node's used GRES. All of it counts as used until the node has reported it correctly."""
-        self._with_gres.clear()
+        if node.gres or node.reported_gres:
+            self._with_gres.clear()
         self.granted.pop(node.index, None)
         if node.used_gres:
             self.granted[node.index] = node.used_gres
@@ -118,7 +125,8 @@ class FreeResources:
         clone = FreeResources.__new__(FreeResources)
         clone.layout, clone.usable = self.layout, self.usable
         clone.cores, clone.memory, clone.core_counts = self.cores[:], self.memory[:], self.core_counts[:]
-        clone._with_cores, clone._with_memory = self._with_cores[:], self._with_memory.copy()
+        clone._with_cores, clone._with_memory = self._with_cores[:], {}
+        clone._memory_planes = self._memory_planes[:]
         clone.granted, clone._with_gres = self.granted.copy(), self._with_gres.copy()
         clone.shared = self.shared.copy() if self.shared else SharedCores()
         clone.quota_cores = self.quota_cores.copy() if self.quota_cores else SharedCores()
@@ -156,17 +164,12 @@ class FreeResources:
             remaining.block_cores(node, cores)
         return remaining
 
-    def take(self, allocation: Allocation, max_free_mib: Mapping[int, int] | None = None) -> None:
-        """Mark an allocation's resources as used. Taking a core twice has no further effect.
-
-        Memory is subtracted, unless `max_free_mib` is given: then each node's free memory is capped at that value.
-        """
+    def take(self, allocation: Allocation) -> None:
+        """Mark an allocation's resources as used. Taking a core twice has no further effect."""
         set_node, free, memory = self.set_node, self.cores, self.memory
         for share in allocation.shares:
             node = share.node
-            remaining_mib = (
-                memory[node] - share.held.memory_mib if max_free_mib is None else min(memory[node], max_free_mib[node])
-            )
+            remaining_mib = memory[node] - share.held.memory_mib
             set_node(node, 0 if allocation.whole_nodes else free[node] & ~share.cores, remaining_mib)
             if share.gres:
                 self.grant(node, share.gres)
@@ -199,11 +202,13 @@ class FreeResources:
 
     def grant(self, node: int, added: Grants, removed: Grants = ()) -> None:
         """Mark the `added` GRES of a node as used and the `removed` GRES as free."""
-        self.granted[node] = sum_grants(self.granted.get(node, ()) + added, removed)
-        for (request, count), mask in self._with_gres.items():
-            self._with_gres[request, count] = (
-                mask & ~(1 << node) | (gres_select.max_count(self.devices_on(node), request) >= count) << node
-            )
+        self.set_granted(node, sum_grants(self.granted.get(node, ()) + added, removed))
+
+    def set_granted(self, node: int, grants: Grants) -> None:
+        """Set the GRES that is in use on a node."""
+        self.granted[node] = grants
+        for key, (mask, stale) in self._with_gres.items():
+            self._with_gres[key] = mask, stale | 1 << node
 
     def devices_on(self, node: int) -> Devices:
         """Return the GRES that is available on a node."""
@@ -211,18 +216,24 @@ class FreeResources:
         all_devices = record.devices
         return all_devices and gres_select.available_devices(all_devices, self.granted.get(node, ()), record.used_gres)
 
-    def nodes_with_gres(self, request: GresRequest, count: int) -> int:
-        """Return the mask of nodes with at least `count` free units of a requested GRES."""
-        key = GresRequest(request.name, request.type), count
+    def nodes_with_gres(self, request: GresRequest, count: int, among: int = -1) -> int:
+        """Return the nodes of the mask `among` that have at least `count` free units of a requested GRES."""
+        key = request.name, request.type, count
         if key not in self._with_gres:
             capable = sum(
                 type_mask
                 for node, type_mask in self.layout.node_types
-                if gres_select.max_count(node.devices, request) >= count
+                if gres_select.free_count(node.devices, (), (), request) >= count
             )
-            depleted = (node for node in self.granted if gres_select.max_count(self.devices_on(node), request) < count)
-            self._with_gres[key] = capable & ~mask_of(depleted)
-        return self._with_gres[key]
+            self._with_gres[key] = capable, capable if self.granted else 0
+        mask, stale = self._with_gres[key]
+        if stale & among:
+            for index in filter(self.granted.__contains__, bit_indexes(stale & among)):
+                node = self.layout.nodes[index]
+                free_count = gres_select.free_count(node.devices, self.granted[index], node.used_gres, request)
+                mask = mask & ~(1 << index) | (free_count >= count) << index
+            self._with_gres[key] = mask, stale & ~among
+        return mask & among
 
     def nodes_with_cores(self, count: int) -> int:
         """Return the mask of nodes with at least `count` free cores."""
@@ -230,14 +241,22 @@ class FreeResources:
 
     def cores_in(self, mask: int) -> int:
         """Return the total number of free cores on the nodes in a mask."""
+        if mask.bit_count() < len(self._with_cores) // 4:
+            return sum(map(self.core_counts.__getitem__, bit_indexes(mask & self._with_cores[0])))
         return sum([(mask & level).bit_count() for level in self._with_cores[1:]])
 
     def nodes_with_memory(self, mib: int) -> int:
-        """Return the mask of nodes with at least `mib` of free memory."""
+        """Return the mask of nodes with at least `mib` of free memory, which must be positive."""
         mask = self._with_memory.get(mib)
         if mask is None:
-            digits = "".join(["1" if amount >= mib else "0" for amount in reversed(self.memory)])
-            mask = self._with_memory[mib] = int(digits or "0", 2)
+            # Compare all nodes at once, from the lowest bit up: a higher bit that differs overrides the lower ones.
+            mask, rest = self._with_cores[0], mib
+            for plane in self._memory_planes:
+                mask = mask & plane if rest & 1 else mask | plane
+                rest >>= 1
+            if len(self._with_memory) >= MAX_MEMORY_MASKS:
+                self._with_memory.clear()
+            mask = self._with_memory[mib] = 0 if rest else mask
         return mask
 
     def set_node(self, index: int, cores: int, memory: int) -> None:
@@ -253,9 +272,13 @@ class FreeResources:
         old_memory = self.memory[index]
         if memory != old_memory:
             self.memory[index] = memory
-            for threshold in self._with_memory:
-                if (memory >= threshold) is not (old_memory >= threshold):
-                    self._with_memory[threshold] ^= bit
+            self._with_memory.clear()
+            planes, flipped = self._memory_planes, max(memory, 0) ^ max(old_memory, 0)
+            while flipped >> len(planes):
+                planes.append(0)
+            while flipped:
+                planes[position := flipped.bit_length() - 1] ^= bit
+                flipped ^= 1 << position
 
 
 class NodeLayout:
@@ -266,6 +289,7 @@ class NodeLayout:
     """
 
     __slots__ = (
+        "_by_size",
         "all_cores",
         "all_memory",
         "by_weight",
@@ -296,6 +320,7 @@ class NodeLayout:
         self.all_cores = tuple(map([node.job_cores for node, _ in self.node_types].__getitem__, kinds))
         self.all_memory = tuple(map([node.job_memory_mib for node, _ in self.node_types].__getitem__, kinds))
         self.without_memory = sum([type_mask for node, type_mask in self.node_types if not node.job_memory_mib])
+        self._by_size = sorted([(node.job_cores.bit_count(), type_mask) for node, type_mask in self.node_types])
         masks: dict[int, int] = {}
         for node, mask in self.node_types:
             weight = node.sleep << 32 | node.weight  # Nodes that need powering up sort last.
@@ -312,6 +337,13 @@ class NodeLayout:
             tuple([(nodes[first.index], type_mask) for first, type_mask in self.node_types]),
         )
         return clone
+
+    def fewest_cores(self, mask: int) -> int:
+        """Return the number of cores that the smallest node in a mask has for jobs, or 0 if the mask is empty."""
+        for count, type_mask in self._by_size:
+            if type_mask & mask:
+                return count
+        return 0
 
     def names_in(self, mask: int) -> list[str]:
         """Return the names of the nodes in a mask, in index order."""
@@ -363,6 +395,14 @@ _NODE_TYPE = attrgetter(
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib", "weight",
     "features", "active_features", "gres", "reported_gres", "system_cores", "system_memory_mib", "sleep",
 )  # fmt: skip
+
+
+def _bit_planes(amounts: list[int]) -> list[int]:
+    """Return, for each bit position, the mask of indexes whose amount has that bit. Negative amounts count as 0."""
+    width = max([1, *amounts]).bit_length()
+    binary = {amount: f"{max(amount, 0):0{width}b}" for amount in set(amounts)}
+    digits = "".join(map(binary.__getitem__, reversed(amounts)))
+    return [int(digits[width - 1 - position :: width] or "0", 2) for position in range(width)]
 
 
 def _threshold_masks(counts: list[int], highest: int) -> list[int]:

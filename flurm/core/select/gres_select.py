@@ -28,6 +28,8 @@ def remap_grants(devices: Devices, taken: Grants, held: Grants | None = None) ->
     An amount granted under a type that has since been removed or reduced is charged to other devices of the same name.
     If `taken` includes backfill reservations, `held` lists the amounts that jobs actually hold.
     """
+    if all(item.index != NO_INDEX for item in taken):
+        return taken
     grants, strays = list(taken), Counter[str]()
     for name, gres_type in dict.fromkeys((item.name, item.type) for item in taken if item.index == NO_INDEX):
         configured, stray = _count_only_total(devices, name, gres_type), _count_only_total(taken, name, gres_type)
@@ -50,6 +52,7 @@ def _count_only_total(items: Devices | Grants, name: str, gres_type: str) -> int
     return sum(item.count for item in items if (item.name, item.index, item.type) == (name, NO_INDEX, gres_type))
 
 
+@lru_cache(1024)
 def _subtract_grants(devices: Devices, taken: Grants) -> Devices:
     """Return the devices minus the granted amounts, without GPUs that are in a conflicting use."""
     uses = [item for item in taken if item.name in (GPU, *SHARED_GRES) and item.index != NO_INDEX]
@@ -59,7 +62,8 @@ def _subtract_grants(devices: Devices, taken: Grants) -> Devices:
             count = device.count - sum(
                 item.count for item in taken if _is_same_device(device, item.name, item.index, item.type)
             )
-            remaining += [device.with_(count=count)] if count > 0 else []
+            if count > 0:
+                remaining.append(device if count == device.count else device.with_(count=count))
     return tuple(remaining)
 
 
@@ -87,6 +91,12 @@ def max_count(available: Devices, request: GresRequest) -> int:
     """Return the largest amount that a request could get from the available devices."""
     counts = [item.count for item in available if request.matches(item)]
     return max(counts, default=0) if request.name in SHARED_GRES else sum(counts)
+
+
+@lru_cache(4096)
+def free_count(devices: Devices, taken: Grants, held: Grants, request: GresRequest) -> int:
+    """Return the largest amount that a request could get from the `available_devices`."""
+    return max_count(available_devices(devices, taken, held), request)
 
 
 def select_devices(

@@ -82,6 +82,10 @@ class SharedCores:
             self._levels.pop(node, None)
         return cores & ~used
 
+    def clear(self, node: int) -> None:
+        """Forget all uses of a node's cores."""
+        self._levels.pop(node, None)
+
     def block(self, node: int, cores: int) -> None:
         """Stop offering these cores for sharing, because an exclusive job will take them."""
         for levels in self._levels.get(node, {}).values():

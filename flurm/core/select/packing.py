@@ -90,6 +90,8 @@ def _select_with_topology(demand: Demand, free: FreeResources, candidates: int) 
     """Select nodes using only the cores in `free`, preferring low weight over network proximity."""
     if not free.layout.switches:
         return _select_with_affinity(demand, free, candidates)
+    if not (viable := _viable_nodes(demand, free, candidates)):
+        return None
     usable = candidates & free.usable & free.nodes_with_cores(-(-demand.min_node_cpus // free.layout.max_threads))
     nodes = demand.min_nodes
     if free.layout.switches[0].block_size:
@@ -98,27 +100,37 @@ def _select_with_topology(demand: Demand, free: FreeResources, candidates: int) 
             default=0,
         )
         nodes = max(nodes, -(-demand.cpus // max(1, largest)))
-    allocation, light = _select_under_switch(demand, free, usable, nodes), demand.required
+    allocation, light = _select_under_switch(demand, free, usable, viable, nodes), demand.required
     for group in (mask & usable for mask in free.layout.by_weight if mask & usable):
         light |= group
         if allocation is None or not allocation.node_mask & ~light:
             break
         if (
             _viable_nodes(demand, free, light)
-            and (lighter := _select_under_switch(demand, free, light, nodes)) is not None
+            and (lighter := _select_under_switch(demand, free, light, viable, nodes)) is not None
         ):
             return lighter
     return allocation
 
 
-def _select_under_switch(demand: Demand, free: FreeResources, usable: int, nodes: int) -> Allocation | None:
-    """Select at least `nodes` nodes under one switch, or return None."""
+def _select_under_switch(
+    demand: Demand, free: FreeResources, usable: int, viable: int, nodes: int
+) -> Allocation | None:
+    """Select at least `nodes` nodes under one switch, or return None.
+
+    The `usable` nodes rank the switches, but only the `viable` ones can be selected.
+    """
     switches = free.layout.switches
     series = candidate_masks(switches, usable, demand.required, nodes, demand.max_switches)
     if demand.least_loaded and not demand.max_switches and not switches[0].block_size:
         series = chain([(usable & max(switches).nodes,)], series)  # They may be under any leaf switch.
+
+    def attempt(mask: int) -> Allocation | None:
+        """Select among the nodes in a mask."""
+        return _select_with_affinity(demand, free, mask) if (mask & viable).bit_count() >= demand.min_nodes else None
+
     for masks in series:
-        allocation = first_sufficient(masks, lambda mask: _select_with_affinity(demand, free, mask))
+        allocation = first_sufficient(masks, attempt)
         if allocation is not None:
             return allocation
     return None
@@ -148,7 +160,7 @@ def _viable_nodes(demand: Demand, free: FreeResources, candidates: int) -> int:
     else:  # A job that is charged no memory still uses some.
         mask &= free.nodes_with_memory(1) | free.layout.without_memory
     for request in demand.gres:
-        mask &= free.nodes_with_gres(request, request.min_per_node(1, demand.sockets))
+        mask = free.nodes_with_gres(request, request.min_per_node(1, demand.sockets), mask)
     if demand.required & ~mask or not demand.min_nodes <= min(mask.bit_count(), demand.max_nodes):
         return 0
     if mask.bit_count() < demand.cpus and free.cores_in(mask) * min(demand.threads, max_threads) < demand.cpus:

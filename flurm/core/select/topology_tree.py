@@ -78,19 +78,19 @@ def candidate_masks(
     """
     if switches and switches[0].block_size:
         switches, max_leaves = _allowed_blocks(switches, required, min_nodes)
-    connected = 0
     options = []
     for position, switch in enumerate(switches):
-        connected |= switch.nodes
         available = candidates & switch.nodes
-        if not required & ~available and available.bit_count() >= min_nodes:
-            options.append((switch.level, available.bit_count(), position, available, switch.leaves))
+        if (count := available.bit_count()) >= min_nodes and required & available == required:
+            options.append((switch.level, count, position, available, switch.leaves))
     for level, _, _, available, leaves in sorted(options):
         if level == 0:
             yield (available,)
         else:
             yield _growing_masks([leaf & available for leaf in leaves], required, min_nodes, max_leaves)
-    unconnected = candidates & ~connected
+    unconnected = candidates
+    for switch in switches:
+        unconnected &= ~switch.nodes
     if unconnected and not max_leaves and not required & ~unconnected:
         yield (unconnected,)
 

@@ -7,7 +7,7 @@ running jobs and backfill reservations or preempts jobs. Partition states and ti
 from __future__ import annotations
 
 from itertools import product
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
 from flurm.core.jobs.access_checks import first_violated_limit
@@ -18,13 +18,17 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.resources import NO_RESOURCES
+from flurm.core.records.state_cache import StateCache
 from flurm.core.reservations.access import reservation_names
 from flurm.core.select import features, licenses
 from flurm.core.select.exclusive_user import NodeUsers, needs_user_exclusive
+from flurm.core.select.gres_request import InvalidGresError
 from flurm.core.select.node_names import NodeListError, has_unknown_nodes
 from flurm.core.select.placement import (
+    Demand,
     FreeResources,
     NodeLayout,
+    ResourceRequest,
     demand_of,
     eligible_for,
     infeasibility_of,
@@ -36,6 +40,10 @@ from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import partitions_to_try
 from flurm.sched.reservations import ReservationCalendar, ReservationConstraints
 from flurm.sched.timeline import Timeline
+
+_PLANNED_DEMANDS = StateCache[tuple[ResourceRequest, str], Demand](
+    "node_order shape_version machine_version partitions settings", 64
+)
 
 
 class Forecast(NamedTuple):
@@ -152,11 +160,10 @@ def _forecast_in_partition(
     misfit = infeasibility_of(layout, request, demand, partition)
     if misfit is not None and misfit.reason is not Reason.PARTITION_TIME_LIMIT:
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
-    timeline = Timeline(cluster, now_s, FreeResources.from_cluster(cluster, layout))
-    if not is_now:
-        timeline.soon_s = now_s  # Assume that all jobs due by then have ended.
-    timeline.reserve_planned_nodes(cluster)
+    # For a future time, assume that all jobs due by then have ended.
+    timeline = Timeline(cluster, now_s, FreeResources.from_cluster(cluster, layout), soon_s=None if is_now else now_s)
     eligible = eligible_for(layout, demand, partition)
+    _reserve_planned_jobs(cluster, timeline, eligible)
     # As in slurmctld, consider only the nodes that a request names, even if it wants more nodes.
     if demand.required:
         eligible &= demand.required
@@ -188,6 +195,23 @@ def _forecast_in_partition(
     return by_preemption._replace(
         victims=tuple(victim for victim in by_preemption.victims if is_now or cluster.jobs[victim].end_s > now_s)
     )
+
+
+def _reserve_planned_jobs(cluster: Cluster, timeline: Timeline, nodes: int) -> None:
+    """Reserve the resources that the scheduler has planned for pending jobs on the nodes in a mask."""
+    demands = _PLANNED_DEMANDS.for_state(cluster, len(cluster.planned))
+    for job in sorted(map(cluster.jobs.__getitem__, cluster.planned), key=attrgetter("start_s", "id")):
+        if not (job.start_s and job.planned_nodes & nodes):
+            continue
+        request, partition = resource_request_of(job.spec), cluster.partitions[job.partition]
+        if (demand := demands.get((request, job.partition))) is None:
+            try:
+                demand = demands[request, job.partition] = demand_of(cluster, request, partition)
+            except (KeyError, NodeListError, InvalidGresError):
+                continue  # The job has become invalid since it was planned, and will not start.
+        if needs_user_exclusive(request, partition) or label_for_nodes(cluster.settings.mcs, job.spec) is not None:
+            demand = Demand(whole_nodes=True)
+        timeline.reserve_planned_nodes(job, demand, max_duration_s(request, partition), nodes)
 
 
 def _forecast_with_preemption(
