@@ -23,6 +23,7 @@ from flurm.core.select import placement
 from flurm.core.select.feasibility_cache import cached_infeasibility, cached_layout
 from flurm.core.select.features import check as check_features
 from flurm.core.select.features import is_expression, names_in
+from flurm.core.select.known_features import KnownFeatures
 from flurm.core.select.node_names import has_unknown_nodes
 
 
@@ -103,11 +104,6 @@ def check_basic_rules(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     return None
 
 
-def known_features(cluster: Cluster) -> frozenset[str]:
-    """Return the union of all nodes' features."""
-    return frozenset(feature for node in cluster.nodes.values() for feature in node.features)
-
-
 def is_valid_constraint(cluster: Cluster, features: str) -> bool:
     """Return whether an expression is acceptable for --constraint."""
     return is_expression(features) if cluster.settings.takes_any_constraint else _uses_known_features(cluster, features)
@@ -120,7 +116,7 @@ def is_valid_preference(cluster: Cluster, features: str) -> bool:
 
 def _uses_known_features(cluster: Cluster, features: str) -> bool:
     """Return whether a feature expression is valid and names only features that some node has."""
-    return check_features(features, known_features(cluster)) is None
+    return check_features(features, KnownFeatures(cluster)) is None
 
 
 def _check_partitions(cluster: Cluster, command: SubmitJob) -> Rejected | None:

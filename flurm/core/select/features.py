@@ -9,7 +9,7 @@ and additional node counts.
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from functools import lru_cache, reduce
 from itertools import islice, product
 from operator import and_, or_
@@ -110,12 +110,13 @@ def is_expression(text: str, *, is_accepted: bool = False) -> bool:
     return True
 
 
-def check(text: str | None, known_features: Collection[str]) -> Refusal | None:
+def check(text: str | None, known_features: Container[str]) -> Refusal | None:
     """Return INVALID_FEATURE if an expression is malformed or names an unknown feature, else None."""
     try:
-        return None if not text or names_in(parse_uncached(text)) <= set(known_features) else Refusal.INVALID_FEATURE
+        names = names_in(parse_uncached(text)) if text else ()
     except FeatureExpressionError:
         return Refusal.INVALID_FEATURE
+    return None if all(name in known_features for name in names) else Refusal.INVALID_FEATURE
 
 
 def names_in(expression: Expression | str | None) -> set[str]:

@@ -18,6 +18,7 @@ from flurm.core.select.demand import Demand, demand_of
 from flurm.core.select.eligible import eligible_for, eligible_nodes
 from flurm.core.select.free_resources import FreeResources, NodeLayout
 from flurm.core.select.gres_request import InvalidGresError
+from flurm.core.select.known_features import KnownFeatures
 from flurm.core.select.oversubscription import SharedCores
 from flurm.core.select.packing import fits, fits_when_idle, has_enough_capacity, select_nodes
 from flurm.core.select.request import ResourceRequest, resource_request_of
@@ -87,7 +88,7 @@ def find_infeasibility(
     CPUs, memory or disk, features, required nodes outside the partition, all nodes excluded, or too few nodes for the
     tasks. Unknown node and feature names have their own errors.
     """
-    refusal = features.check(request.features, _known_features(cluster)) if request.features else None
+    refusal = features.check(request.features, KnownFeatures(cluster, include_active=True))
     if refusal is not None:
         return Infeasibility(refusal)
     try:
@@ -207,8 +208,3 @@ def are_cores_available(cluster: Cluster, node: Node, allocation: Allocation, co
     held = [held.in_use for job_id in node.jobs if (held := cluster.jobs[job_id].allocation) is not None]
     shared = SharedCores(held, node.index)
     return partition is not None and not taken & ~shared.available_to(node.index, partition.name, partition.max_share)
-
-
-def _known_features(cluster: Cluster) -> set[str]:
-    """Return the union of all nodes' available and active features."""
-    return {feature for node in cluster.nodes.values() for feature in (*node.features, *(node.active_features or ()))}

@@ -8,7 +8,6 @@ from collections import Counter
 from itertools import accumulate
 from typing import NamedTuple
 
-from flurm.core.jobs.validation import known_features
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import GPU, Device, Devices, Grants
@@ -27,6 +26,7 @@ from flurm.core.select.gres_request import (
     parse_gres_counts,
     valid_gres_requests_of,
 )
+from flurm.core.select.known_features import KnownFeatures
 from flurm.core.select.node_names import NodeListError, expand
 from flurm.core.select.oversubscription import WHOLE_NODES
 from flurm.core.select.partition_cpu_limits import socket_masks
@@ -230,7 +230,7 @@ def _parse_request(cluster: Cluster, spec: StepSpec) -> ParsedStepRequest | Refu
     min_tasks = len(listed) if is_arbitrary else len(set(listed))
     if not max(1, min_tasks) <= spec.num_tasks <= (min_tasks if is_arbitrary else MAX_STEP_TASKS):
         return Refusal.BAD_TASK_COUNT
-    if error := check(spec.features, known_features(cluster)):
+    if error := check(spec.features, KnownFeatures(cluster)):
         return error
     if not cluster.settings.memory_is_consumed:
         spec = _without_memory(spec)
