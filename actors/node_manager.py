@@ -19,6 +19,7 @@ resumes it (`flurm.core.recovery`). A failed task is retried until the state no 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import ceil
 from typing import Any
 
 import msgspec
@@ -62,6 +63,12 @@ from flurm.storage.state import job_blob_digests
 
 HEARTBEATS_PER_REGISTRATION = 20
 """All nodes are asked to register, and so to list their jobs, at this interval. This detects lost jobs."""
+HEARTBEAT_SLICE_S = 0.1
+NODES_PER_SLICE, JOBS_PER_SLICE = 16, 1000
+"""A heartbeat round is split into slices of this size, `HEARTBEAT_SLICE_S` apart, so that launches do not wait for it.
+
+Slices are larger if the round would otherwise take more than half of the heartbeat interval.
+"""
 HEALTH_TICK_S = 5.0
 """The delay before the first health check, and the polling interval while none is configured."""
 RETRY_DELAYS_S = (0.5, 1.0, 2.0, 5.0, 10.0)
@@ -103,6 +110,14 @@ class StepDebounce(msgspec.Struct, frozen=True):
     job_id: int
     steps: JobSteps
     checks: int = 1
+
+
+class HeartbeatSlice(msgspec.Struct, frozen=True):
+    """Timer message: do one part of a heartbeat round."""
+
+    event: events.HeartbeatDue
+    nodes: list[str]
+    job_ids: list[int]
 
 
 class State(msgspec.Struct):
@@ -242,6 +257,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._prune_deleted_nodes()
                 state.peer_check.heartbeat(self.system)
                 self._run_heartbeat(state)
+            case HeartbeatSlice():
+                self._run_heartbeat_slice(message, state)
             case "health":
                 tick_s = HEALTH_TICK_S
                 with self._failures.guard("scheduling node health checks"):
@@ -549,24 +566,33 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 del table[name]
 
     def _run_heartbeat(self, state: State) -> None:
-        """Ping or re-register every monitored node, and resend the outstanding RPCs of active jobs."""
+        """Split a heartbeat round over all nodes and active jobs into slices, and run the first one."""
         if not self.system.env.published.is_active_leader:
             return
-        context = self._context()
-        cluster = context.cluster
+        cluster = self._cluster()
         event = events.HeartbeatDue(register=state.heartbeats % HEARTBEATS_PER_REGISTRATION == 0)
         state.heartbeats += 1
         state.nodes = {name: record for name, record in state.nodes.items() if name in cluster.nodes}
-        for name, node in cluster.nodes.items():
-            with self._failures.guard("checking node heartbeats"):
-                self._feed(name, event, context, state)
-            if node.lost and node.is_up:
-                self._execute_effects(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
-        self._resend_job_rpcs(cluster, state)
+        first, *later = split_heartbeat(event, list(cluster.nodes), list(cluster.active), self._heartbeat_interval_s())
+        for position, part in enumerate(later, 1):
+            self.send_after(position * HEARTBEAT_SLICE_S, part)
+        self._run_heartbeat_slice(first, state)
 
-    def _resend_job_rpcs(self, cluster: Cluster, state: State) -> None:
+    def _run_heartbeat_slice(self, part: HeartbeatSlice, state: State) -> None:
+        """Ping or re-register a slice's monitored nodes, and resend the outstanding RPCs of its jobs."""
+        if not self.system.env.published.is_active_leader:
+            return
+        context = self._context()
+        for node in filter(None, map(context.cluster.nodes.get, part.nodes)):
+            with self._failures.guard("checking node heartbeats"):
+                self._feed(node.name, part.event, context, state)
+            if node.lost and node.is_up:
+                self._execute_effects(tuple(TerminateJob(job_id, (node.name,)) for job_id in node.lost), state)
+        self._resend_job_rpcs(context.cluster, part.job_ids, state)
+
+    def _resend_job_rpcs(self, cluster: Cluster, job_ids: list[int], state: State) -> None:
         """Resend the RPCs that active jobs are waiting for, and check that their sruns and sallocs are alive."""
-        for job_id in cluster.active:
+        for job_id in filter(cluster.active.__contains__, job_ids):
             job = cluster.jobs[job_id]
             if job.pinged_by:
                 self._ping_submitter(node_rpcs.TaskKind.PING_CLIENT, job_id, state)
@@ -613,6 +639,22 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Return the numbers of RPCs in flight and started so far, and the unresponsive nodes."""
         failures = liveness.unresponsive_nodes(state.nodes)
         return {"under_way": len(state.in_flight), "failures": failures, "requests": state.requests}
+
+
+def split_heartbeat(
+    event: events.HeartbeatDue, nodes: list[str], job_ids: list[int], interval_s: float
+) -> list[HeartbeatSlice]:
+    """Split a heartbeat round into at least one slice.
+
+    Slices are consecutive ranges, so adding a node barely changes the time between another node's heartbeats.
+    """
+    max_slices = max(int(interval_s / 2 / HEARTBEAT_SLICE_S), 1)
+    node_step = max(NODES_PER_SLICE, ceil(len(nodes) / max_slices))
+    job_step = max(JOBS_PER_SLICE, ceil(len(job_ids) / max_slices))
+    return [
+        HeartbeatSlice(event, nodes[i * node_step : (i + 1) * node_step], job_ids[i * job_step : (i + 1) * job_step])
+        for i in range(max(ceil(len(nodes) / node_step), ceil(len(job_ids) / job_step), 1))
+    ]
 
 
 def _launch_events(result: node_rpcs.TaskResult) -> Iterator[events.Event]:
