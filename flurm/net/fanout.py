@@ -11,7 +11,8 @@ import os
 import socket
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Literal, NamedTuple
 
 from flurm.net.hosts import connect_any, is_ip_address, resolve_host
@@ -178,20 +179,17 @@ class RpcFanout:
         try:
             async with asyncio.timeout(timeout_s) as limit:
                 if in_flight is not None:
-                    reader, writer = await asyncio.open_connection(sock=in_flight.connection)
-                else:
-                    reader, writer = await self._connect(host, port, connect_s, timeout_s)
-                    error_class = UnreachableError
-                    writer.write(request)
-                try:
-                    if len(request) > SMALL_REQUEST_BYTES:
-                        limit.reschedule(None)
-                        return await _await_large_request(reader, writer, len(request), timeout_s, f"{host}:{port}")
-                    return await _read_frame(
-                        reader, in_flight.frames if in_flight is not None else FrameReader(1 << 30)
-                    )
-                finally:
-                    writer.transport.abort()
+                    with in_flight.connection as connection:
+                        connection.setblocking(False)
+                        return await _read_frame(partial(self._loop.sock_recv, connection), in_flight.frames)
+                connection = await self._connect(host, port, connect_s, timeout_s)
+                error_class = UnreachableError
+                if len(request) > SMALL_REQUEST_BYTES:
+                    limit.reschedule(None)
+                    return await _exchange_large_request(connection, request, timeout_s, f"{host}:{port}")
+                with connection:  # An asyncio stream takes several more system calls and turns of the event loop.
+                    await self._loop.sock_sendall(connection, request)
+                    return await _read_frame(partial(self._loop.sock_recv, connection), FrameReader(1 << 30))
         except ProtocolError as error:
             return error
         except TimeoutError:
@@ -201,18 +199,16 @@ class RpcFanout:
             final_class = PortClosedError if isinstance(error, ConnectionRefusedError) else error_class
             return final_class(f"{host}:{port}: {reason}")
 
-    async def _connect(
-        self, host: str, port: int, connect_s: float, timeout_s: float
-    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _connect(self, host: str, port: int, connect_s: float, timeout_s: float) -> socket.socket:
         """Connect to the host's first reachable address. Each has its own timeout, which excludes DNS time."""
         *others, last = await self._resolve(host)
         for address in others:
             with contextlib.suppress(OSError):
                 async with asyncio.timeout(min(connect_s, timeout_s / (len(others) + 1))):
-                    return await asyncio.open_connection(address, port)
+                    return await _open_socket(address, port)
         try:
             async with asyncio.timeout(connect_s):
-                return await asyncio.open_connection(last, port)
+                return await _open_socket(last, port)
         except OSError:
             self._dns_cache.pop(host, None)
             raise
@@ -252,14 +248,37 @@ class RpcFanout:
         self._loop.close()
 
 
-async def _read_frame(reader: asyncio.StreamReader, frames: FrameReader) -> bytes | None:
+async def _open_socket(address: str, port: int) -> socket.socket:
+    """Return a non-blocking socket that is connected to an IP address. Raises OSError."""
+    connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    try:
+        connection.setblocking(False)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        await asyncio.get_running_loop().sock_connect(connection, (address, port))
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+async def _read_frame(read: Callable[[int], Awaitable[bytes]], frames: FrameReader) -> bytes | None:
     """Feed a stream into `frames` until a Slurm message is complete. Return None if the stream ends."""
     while (frame := frames.next_frame()) is None:
-        data = await reader.read(_READ_BYTES)
+        data = await read(_READ_BYTES)
         if not data:
             return None
         frames.feed(data)
     return frame
+
+
+async def _exchange_large_request(connection: socket.socket, request: bytes, timeout_s: float, peer: str) -> RpcOutcome:
+    """Send a request that may not fit in the socket buffer, close the connection and return the outcome."""
+    reader, writer = await asyncio.open_connection(sock=connection)
+    try:
+        writer.write(request)
+        return await _await_large_request(reader, writer, len(request), timeout_s, peer)
+    finally:
+        writer.transport.abort()
 
 
 async def _await_large_request(
@@ -270,7 +289,7 @@ async def _await_large_request(
     Raises TimeoutError, OSError or ProtocolError.
     """
     loop = asyncio.get_running_loop()
-    response = loop.create_task(_read_frame(reader, FrameReader(1 << 30)))
+    response = loop.create_task(_read_frame(reader.read, FrameReader(1 << 30)))
     unsent, advances, deadline_s = size, 0, loop.time() + timeout_s
     try:
         while not (await asyncio.wait([response], timeout=timeout_s / PROGRESS_CHECKS))[0]:

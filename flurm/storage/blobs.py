@@ -118,7 +118,7 @@ class BlobStore:
         for content in contents:
             digest = hashlib.sha256(content).hexdigest()
             digests.append(digest)
-            if not self._touch(digest) and digest not in self:
+            if not self._is_stored(digest, content):
                 new[digest] = content
         return digests, new
 

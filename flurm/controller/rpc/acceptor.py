@@ -23,6 +23,8 @@ __all__ = ["SERVE", "Acceptor", "IdleHandlers"]
 SERVE = "serve"
 MAX_READY_REQUESTS = 64
 """The limit on complete frames that no handler has taken yet."""
+ACCEPTS_PER_POLL = 16
+"""Requests that are accepted together pass through each actor in one turn and can share a disk sync."""
 
 
 class IdleHandlers:
@@ -131,9 +133,13 @@ class Acceptor(Listener):
                 self._dispatcher.unwatch(fd)
 
     def _on_connection(self, listening: Any) -> None:
-        """Accept a connection, and queue its request for a handler if it has arrived in full."""
-        if (incoming := self._accept(listening)) is not None:
+        """Accept waiting connections, and queue their requests for handlers, until one has not arrived in full."""
+        for _ in range(ACCEPTS_PER_POLL):
+            if (incoming := self._accept(listening)) is None:
+                return
             self.enqueue(incoming)
+            if not self._is_accepting:
+                return
 
     def _make_watcher(self, max_connections: int, idle_s: float) -> PartialRequestWatcher:
         """Create the watcher that reads incomplete requests on the thread that runs the actors."""
