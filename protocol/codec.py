@@ -12,9 +12,8 @@ from __future__ import annotations
 from struct import error as StructError
 from typing import TypeVar
 
-import protocol.messages  # noqa: F401  (registers every body)
-from protocol import versions
-from protocol.compiler import get_codec, locate_error
+import protocol.messages.empty_bodies  # noqa: F401  (registers the empty bodies)
+from protocol import compiler, messages, versions
 from protocol.constants import MESSAGE_BOUNDS, DbdMessageType, MessageType
 from protocol.errors import DecodeError, EncodeError
 from protocol.message_types import FORMER_NAMES
@@ -52,7 +51,7 @@ def body_class(msg_type: int) -> type[Record] | None:
 
     Raises KeyError if no layout is defined for the message type.
     """
-    return BODIES[msg_type]
+    return (BODIES if msg_type in BODIES else messages.all_bodies())[msg_type]
 
 
 def encode_body(msg_type: int, record: Record | None, version: int) -> bytes:
@@ -115,7 +114,7 @@ def unpack_at(record: type[_R], data: bytes, offset: int, version: int) -> tuple
 def prepare(record: type[Record], version: int) -> None:
     """Build the codec for a record class in advance, so that its first use is not delayed."""
     if get_native_program(record, version) is None:
-        get_codec(record, version)
+        compiler.get_codec(record, version)
 
 
 def _pack(msg_type: int | None, record: Record, version: int) -> bytes:
@@ -123,12 +122,14 @@ def _pack(msg_type: int | None, record: Record, version: int) -> bytes:
     program = get_native_program(type(record), version)
     if program is not None and (packed := program.pack(record)) is not None:
         return packed
-    codec = get_codec(type(record), version)
+    codec = compiler.get_codec(type(record), version)
     out = bytearray()
     try:
         codec.pack(record, out)
     except _ENCODE_ERRORS as error:
-        raise EncodeError(_name_for_error(msg_type, type(record)), locate_error(error)[0], str(error)) from error
+        raise EncodeError(
+            _name_for_error(msg_type, type(record)), compiler.locate_error(error)[0], str(error)
+        ) from error
     return bytes(out)
 
 
@@ -137,11 +138,11 @@ def _unpack(msg_type: int | None, record: type[_R], data: bytes, offset: int, ve
     program = get_native_program(record, version)
     if program is not None and (result := program.unpack(data, offset)) is not None:
         return result
-    codec = get_codec(record, version)
+    codec = compiler.get_codec(record, version)
     try:
         return codec.unpack(data, offset)
     except _DECODE_ERRORS as error:
-        field, failed_at = locate_error(error)
+        field, failed_at = compiler.locate_error(error)
         error_offset = offset if failed_at is None else failed_at
         raise DecodeError(
             _name_for_error(msg_type, record), field, error_offset, _decode_error_reason(error)
@@ -166,7 +167,7 @@ def _checked_body_class(
     """Return the body's record class, raising `error_class` for an unsupported version or message type."""
     if not versions.is_supported(version):
         raise error_class(message_name(msg_type), reason=f"unknown protocol version {versions.name(version)}")
-    if msg_type not in BODIES:
+    if msg_type not in BODIES and msg_type not in messages.all_bodies():
         raise error_class(message_name(msg_type), reason="this message type has no layout defined")
     bounds = MESSAGE_BOUNDS.get(msg_type)
     if bounds is not None and not bounds[0] <= version <= bounds[1]:

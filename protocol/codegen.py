@@ -251,7 +251,7 @@ class UnpackWriter(CodecWriter):
 
     def emit_scalars(self, run: tuple[Field, ...]) -> None:
         """Emit code that decodes adjacent fixed-width fields with a single `Struct.unpack_from` call."""
-        layout = Struct(">" + "".join(field.type.code for field in run))  # type: ignore[attr-defined]
+        layout = Struct(">" + "".join(field.type.code for field in run))
         targets = "".join(f"v_{field.name}, " for field in run)
         self.emit(f"{targets}= {self.add_constant('s', layout.unpack_from)}(_d, _o)", run)
         self.emit(f"_o += {layout.size}")
@@ -508,7 +508,7 @@ class PackWriter(CodecWriter):
     def _emit_struct(self, run: tuple[Field, ...], parent: str = "") -> None:
         """Emit one `Struct.pack` call for a run of scalars, taken from the nested record `parent` if given."""
         self._flush_cacheable_fields()
-        layout = Struct(">" + "".join(field.type.code for field in run))  # type: ignore[attr-defined]
+        layout = Struct(">" + "".join(field.type.code for field in run))
         sources = [
             f"{self.field_variable(parent)}.{field.name}" if parent else self.field_variable(field.name)
             for field in run

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Any, NamedTuple
 
-from protocol import versions, wire
+from protocol import messages, versions, wire
 from protocol.codegen import CodecWriter, PackWriter, UnpackWriter
 from protocol.layout import SchemaError, iter_field_names, iter_fields, minimum_size, resolve_layout
 from protocol.schema import BODIES, Body, Entry, Field, Record, Scalar, WireType, bits, double
@@ -194,7 +194,7 @@ def _in_version(record: type[Record], version: int) -> Codec:
 
 def _body_codec(msg_type: int, version: int) -> Codec:
     """Return the codec for a message body that is nested inside another message."""
-    if msg_type not in BODIES:
+    if msg_type not in BODIES and msg_type not in messages.all_bodies():
         raise ValueError(f"Slurm message {msg_type} has no layout (field list) defined")
     record = BODIES[msg_type]
     if record is None:

@@ -8,8 +8,9 @@ Job reasons, message types and the enums of individual fields are defined in sep
 
 from __future__ import annotations
 
-from enum import Enum, IntEnum, IntFlag
+from enum import Enum, IntFlag
 
+from protocol.enums import IntEnum
 from protocol.field_constants import (
     AccelBind,
     AssocMgrFlag,

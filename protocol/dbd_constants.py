@@ -7,7 +7,9 @@ flags.
 
 from __future__ import annotations
 
-from enum import IntEnum, IntFlag
+from enum import IntFlag
+
+from protocol.enums import IntEnum
 
 __all__ = [
     "FEDERATION_STATE_BASE",

@@ -18,7 +18,8 @@ import msgspec
 from protocol.codec import decode_body, decode_body_at, encode_body, message_name
 from protocol.constants import DbdMessageType, MessageType
 from protocol.errors import DecodeError
-from protocol.messages import DbdMessages, DbdRelay
+from protocol.messages.dbd_lists import DbdMessages
+from protocol.messages.federation import DbdRelay
 from protocol.schema import Record
 
 __all__ = ["NestedMessage", "pack_messages", "pack_relay", "unpack_messages", "unpack_relay"]

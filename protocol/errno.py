@@ -7,7 +7,8 @@ values. If a later release reassigned a number, its message describes the new me
 from __future__ import annotations
 
 import os
-from enum import IntEnum
+
+from protocol.enums import IntEnum
 
 __all__ = ["Errno", "errno_text"]
 
@@ -467,7 +468,6 @@ class Errno(IntEnum):
 
 
 _TEXTS = {int(member): member.text for member in Errno if member.text}
-_NAMES = {int(member): member.name.partition("_")[2].replace("_", " ").capitalize() for member in Errno}
 
 
 def errno_text(number: int, otherwise: str = "") -> str:
@@ -477,4 +477,9 @@ def errno_text(number: int, otherwise: str = "") -> str:
     """
     if 0 < number < 1000:
         return os.strerror(number)
-    return _TEXTS.get(number) or otherwise or _NAMES.get(number) or f"Unknown error {number}"
+    if text := _TEXTS.get(number) or otherwise:
+        return text
+    try:
+        return Errno(number).name.partition("_")[2].replace("_", " ").capitalize()
+    except ValueError:
+        return f"Unknown error {number}"

@@ -6,7 +6,9 @@ Most are used only to display decoded messages (see `Field.means`); few affect F
 
 from __future__ import annotations
 
-from enum import IntEnum, IntFlag
+from enum import IntFlag
+
+from protocol.enums import IntEnum
 
 __all__ = [
     "AccelBind",

@@ -43,7 +43,8 @@ from protocol.constants import MAX_MESSAGE_SIZE, DbdMessageType, HeaderFlag, Mes
 from protocol.errors import DecodeError, ProtocolError
 from protocol.exchange import make_request
 from protocol.frame import Frame, FrameReader, decode_frame
-from protocol.messages import DbdFini, PersistInit, PersistReply
+from protocol.messages.dbd_messages import DbdFini
+from protocol.messages.replies import PersistInit, PersistReply
 from protocol.persist_events import (
     CloseReceived,
     FiniAction,

@@ -9,7 +9,8 @@ import msgspec
 from flurm.aliases import install_aliases
 from protocol import versions
 from protocol.frame import Frame
-from protocol.messages import DbdFini, PersistInit, PersistReply
+from protocol.messages.dbd_messages import DbdFini
+from protocol.messages.replies import PersistInit, PersistReply
 from protocol.schema import Record
 from protocol.versions import Version
 

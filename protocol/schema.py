@@ -22,7 +22,6 @@ encoding. Expressions (`If`, `Repeat.count`) are Python code that may use earlie
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from enum import Enum
 from typing import Any, ClassVar, TypeVar
 
@@ -83,12 +82,11 @@ class Record(msgspec.Struct):
 EnumClass = type[Enum]
 
 
-class WireType:
+class WireType(msgspec.Struct, frozen=True):
     """Base class of the descriptors that define how a value is encoded."""
 
 
-@dataclass(frozen=True, slots=True)
-class Scalar(WireType):
+class Scalar(WireType, frozen=True):
     """A fixed-width wire type with `struct` format character `code`. Adjacent scalars share one `Struct`."""
 
     name: str
@@ -96,52 +94,45 @@ class Scalar(WireType):
     width: int
 
 
-@dataclass(frozen=True, slots=True)
-class Simple(WireType):
+class Simple(WireType, frozen=True):
     """A variable-width wire type without parameters, such as a string, byte string, bitmap or address."""
 
     name: str
 
 
-@dataclass(frozen=True, slots=True)
-class Vector(WireType):
+class Vector(WireType, frozen=True):
     """A u32 count followed by that many scalars, strings or decimal strings. None is sent as count 0."""
 
     of: Scalar | Simple
 
 
-@dataclass(frozen=True, slots=True)
-class Nested(WireType):
+class Nested(WireType, frozen=True):
     """A wire type that embeds another record."""
 
     record: type[Record]
 
 
-@dataclass(frozen=True, slots=True)
-class Versioned(WireType):
+class Versioned(WireType, frozen=True):
     """An embedded record, encoded in the protocol version given by an earlier field."""
 
     record: type[Record]
     version_field: str
 
 
-@dataclass(frozen=True, slots=True)
-class ListOf(WireType):
+class ListOf(WireType, frozen=True):
     """A nullable list: a u32 count followed by the elements. The count NO_VAL means None."""
 
     of: WireType
 
 
-@dataclass(frozen=True, slots=True)
-class Array(WireType):
+class Array(WireType, frozen=True):
     """A non-nullable list: a 16-bit or 32-bit count followed by the elements."""
 
     of: WireType
     count: Scalar
 
 
-@dataclass(frozen=True, slots=True)
-class Repeat(WireType):
+class Repeat(WireType, frozen=True):
     """A list without a count prefix, whose length is an expression over earlier fields.
 
     `absent` names an earlier bitmap field. Elements whose bit is set there are omitted and decode as None.
@@ -152,8 +143,7 @@ class Repeat(WireType):
     absent: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Chain(WireType):
+class Chain(WireType, frozen=True):
     """A list of records in which a flag equal to `value` announces each element.
 
     The earlier field `flag` announces the first element, and each element's last field, `next_flag`, the next.
@@ -165,23 +155,20 @@ class Chain(WireType):
     value: int
 
 
-@dataclass(frozen=True, slots=True)
-class Body(WireType):
+class Body(WireType, frozen=True):
     """An embedded message body whose type, and optionally version, are given by earlier fields."""
 
     type_field: str
     version_field: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Tail(WireType):
+class Tail(WireType, frozen=True):
     """An optional trailing scalar that some senders omit. It decodes as None if the body ends before it."""
 
     of: Scalar
 
 
-@dataclass(frozen=True, slots=True, init=False)
-class Field:
+class Field(msgspec.Struct, frozen=True):
     """One field of a record's wire layout: its name, encoding and the first and last release with it.
 
     `means` is the enum or flag class of its values, and `unit` is its unit ("s", "min", "MiB"). Both serve only as
@@ -190,34 +177,20 @@ class Field:
     """
 
     name: str
-    type: WireType
-    since: str | None
-    until: str | None
-    means: EnumClass | None
-    unit: str
+    type: Any
+    """The `WireType`. A record class may be passed in place of its `Nested` type."""
+    since: str | None = None
+    until: str | None = None
+    means: EnumClass | None = None
+    unit: str = ""
 
-    def __init__(
-        self,
-        name: str,
-        of: Any,
-        since: str | None = None,
-        until: str | None = None,
-        *,
-        means: EnumClass | None = None,
-        unit: str = "",
-    ) -> None:
-        """Declare that the record attribute `name` is encoded as `of`, a wire type or a record class.
-
-        `since` and `until` are the first and last Slurm release that carry the field, such as "23.02". `means` (the
-        enum of its values) and `unit` are for display only.
-        """
-        slots = {"name": name, "type": _as_wire_type(of), "since": since, "until": until, "means": means, "unit": unit}
-        for slot, value in slots.items():
-            object.__setattr__(self, slot, value)
+    def __post_init__(self) -> None:
+        """Replace a record class with the wire type that embeds it."""
+        if not isinstance(self.type, WireType):
+            msgspec.structs.force_setattr(self, "type", _as_wire_type(self.type))
 
 
-@dataclass(frozen=True, slots=True)
-class If:
+class If(msgspec.Struct, frozen=True):
     """A conditional in a record's wire layout: `then` if `condition` is true, or else `otherwise`."""
 
     condition: str
@@ -227,8 +200,7 @@ class If:
     until: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Switch:
+class Switch(msgspec.Struct, frozen=True):
     """Parts of a record's wire layout, selected by an earlier field's value. Other values select none."""
 
     field: str
@@ -239,7 +211,7 @@ class Switch:
     def __post_init__(self) -> None:
         """Convert the values that select each case from enum members to plain integers."""
         cases = tuple((tuple(map(int, values)), entries) for values, entries in self.cases)
-        object.__setattr__(self, "cases", cases)
+        msgspec.structs.force_setattr(self, "cases", cases)
 
 
 Entry = Field | If | Switch

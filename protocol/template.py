@@ -67,7 +67,7 @@ class RecordTemplate:
         for are_numbers, group in groupby(fields, lambda field: field.name in numbers):
             run = list(group)
             if are_numbers:
-                self._format += "".join(field.type.code for field in run)  # type: ignore[attr-defined]
+                self._format += "".join(field.type.code for field in run)
                 packed += (_variable_name(field.name) for field in run)
             else:
                 start = self._fixed_runs[-1].stop if self._fixed_runs else 0

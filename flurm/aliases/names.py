@@ -84,9 +84,6 @@ RENAMED: dict[str, dict[str, str]] = {
         "FAILED": "EXIT_FAILED",
         "HELD": "EXIT_SPOOL_LOCKED",
     },
-    "flurm.cli.main": {
-        "Commands": "LazyGroup",
-    },
     "flurm.cli.plugin_script_checks": {
         "missing_for_scripts": "find_script_problems",
     },
@@ -1000,6 +997,14 @@ KEYWORDS: dict[str, dict[str, dict[str, str]]] = {
 
 # Names that another module defines now. That module is imported on first use.
 RELOCATED: dict[str, dict[str, str]] = {
+    "flurm.cli.main": {
+        "COMMANDS": "flurm.cli.group:COMMANDS",
+        "COMMAND_GROUPS": "flurm.cli.group:COMMAND_GROUPS",
+        "Commands": "flurm.cli.group:LazyGroup",
+        "LazyGroup": "flurm.cli.group:LazyGroup",
+        "config_option": "flurm.cli.group:config_option",
+        "group": "flurm.cli.group:group",
+    },
     "flurm.core.records": {
         "Cluster": "flurm.core.records.cluster:Cluster",
         "JoinToken": "flurm.core.records.cluster:JoinToken",

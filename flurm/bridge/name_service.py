@@ -17,11 +17,12 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from concurrent.futures import Future, wait
-from dataclasses import dataclass
+from concurrent import futures
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast
+
+import msgspec
 
 from flurm.bridge.sanitize import restore_text, sanitize_text
 from flurm.config.addresses import is_loopback
@@ -74,8 +75,7 @@ _MAX_NAME_LENGTH = 256
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class UserGroups:
+class UserGroups(msgspec.Struct, frozen=True):
     """A user's group IDs. There may be hundreds, so only the group names being checked are resolved."""
 
     gids: tuple[int, ...]
@@ -87,8 +87,7 @@ class UserGroups:
         return frozenset(name for name, gid in resolved if gid and gid[0] in self.gids)
 
 
-@dataclass(slots=True)
-class _CacheEntry:
+class _CacheEntry(msgspec.Struct):
     """A name service result, with the monotonic times at which it expires and is due for refresh."""
 
     value: Any
@@ -99,7 +98,7 @@ class _CacheEntry:
 _cache: dict[tuple[Any, ...], _CacheEntry] = {}
 _eviction_size = _MIN_EVICTION_SIZE
 """The cache size at which `_evict` runs next."""
-_in_flight: dict[Hashable, tuple[Future[Any], float]] = {}
+_in_flight: dict[Hashable, tuple[futures.Future[Any], float]] = {}
 """Running lookups and their start times, by address, uid or list of groups."""
 _ttl_overrides_s: dict[str, float] = {}
 """The lifetimes of the kinds of entries that do not use CACHE_TTL_S."""
@@ -218,7 +217,7 @@ def token_identity(uid: int) -> TokenIdentity | None:
     return TokenIdentity(name, gecos, home, shell, groups=dict(zip(group_names(gids), gids, strict=True)))
 
 
-def prefetch_token_identity(uid: int) -> Future[Any] | None:
+def prefetch_token_identity(uid: int) -> futures.Future[Any] | None:
     """Start the lookups that `token_identity` needs. Return their future, or None if all are cached."""
     if is_identity_cached(uid) and (
         _passwd_by_uid(uid) is None or all(_is_cached(("group", gid)) for gid in _cached_gids(uid))
@@ -354,7 +353,7 @@ def _look_up_many(kind: str, keys: Sequence[Any], look_up: Callable[[Any], T]) -
     def fetch_missing() -> None:
         """Look up the uncached keys in a bounded number of threads and wait for all of them."""
         batches = (missing[first::MAX_PARALLEL_LOOKUPS] for first in range(min(len(missing), MAX_PARALLEL_LOOKUPS)))
-        wait([run_in_thread("looks up groups", partial(list, map(look_up, batch))) for batch in batches])
+        futures.wait([run_in_thread("looks up groups", partial(list, map(look_up, batch))) for batch in batches])
 
     if len(missing) > 1:
         with blocking_section():
@@ -384,7 +383,7 @@ def _is_cached(key: tuple[Any, ...]) -> bool:
     return cached is not None and cached.expires_s > time.monotonic()
 
 
-def _start_lookup(key: Hashable, purpose: str, look_up: Callable[[], T]) -> tuple[Future[T], float]:
+def _start_lookup(key: Hashable, purpose: str, look_up: Callable[[], T]) -> tuple[futures.Future[T], float]:
     """Start a name service lookup in a thread unless one is running for `key`.
 
     `purpose` describes the thread. Returns the lookup's (future, monotonic start time).

@@ -10,7 +10,6 @@ escaped as a character of Unicode's last private-use plane, and `restore_text` r
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from functools import cache
 from itertools import compress, repeat
@@ -89,7 +88,9 @@ def _non_integer_fields(record_type: type[Record]) -> tuple[str, ...]:
     Those two hold user data that must reach the job byte for byte.
     """
     annotations = {
-        name: text for base in reversed(record_type.__mro__) for name, text in inspect.get_annotations(base).items()
+        name: text
+        for base in reversed(record_type.__mro__)
+        for name, text in getattr(base, "__annotations__", {}).items()
     }
     return tuple(
         name for name in record_type.__struct_fields__ if annotations[name] != "int" and name not in _VERBATIM_FIELDS

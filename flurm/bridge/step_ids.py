@@ -8,7 +8,7 @@ from __future__ import annotations
 from flurm.core.jobs.targets import Target, format_tasks
 from flurm.core.records.steps import make_step_id, step_component_of, step_number_of
 from protocol.constants import NO_VAL
-from protocol.messages import SelectedStep, StepId
+from protocol.messages.common import SelectedStep, StepId
 from protocol.wire import Bits
 
 __all__ = ["format_selected_job", "from_wire", "het_component_of", "to_selected_step", "to_wire"]

@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 import time
 
+from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import INFINITE
 
 __all__ = ["format_full_duration", "parse_minutes", "parse_seconds", "parse_timestamp"]
 
 _UNITS_S = {"second": 1, "minute": 60, "hour": 3600, "day": 86400, "week": 604800}
-_DURATION = re.compile(r"(?:(\d+)-(?=\d))?(\d+)(?::(\d+))?(?::(\d+))?")
+_DURATION = lazy_pattern(r"(?:(\d+)-(?=\d))?(\d+)(?::(\d+))?(?::(\d+))?")
 _DAY_S = 86400
 
 
@@ -101,8 +102,8 @@ def _parse_date_and_time(
     return day, clock, has_year
 
 
-_FROM_NOW = re.compile(r"(?i)\s*now\s*(?:([+-])\s*(\d+)\s*(?:(second|minute|hour|day|week)s?)?)?\s*")
-_SINCE_EPOCH = re.compile(r"uts(\d{7,12})")
+_FROM_NOW = lazy_pattern(r"(?i)\s*now\s*(?:([+-])\s*(\d+)\s*(?:(second|minute|hour|day|week)s?)?)?\s*")
+_SINCE_EPOCH = lazy_pattern(r"uts(\d{7,12})")
 _NAMED_TIMES = {
     "midnight": (0, 0, 0),
     "elevenses": (11, 0, 0),
@@ -110,7 +111,7 @@ _NAMED_TIMES = {
     "fika": (15, 0, 0),
     "teatime": (16, 0, 0),
 }
-_TOKEN = re.compile(
+_TOKEN = lazy_pattern(
     r"[\sT-]+"
     r"|(?P<iso>(\d{4})-(\d\d)-(\d\d))"
     r"|(?P<clock>(\d{1,2}):(\d\d)(?::(\d\d))?\s*([aApP][mM])?)"

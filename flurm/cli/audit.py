@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from flurm.cli.common import evaluate_and_print, format_table, read_config, to_local_time
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.client.accounting.connection import parse_past_time, parse_uid
 from flurm.console.sanitize import sanitize_text
 

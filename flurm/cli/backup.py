@@ -24,7 +24,7 @@ from flurm.cli.common import (
     single_member_configuration,
 )
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.config import Config
 from flurm.config.discovery import find_uninitialized_site
 from flurm.storage import backup, trusted_paths

@@ -16,7 +16,7 @@ import msgspec
 
 from flurm import tls
 from flurm.cli.common import DIRECTORY, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, read_certificate, read_certificates
 from flurm.tls.issuing import DAY_S, CertificateInfo
 

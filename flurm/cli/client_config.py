@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from flurm.cli.common import read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.config import render_slurm_conf
 from flurm.config.discovery import other_cluster_slurm_conf
 

@@ -14,7 +14,7 @@ import structlog
 from flurm.cli.common import CONTROLLER_LOG, STARTING_FD_VARIABLE, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import install_signal_handlers, make_systemd_notifier, noop_notifier, set_safe_umask
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.config import ConfigError, find_config_file, load
 from flurm.config.load import ConfigFile
 from flurm.storage.errors import StorageError

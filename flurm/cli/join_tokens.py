@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from flurm.cli.common import evaluate_and_print, read_config, to_local_time
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.console.formatting import format_value
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}

@@ -14,7 +14,7 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.common import ControlPermissionError, NotRunningError, control_request
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.cli.status import describe_web_ui
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError

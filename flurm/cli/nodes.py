@@ -9,7 +9,7 @@ import click
 
 from flurm.cli import join_tokens
 from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, json_option, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.console.formatting import format_value
 from flurm.node import inventory
 from flurm.node.gres.conf import format_node_gres, gres_conf_lines

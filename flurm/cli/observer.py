@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from flurm.cli.common import SECONDS, control_request, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.util.optional_deps import missing_extra_message
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, read_config, to_local_time
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 

@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from flurm.cli.common import NotRunningError, control_request, evaluate, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.config import Config
 
 PROMPT, CONTINUATION_PROMPT = "flurm> ", "  ...> "

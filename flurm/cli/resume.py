@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from flurm.cli.common import evaluate_and_print, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 
 
 @click.command(name="resume")

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from flurm.cli import job_commands, job_hints
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.client import job_monitor, job_output, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from flurm.cli.common import evaluate_and_print, json_option, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 
 
 @click.group(name="scheduler")

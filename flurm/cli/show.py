@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from flurm.cli import job_commands
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.client import job_monitor
 from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.job_targets import array_task_ids

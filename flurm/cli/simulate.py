@@ -16,7 +16,7 @@ from typing import Any
 import click
 import msgspec
 
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.util.optional_deps import missing_extra_message
 
 HASH_SEED = "0"

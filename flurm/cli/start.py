@@ -29,7 +29,7 @@ from flurm.cli.common import (
 )
 from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.cli.error_messages import format_internal_error
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.cli.startup_advice import describe_wait
 from flurm.cli.status import describe_web_ui
 from flurm.config import Config

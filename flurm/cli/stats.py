@@ -17,7 +17,7 @@ from flurm.accounting.periods import day_start
 from flurm.bridge.times import format_full_duration
 from flurm.cli import job_commands
 from flurm.cli.common import format_table
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.client.accounting.connection import open_accounting, parse_uid
 from flurm.client.sacct.fields import SacctRow, expand_array_tasks
 from flurm.core.records.enums import JobState

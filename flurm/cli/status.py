@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from flurm.cli.common import NoControlAccessError, control_request, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.cli.startup_advice import certificate_warning, describe_wait
 from flurm.config import Config
 from flurm.util.health_keys import TASK_BY_KEY

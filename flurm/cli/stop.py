@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from flurm.cli.common import NoSocketError, NotRunningError, control_request, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.config import Config
 from flurm.config.discovery import CONTROL_SOCKET, is_started
 from flurm.portable.polling import open_exit_fd

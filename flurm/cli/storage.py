@@ -15,7 +15,7 @@ import msgspec
 from flurm.accounting.store import DIRECTORY
 from flurm.cli.common import NotRunningError, evaluate, read_config
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.config import Config
 from flurm.storage import check, dump
 from flurm.storage.errors import StateDirLockedError, StorageError

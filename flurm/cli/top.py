@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.table import Table
 
 from flurm.cli.common import SECONDS, evaluate, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.config import Config
 
 SORT_KEYS = ("memory", "mailbox", "cpu", "messages")

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import click
 
 from flurm.cli.common import read_config, stream_lines
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 
 
 @click.command(name="trace")

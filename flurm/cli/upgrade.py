@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from flurm.cli.common import NoResponseError, NotRunningError, evaluate, evaluate_and_print, read_config
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.cli.rolling_upgrade import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
 from flurm.config import Config
 from flurm.console.fleet import REJECTED

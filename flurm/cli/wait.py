@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from flurm.cli import job_commands
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.client import job_monitor
 
 

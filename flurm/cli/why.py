@@ -9,7 +9,7 @@ import click
 
 from flurm.bridge import state_names
 from flurm.cli import job_commands
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.client import job_monitor, jobs
 from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from flurm.cli.main import LazyGroup
+from flurm.cli.group import LazyGroup
 
 COMMANDS = {
     "decode": "Print recorded messages in readable form.",

@@ -23,7 +23,7 @@ from flurm.client.sbatch.environment import without_job_task_env
 from flurm.client.sbatch.options import collect_options, merge_env_options, options_from_env, resolve_options
 from flurm.client.sbatch.request import Script, build_job_description
 from protocol.constants import MessageType
-from protocol.messages import JobDescription, SubmitResponse
+from protocol.messages.job_submit import JobDescription, SubmitResponse
 
 __all__ = [
     "OPTIONS",

@@ -13,10 +13,12 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+import protocol.messages.dbd_cond as dbd_cond
 from flurm.client.errors import CommandError, RpcError
 from flurm.core.records.name_case import ascii_lower
 from protocol.constants import SELECT_CONS_TRES, MessageType
-from protocol.messages import DbCluster, DbClusterCond, DbFederation, JobDescription, WillRunResponse
+from protocol.messages.accounting import DbCluster, DbFederation
+from protocol.messages.job_submit import JobDescription, WillRunResponse
 from protocol.versions import OLDEST, Version
 
 if TYPE_CHECKING:
@@ -216,7 +218,9 @@ def _fetch_registered_clusters(program: str, text: str, local: ControllerClient)
 
     names = [] if "all" in split_commas(ascii_lower(text)) else split_commas(ascii_lower(text))
     with open_accounting(program, local) as session:
-        records = session.fetch_items(DbdMessageType.DBD_GET_CLUSTERS, DbClusterCond(cluster_list=[*names] or None))
+        records = session.fetch_items(
+            DbdMessageType.DBD_GET_CLUSTERS, dbd_cond.DbClusterCond(cluster_list=[*names] or None)
+        )
     for name in (name for name in names if all(record.name != name for record in records)):
         print(f"{program}: error: No cluster '{name}' known by database.", file=sys.stderr)
     return [record for record in records if record.control_port]

@@ -16,20 +16,25 @@ import time
 from collections.abc import Sequence
 from typing import TypeVar
 
+import protocol.auth.jwt as jwt
+import protocol.messages.credentials as credential_messages
 from flurm.aliases import install_aliases
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
-from flurm.config import Config, ConfigError
 from flurm.config.discovery import discover_config
+from flurm.config.errors import ConfigError
 from flurm.config.personal import ForeignListenerError, check_server
+from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
 from flurm.net.rpc import NotConnectedError, UnreachableError, send
-from protocol.auth import FrameSigner, JwtSigner, Signer
+from protocol.auth.identity import FrameSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
 from protocol.errors import EncodeError, ProtocolError
 from protocol.exchange import make_request
-from protocol.messages import BatchScript, DbCluster, JobSbcastCred, ReturnCode, ReturnCodeText, StepCreateResponse
+from protocol.messages.accounting import DbCluster
+from protocol.messages.job_info import BatchScript
+from protocol.messages.replies import ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -185,7 +190,7 @@ class ControllerClient:
     def _describe_auth_error(self) -> str:
         """Return a phrase that names the rejected credential and the likely cause."""
         cause = "the cluster uses a different key, or the clocks are out of sync"
-        if isinstance(self.signer, JwtSigner):
+        if isinstance(self.signer, jwt.JwtSigner):
             cause = "the token has expired or belongs to another cluster; unset SLURM_JWT or get a new token"
         return f"rejected the credential created with {self._credential_source}: {cause}"
 
@@ -199,7 +204,7 @@ class ControllerClient:
         body = self.request(msg_type, record, version=version)
         if not isinstance(body, expected):
             raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        if sys.stdout.isatty() and expected not in _VERBATIM_RESPONSES:
+        if sys.stdout.isatty() and not _is_verbatim(expected):
             from flurm.bridge.sanitize import transform_strings
             from flurm.console.sanitize import sanitize_text
 
@@ -207,8 +212,6 @@ class ControllerClient:
         return body
 
 
-_VERBATIM_RESPONSES = (BatchScript, JobSbcastCred, StepCreateResponse)
-"""Responses that must be passed on byte for byte."""
 _SUBMISSIONS = (
     MessageType.REQUEST_SUBMIT_BATCH_JOB,
     MessageType.REQUEST_SUBMIT_BATCH_HET_JOB,
@@ -262,6 +265,11 @@ def _mark_in_doubt(rpc_error: RpcError, msg_type: MessageType) -> RpcError:
     if msg_type in _SUBMISSIONS:
         rpc_error.message = _SUBMISSION_IN_DOUBT_MESSAGE
     return rpc_error
+
+
+def _is_verbatim(response: type[Record]) -> bool:
+    """Return whether a response must be passed on byte for byte."""
+    return response in (BatchScript, credential_messages.JobSbcastCred, credential_messages.StepCreateResponse)
 
 
 def _to_int32(number: int) -> int:

@@ -11,12 +11,16 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+import flurm.config.auth as auth
+import protocol.auth.authenticator as authenticator
+import protocol.auth.jwt as jwt
+import protocol.auth.slurm_token as slurm_token
 from flurm.client.errors import NotConfiguredError
-from flurm.config import Config, create_signer, munge_key_path, munge_socket_path
-from flurm.config.auth import slurm_key_path
 from flurm.config.load import SYSTEM_STATE_DIR
-from flurm.config.munge_key import SYSTEM_KEY, SYSTEM_SOCKET, is_socket, read_key
-from protocol.auth import Authenticator, FrameSigner, JwtSigner, MungeKey, NoneSigner, Signer, TokenSigner
+from flurm.config.munge_key import SYSTEM_KEY, SYSTEM_SOCKET, is_socket, munge_key_path, munge_socket_path, read_key
+from flurm.config.records import Config
+from protocol.auth.identity import FrameSigner, Signer
+from protocol.auth.munge import MungeKey
 from protocol.frame import Frame
 
 __all__ = ["Credentials", "authenticate_sender", "current_user_credentials"]
@@ -32,11 +36,15 @@ class Credentials(NamedTuple):
 def current_user_credentials(config: Config) -> Credentials:
     """Find credentials for the current user. Raises NotConfiguredError or ConfigError."""
     if token := os.environ.get("SLURM_JWT"):
-        return Credentials(JwtSigner(token), "the token in SLURM_JWT")
-    if config.auth_type == "slurm" and config.slurm_conf is not None and not os.access(slurm_key_path(config), os.R_OK):
+        return Credentials(jwt.JwtSigner(token), "the token in SLURM_JWT")
+    if (
+        config.auth_type == "slurm"
+        and config.slurm_conf is not None
+        and not os.access(auth.slurm_key_path(config), os.R_OK)
+    ):
         return _sack_credentials(config)
     if config.auth_type != "munge":
-        return Credentials(create_signer(config), f"auth_type {config.auth_type}")
+        return Credentials(auth.create_signer(config), f"auth_type {config.auth_type}")
     return _munge_credentials(config, os.getuid(), os.getgid())
 
 
@@ -50,8 +58,8 @@ def authenticate_sender(frame: Frame, signer: FrameSigner, peer: str) -> int:
 
     if isinstance(signer, MungeSocketSigner | SackSigner):
         return signer.authenticate(frame, peer)
-    assert isinstance(signer, Signer | TokenSigner | NoneSigner)
-    return Authenticator(signer).identify(frame, time.time(), peer).uid
+    assert isinstance(signer, Signer | slurm_token.TokenSigner | authenticator.NoneSigner)
+    return authenticator.Authenticator(signer).identify(frame, time.time(), peer).uid
 
 
 def _sack_credentials(config: Config) -> Credentials:
@@ -61,7 +69,7 @@ def _sack_credentials(config: Config) -> Credentials:
     """
     from flurm.client.sack_socket import SackSigner, sack_socket_paths
 
-    key, sockets = slurm_key_path(config), sack_socket_paths(config.cluster_name)
+    key, sockets = auth.slurm_key_path(config), sack_socket_paths(config.cluster_name)
     if listening := [path for path in sockets if is_socket(path)]:
         return Credentials(SackSigner.from_sockets(listening), f"the daemon at {listening[0]}")
     raise NotConfiguredError(

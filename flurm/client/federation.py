@@ -16,7 +16,9 @@ from flurm.core.records.name_case import ascii_lower
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.dbd_constants import FEDERATION_STATE_BASE, FederationState
 from protocol.errno import Errno
-from protocol.messages import DbCluster, JobIdRequest, JobInfo, JobInfoResponse, SelectedStep
+from protocol.messages.accounting import DbCluster
+from protocol.messages.common import SelectedStep
+from protocol.messages.job_info import JobIdRequest, JobInfo, JobInfoResponse
 
 __all__ = [
     "STATES",

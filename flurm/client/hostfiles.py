@@ -15,6 +15,7 @@ from pathlib import Path
 
 from flurm.client.errors import CommandError
 from flurm.client.text_files import decode_text_file
+from flurm.util.lazy_pattern import lazy_pattern
 from protocol.hostlist import HostlistError, expand
 
 __all__ = ["HOSTFILE_ENV_VAR", "NODE_LIST_OPTIONS", "expand_hostfiles", "read_hostfile"]
@@ -24,8 +25,8 @@ NODE_LIST_OPTIONS = ("nodelist", "exclude")
 
 HOSTFILE_ENV_VAR = "SLURM_HOSTFILE"
 """Names a file that lists each task's node in order. Ignored if an option gives a node list."""
-_TOKEN = re.compile(r"(?:\[[^\]]*\]|[^\s,])+")
-_REPEATED = re.compile(r"([\w.,\[\]-]+)(?:\*([1-9][0-9]{0,4}))?", re.ASCII)
+_TOKEN = lazy_pattern(r"(?:\[[^\]]*\]|[^\s,])+")
+_REPEATED = lazy_pattern(r"([\w.,\[\]-]+)(?:\*([1-9][0-9]{0,4}))?", re.ASCII)
 
 
 def expand_hostfiles(

@@ -13,7 +13,7 @@ from flurm.core.records.bits import bit_indexes
 from protocol.constants import NO_VAL
 from protocol.errno import Errno
 from protocol.job_ids import JOB_ID_PATTERN
-from protocol.messages import JobInfo
+from protocol.messages.job_info import JobInfo
 
 __all__ = ["array_task_ids", "filter_by_target", "is_task_range", "parse_job_target"]
 

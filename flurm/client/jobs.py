@@ -9,7 +9,7 @@ from flurm.bridge.array_tasks import format_id_ranges, format_task_expression, p
 from flurm.client.formatting import format_quantity
 from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, JobStateFlag
 from protocol.hostlist import expand
-from protocol.messages import JobInfo
+from protocol.messages.job_info import JobInfo
 
 __all__ = [
     "base_state",

@@ -13,7 +13,9 @@ from flurm.rest.record_codec import RecordCodec
 from flurm.rest.request_context import RequestContext
 from flurm.rest.tables import v38
 from flurm.rest.tables.nodes import attach_partitions
-from protocol.messages import JobInfo, NodeInfo, PartitionInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.nodes import NodeInfo
+from protocol.messages.partitions import PartitionInfo
 
 __all__ = ["jobs_document", "nodes_document", "print_document"]
 

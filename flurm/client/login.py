@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import cast
 
-from flurm.config import Config
+from flurm.config.records import Config
 from protocol.auth.tokens import read_unverified_payload
-from protocol.messages import TokenRequest, TokenResponse
+from protocol.messages.config import TokenRequest, TokenResponse
 
 __all__ = [
     "JWT_REQUIRED_MESSAGE",

@@ -17,6 +17,7 @@ from flurm.client.errors import CommandError, NotConfiguredError
 from flurm.client.help import COMMAND_INFO, command_options, detect_help_request, help_text, parse_command_line
 from flurm.client.hints import terminal_hint
 from flurm.client.options import UsageError, is_false_value
+from flurm.client.startup import prepare_command
 from flurm.client.unsupported_options import UNSUPPORTED_ENV_VARS
 from flurm.client.version import VERSION_TEXT
 from flurm.util.gc_tuning import tune_gc
@@ -26,7 +27,7 @@ from protocol.hostlist import HostlistError
 
 if TYPE_CHECKING:
     from flurm.client.connection import ControllerClient
-    from flurm.config import Config
+    from flurm.config.records import Config
 
 __all__ = ["COMMANDS", "run"]
 
@@ -158,8 +159,8 @@ class _LazyController:
 
         The error is reported later, when the controller client is first needed.
         """
-        from flurm.config import ConfigError
         from flurm.config.discovery import discover_config
+        from flurm.config.errors import ConfigError
 
         with contextlib.suppress(ConfigError):
             self._config = discover_config()
@@ -179,6 +180,7 @@ def main() -> int:
     """Run `python -m flurm.client.main squeue ...`, for shells without the `flurm` command."""
     ensure_utf8_mode()
     tune_gc()
+    prepare_command(sys.argv[1])
     return run_and_flush(lambda: run(sys.argv[1], sys.argv[2:]))
 
 

@@ -11,14 +11,15 @@ import os
 import time
 from pathlib import Path
 
+import protocol.auth.authenticator as authenticator
 from flurm.client.errors import NotConfiguredError
 from flurm.config.errors import ConfigError
 from flurm.config.munge_key import KEY_FILE_NAME, read_key
 from flurm.net.munge_client import call_munged
 from flurm.net.rpc import NotConnectedError
-from protocol.auth import ANY, Authenticator, Signer, body_digest
-from protocol.auth.identity import check_body_hash
-from protocol.auth.munge import CredentialError, MungeKey
+from protocol.auth.identity import Signer, check_body_hash
+from protocol.auth.k12 import body_digest
+from protocol.auth.munge import ANY, CredentialError, MungeKey
 from protocol.auth.munged import DecodeRequest, DecodeResponse, EncodeRequest, EncodeResponse
 from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12
@@ -32,6 +33,13 @@ class MungeUnavailableError(NotConfiguredError, NotConnectedError):
     """The controller that issues MUNGE credentials is down. Handled like an unreachable peer."""
 
 
+class _NoKey(MungeKey):
+    """The placeholder for the key that only munged has."""
+
+    def __init__(self) -> None:
+        """Derive nothing, so that no cryptographic library is loaded."""
+
+
 class MungeSocketSigner(Signer, frozen=True):
     """A signer that has no key and delegates to munged."""
 
@@ -40,7 +48,7 @@ class MungeSocketSigner(Signer, frozen=True):
     @classmethod
     def from_socket(cls, path: str, uid: int, gid: int) -> MungeSocketSigner:
         """Create a signer that uses the munged socket at `path`."""
-        return cls(MungeKey(bytes(32)), uid, gid, path=path)
+        return cls(_NoKey(), uid, gid, path=path)
 
     def auth_section(
         self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
@@ -65,7 +73,7 @@ class MungeSocketSigner(Signer, frozen=True):
         try:
             decoded = _call_munged(self.path, DecodeRequest((token or "").encode(errors="replace")))
         except MungeUnavailableError as error:
-            return Authenticator(self._fallback_signer(error)).identify(frame, time.time(), peer).uid
+            return authenticator.Authenticator(self._fallback_signer(error)).identify(frame, time.time(), peer).uid
         if decoded.error or not isinstance(decoded, DecodeResponse) or decoded.credential is None:
             raise CredentialError(decoded.text)
         check_body_hash(frame, decoded.credential.payload)

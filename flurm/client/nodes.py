@@ -8,7 +8,7 @@ from flurm.client.errors import RpcError
 from flurm.config.records import NodeConfig
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
-from protocol.messages import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
+from protocol.messages.nodes import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
 
 __all__ = ["fetch_node", "load_nodes", "resolve_node_address"]
 

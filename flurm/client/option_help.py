@@ -51,7 +51,9 @@ def handle_option_help(
 def gres_help_lines(controller: ControllerClient) -> list[str]:
     """Return help lines listing the GRES types that are configured or on a node. Raises CommandError."""
     from protocol.constants import MessageType
-    from protocol.messages import BuildInfoResponse, LastUpdate, NodeInfoRequest, NodeInfoResponse
+    from protocol.messages.common import LastUpdate
+    from protocol.messages.config import BuildInfoResponse
+    from protocol.messages.nodes import NodeInfoRequest, NodeInfoResponse
 
     try:
         declared = controller.fetch(BuildInfoResponse, MessageType.REQUEST_BUILD_INFO, LastUpdate()).gres_plugins

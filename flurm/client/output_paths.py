@@ -8,7 +8,8 @@ from flurm.client.formatting import user_name
 from flurm.node.launch import filenames
 from flurm.node.launch.spec import LaunchSpec
 from protocol.hostlist import expand
-from protocol.messages import DbJob, JobInfo
+from protocol.messages.dbd_jobs import DbJob
+from protocol.messages.job_info import JobInfo
 
 __all__ = ["expand_db_job_path", "expand_job_path"]
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from flurm.client.spank_hooks import NO_PLUGINS, SpankHooks
 
 if TYPE_CHECKING:
-    from flurm.config import Config
+    from flurm.config.records import Config
 
 __all__ = ["COMMANDS", "NO_PLUGINS", "active_hooks", "loaded"]
 

@@ -4,7 +4,9 @@ from collections.abc import Iterable
 
 from flurm.client.connection import ControllerClient
 from protocol.constants import NO_VAL16, MessageType, PreemptMode
-from protocol.messages import BuildInfoResponse, LastUpdate, PartitionInfo
+from protocol.messages.common import LastUpdate
+from protocol.messages.config import BuildInfoResponse
+from protocol.messages.partitions import PartitionInfo
 
 __all__ = ["format_preempt_mode", "inherit_preempt_mode"]
 

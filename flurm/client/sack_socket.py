@@ -6,12 +6,14 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import protocol.auth.sack as sack
 from flurm.client.errors import NotConfiguredError
 from flurm.net.munge_client import exchange
 from flurm.net.rpc import NotConnectedError
-from protocol.auth import ANY, CredentialError, TokenKey, TokenSigner, sack
 from protocol.auth.identity import check_body_hash, check_uid_restriction
-from protocol.auth.slurm_token import parse_unverified_claims
+from protocol.auth.munge import ANY, CredentialError
+from protocol.auth.slurm_token import TokenSigner, parse_unverified_claims
+from protocol.auth.tokens import TokenKey
 from protocol.errors import DecodeError
 from protocol.frame import Frame
 

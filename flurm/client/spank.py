@@ -14,8 +14,9 @@ from flurm.client.errors import CommandError, NotConfiguredError
 from flurm.client.help import command_options
 from flurm.client.options import Argument, Option, ParsedOptions
 from flurm.client.spank_hooks import NO_PLUGINS, SpankHooks
-from flurm.config import Config, ConfigError
+from flurm.config.errors import ConfigError
 from flurm.config.plugstack import read_plugstack
+from flurm.config.records import Config
 from protocol.spank import INHERITED_PREFIX, NO_ARGUMENT, OPTION_PREFIX, OPTION_TYPE
 
 if TYPE_CHECKING:

@@ -17,29 +17,23 @@ from typing import cast
 
 import msgspec
 
+import protocol.auth.jwt as jwt
+import protocol.messages.config as config_messages
 from flurm.client import cluster_selection
 from flurm.client.connection import VERSION, ControllerClient
 from flurm.client.errors import RpcError
 from flurm.net import rpc
-from protocol.auth import JwtSigner
 from protocol.constants import NO_VAL, NO_VAL16, NOBODY, JobShared, MessageType, PartitionFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.hostlist import HostlistError, expand, fold_sorted
-from protocol.messages import (
-    BuildInfoResponse,
-    DbCluster,
-    JobDescription,
-    JobDescriptionList,
-    NodeUpdate,
-    PartitionUpdate,
-    Reroute,
-    ReservationUpdate,
-    ReturnCode,
-    StepCreateRequest,
-    StepInfoRequest,
-    StepInfoResponse,
-)
+from protocol.messages.accounting import DbCluster
+from protocol.messages.job_submit import JobDescription, JobDescriptionList
+from protocol.messages.nodes import NodeUpdate
+from protocol.messages.partitions import PartitionUpdate
+from protocol.messages.replies import Reroute, ReturnCode
+from protocol.messages.reservations import ReservationUpdate
+from protocol.messages.steps import StepCreateRequest, StepInfoRequest, StepInfoResponse
 from protocol.schema import Record
 from protocol.versions import Version
 from protocol.versions import name as release_name
@@ -181,7 +175,7 @@ class NegotiatingClient(ControllerClient):
                 return self._request_with_negotiation(msg_type, record, address, version)
             if (
                 error.number in _OWNER_MISMATCH_ERRORS
-                and isinstance(self.signer, JwtSigner)
+                and isinstance(self.signer, jwt.JwtSigner)
                 and (ownerless := _without_owner(record))
             ):
                 return self._request_with_negotiation(msg_type, ownerless, address, version)
@@ -193,7 +187,7 @@ class NegotiatingClient(ControllerClient):
                     super()._print_auth_error(address or self.addresses[0])
             raise
         self.version = self.version or (wire_version if wire_version in PROBE_VERSIONS else None)
-        return _normalize_response(response)
+        return _normalize_response(response) if msg_type == MessageType.REQUEST_BUILD_INFO else response
 
     def _needs_newer_version(self, record: Record | None, wire_version: int, error: RpcError) -> bool:
         """Return whether the controller is newer than `wire_version`, probing its version if that is unknown.
@@ -342,7 +336,7 @@ def _adapt_request(version: int, record: Record | None) -> Record | None:
 
 def _normalize_response(response: Record) -> Record:
     """Fill the 22.05 prolog and epilog fields of a config response from the lists used since 24.05."""
-    if isinstance(response, BuildInfoResponse):
+    if isinstance(response, config_messages.BuildInfoResponse):
         for name in ("prolog", "epilog", "prolog_slurmctld", "epilog_slurmctld"):
             scripts = getattr(response, name.replace("log", "logs"))
             setattr(response, name, getattr(response, name) or ",".join(filter(None, scripts)) or None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.option_codes import ENFORCE_BITS
 from flurm.config.records import Config
-from flurm.core.records.cluster import AccountingSettings
+from flurm.core.records import cluster as cluster_records
 from protocol.constants import SLURMDBD_PORT
 
 __all__ = [
@@ -43,10 +43,10 @@ def _storage_port(config: Config) -> int:
     return config.accounting_storage_port or SLURMDBD_PORT
 
 
-def build_accounting_settings(config: Config) -> AccountingSettings:
+def build_accounting_settings(config: Config) -> cluster_records.AccountingSettings:
     """Build the state machine's accounting settings from the configuration."""
     if (backend := accounting_backend(config)) == "nobody":
-        return AccountingSettings()
+        return cluster_records.AccountingSettings()
     bits_by_option, bits = dict(ENFORCE_BITS.codes), 0
     is_explicit = config.slurm_conf is None or config.accounting_storage_type is not None
     for option in config.accounting_storage_enforce.lower().split(",") if is_explicit else ():
@@ -54,7 +54,7 @@ def build_accounting_settings(config: Config) -> AccountingSettings:
     enforced = tuple(option for option, mask in bits_by_option.items() if mask and bits & mask == mask)
     store_flags = tuple(sorted(flag.lower() for flag in config.accounting_store_flags))
     tracks_wckeys = config.track_wckey or "wckeys" in enforced
-    return AccountingSettings(
+    return cluster_records.AccountingSettings(
         backend, is_explicit, enforced, store_flags, tracks_wckeys, has_extern_steps(config), tracked_tres(config)
     )
 

@@ -207,7 +207,11 @@ def expand_per_node(values: Mapping[str, object], count: int) -> list[dict[str, 
             if len(items) not in (1, count):
                 raise ValueError(f"expected 1 or {count} values (one per node) in {key} {value!r}, found {len(items)}")
             lists[key] = items if len(items) == count else items * count
-    return [{**values, **{key: items[index] for key, items in lists.items()}} for index in range(count)]
+    rows = [dict(values) for _ in range(count)]
+    for key, items in lists.items():
+        for row, item in zip(rows, items, strict=True):
+            row[key] = item
+    return rows
 
 
 def _ports_as_hostlist(text: str) -> str:
@@ -322,12 +326,19 @@ def _expand_node_record(
     """Return a `NodeConfig` for each name in one NodeName record."""
     values = {**(fallback or {}), **_parse_record(record, _NODE_PARSERS, _PER_NODE_FIELDS)}
     names = _expand_hostlist(record.name)
-    node_configs = []
+    per_node = {key: values.pop(key) for key in _PER_NODE_FIELDS if key in values}
+    node_configs: list[NodeConfig] = []
+    warning_count = len(warnings)
     try:
-        for name, node_values in zip(names, expand_per_node(values, len(names)), strict=True):
+        for name, node_values in zip(names, expand_per_node(per_node, len(names)), strict=True):
             if "port" in node_values:
                 node_values["port"] = port(node_values["port"])
-            node_configs.append(nodes.build_node(name, node_values, default_port, warnings))
+            # The nodes have the same hardware, so it is checked only once, unless each needs a warning.
+            if node_configs and len(warnings) == warning_count:
+                node_values.setdefault("address", node_values.setdefault("hostname", name))
+                node_configs.append(msgspec.structs.replace(node_configs[0], name=name, **node_values))
+            else:
+                node_configs.append(nodes.build_node(name, values | node_values, default_port, warnings))
     except ValueError as error:
         raise record.name.error(str(error)) from None
     return node_configs

@@ -4,6 +4,8 @@ From lowest to highest precedence, the sources are this machine's defaults, slur
 overrides. The tables in settings.py validate values from all sources.
 """
 
+from __future__ import annotations
+
 import os
 import re
 from collections.abc import Mapping
@@ -14,20 +16,20 @@ import msgspec
 
 import flurm.config.burst_buffer as burst_buffer
 import flurm.config.from_slurm as from_slurm
+import flurm.config.lint as lint
+import flurm.config.mcs as mcs
 import flurm.config.nodes as nodes
 import flurm.config.power as power
 import flurm.config.settings as settings
 import flurm.config.slurm_table as slurm_table
+import flurm.config.toml_lines as toml_lines
 from flurm.aliases import install_aliases
 from flurm.config.directories import SYSTEM_DIRECTORIES, default_directory
 from flurm.config.errors import closest_match
 from flurm.config.hostnames import find_local_nodes
-from flurm.config.lint import lint_config
 from flurm.config.machine import Machine, detect_machine
-from flurm.config.mcs import mcs_warnings
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
 from flurm.config.roles import ConfigRole
-from flurm.config.toml_lines import Path as KeyPath
 from flurm.config.toml_source import TomlSource, display_value
 from flurm.config.values import name as parse_name
 from flurm.config.values import port as parse_port
@@ -121,11 +123,11 @@ class _ConfigBuilder:
         power.check_power_saving(config, self.warnings)
         if self.role is ConfigRole.CONTROLLER:
             config = burst_buffer.apply_burst_buffer_conf(config, self.warnings)
-            self.warnings += lint_config(config)
-            self.warnings += mcs_warnings(config)
+            self.warnings += lint.lint_config(config)
+            self.warnings += mcs.mcs_warnings(config)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
-    def _load_slurm_conf(self) -> "from_slurm.SiteConfig | None":
+    def _load_slurm_conf(self) -> from_slurm.SiteConfig | None:
         """Load the slurm.conf that the `slurm_conf` key names, or return None if the key is unset."""
         configured = self.file.table.get("slurm_conf")
         if configured is None:
@@ -152,7 +154,7 @@ class _ConfigBuilder:
             return {}
         return {"heartbeat_timeout": interval * missed}
 
-    def _resolve_paths(self, base: Mapping[str, Any], site: "from_slurm.SiteConfig | None") -> dict[str, str]:
+    def _resolve_paths(self, base: Mapping[str, Any], site: from_slurm.SiteConfig | None) -> dict[str, str]:
         """Return the absolute paths of directories and key files, using the current user's defaults if unset."""
         default_state = SYSTEM_STATE_DIR if self.machine.is_root else f"{self.machine.state_home}/flurm"
         state = self._absolute_path(base.get("state_dir") or default_state)
@@ -190,21 +192,23 @@ class _ConfigBuilder:
         return nodes.without_detected_topology(SlurmdConfig(**values), self.machine)
 
     def _resolve_controllers(
-        self, base: Mapping[str, Any], site: "from_slurm.SiteConfig | None"
+        self, base: Mapping[str, Any], site: from_slurm.SiteConfig | None
     ) -> tuple[ControllerAddress, ...]:
         """Return the controllers from flurm.toml, or from slurm.conf if flurm.toml does not list them."""
         if "controllers" not in self.file.table:
             return site.controllers if site else ()
         return self._parse_addresses(self.file.table["controllers"], ("controllers",), base.get("slurmctld_port", 6817))
 
-    def _parse_addresses(self, entries: object, key_path: KeyPath, default_port: int) -> tuple[ControllerAddress, ...]:
+    def _parse_addresses(
+        self, entries: object, key_path: toml_lines.Path, default_port: int
+    ) -> tuple[ControllerAddress, ...]:
         """Parse the list of controller addresses at `key_path` in flurm.toml. Raises ConfigError."""
         expected = 'expected a list of ["host", port], "host:port" or { name, host, port, raft_port } with host = "..."'
         if not isinstance(entries, list | tuple):
             raise self.file.error(expected, key_path, display_value(entries))
         return tuple(self._parse_address(entry, key_path, default_port, expected) for entry in entries)
 
-    def _parse_address(self, value: object, key_path: KeyPath, port: int, expected: str) -> ControllerAddress:
+    def _parse_address(self, value: object, key_path: toml_lines.Path, port: int, expected: str) -> ControllerAddress:
         """Parse a controller address given as a table, a [host, port] pair or a "host:port" string."""
         extra: dict[str, Any] = {}
         match value:
@@ -227,7 +231,7 @@ class _ConfigBuilder:
             raise self.file.error(str(error), key_path, value) from None
 
     def _with_nodes_and_partitions(
-        self, config: Config, site: "from_slurm.SiteConfig | None", embedded_is_set: bool
+        self, config: Config, site: from_slurm.SiteConfig | None, embedded_is_set: bool
     ) -> Config:
         """Return `config` with its nodes and partitions, from slurm.conf (`site`) or else from flurm.toml.
 
@@ -296,7 +300,7 @@ class _ConfigBuilder:
         """Build the nodes from the [[flurm.nodes]] tables."""
         by_name: dict[str, NodeConfig] = {}
         for index, table in enumerate(self.file.tables("nodes")):
-            key_path: KeyPath = ("nodes", index)
+            key_path: toml_lines.Path = ("nodes", index)
             values = self.file.parse_table(table, settings.NODE, key_path, ("name",))
             names = self._expand_hostlist(table.get("name"), (*key_path, "name"))
             try:
@@ -308,7 +312,7 @@ class _ConfigBuilder:
                 raise self.file.error(str(error), key_path) from None
         return tuple(by_name.values())
 
-    def _expand_hostlist(self, value: object, key_path: KeyPath) -> list[str]:
+    def _expand_hostlist(self, value: object, key_path: toml_lines.Path) -> list[str]:
         """Expand the host lists at `key_path` in flurm.toml. Raises ConfigError if missing or invalid."""
         if value is None:
             raise self.file.error("expected a name", key_path)
@@ -322,7 +326,7 @@ class _ConfigBuilder:
         tables = self.file.tables("partitions")
         by_name: dict[str, PartitionConfig] = {}
         for index, table in enumerate(tables):
-            key_path: KeyPath = ("partitions", index)
+            key_path: toml_lines.Path = ("partitions", index)
             partition = self._build_partition(config, table, key_path, only=len(tables) == 1)
             if partition.name in by_name:
                 raise self.file.error("this name is defined more than once", (*key_path, "name"), partition.name)
@@ -336,7 +340,7 @@ class _ConfigBuilder:
         return tuple(by_name.values())
 
     def _build_partition(
-        self, config: Config, table: dict[str, Any], key_path: KeyPath, *, only: bool
+        self, config: Config, table: dict[str, Any], key_path: toml_lines.Path, *, only: bool
     ) -> PartitionConfig:
         """Build a partition from its table. If it is the `only` one, it is the default unless set otherwise."""
         values = self.file.parse_table(table, settings.PARTITION, key_path, ("name", "nodes"))

@@ -12,10 +12,9 @@ import sys
 from pathlib import Path
 
 import msgspec
-import psutil
 
 from flurm.aliases import install_aliases
-from flurm.portable.machine import disk_mib, usable_cpus
+from flurm.portable.machine import disk_mib, total_memory, usable_cpus
 
 _FIRST_USER_UID = 500 if sys.platform == "darwin" else 1000
 _TOPOLOGY_PATH = "/sys/devices/system/cpu/cpu{}/topology/{}"
@@ -50,7 +49,7 @@ def detect_machine() -> Machine:
         sockets=sockets,
         cores_per_socket=cores,
         threads_per_core=threads,
-        memory_mib=psutil.virtual_memory().total >> 20,
+        memory_mib=total_memory() >> 20,
         tmp_disk_mib=disk_mib("/tmp"),  # noqa: S108  # Slurm's default TmpFS
         user=_user_name(uid),
         is_root=uid == 0,

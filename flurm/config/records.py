@@ -9,8 +9,8 @@ import msgspec
 from flurm.aliases import install_aliases
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import parse_site_settings
+from flurm.core.records import nodes as node_records
 from flurm.core.records.burst_buffer import BurstBufferSettings
-from flurm.core.records.nodes import Switch
 
 
 class ControllerAddress(msgspec.Struct, frozen=True):
@@ -269,7 +269,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     tree_width: int = 16
     return_to_service: int = 1
     licenses: str | None = None
-    switches: tuple[Switch, ...] = ()
+    switches: "tuple[node_records.Switch, ...]" = ()
     cgroup: dict[str, str] = {}
     burst_buffer: BurstBufferSettings = BurstBufferSettings()
     job_submit_plugins: tuple[str, ...] = ()

@@ -1,14 +1,16 @@
 """The [flurm.slurm] table of flurm.toml, which holds slurm.conf keys and follows the same key tables."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 
 import flurm.config.settings as settings
+import flurm.config.toml_lines as toml_lines
 from flurm.config.errors import closest_match
 from flurm.config.slurm_values import CLUSTER_PARSERS, parse_key_settings, parse_site_settings
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
-from flurm.config.toml_lines import Path as KeyPath
 from flurm.config.toml_source import TomlSource, display_value
 
 __all__ = ["check_option_lists", "parse_shared_settings", "read_slurm_table"]
@@ -67,7 +69,7 @@ def check_option_lists(values: Mapping[str, object], file: TomlSource, warnings:
             _validate_value(key, values[key.setting], file, (key.setting,), warnings)
 
 
-def _validate_value(key: Key, value: object, file: TomlSource, key_path: KeyPath, warnings: list[str]) -> str:
+def _validate_value(key: Key, value: object, file: TomlSource, key_path: toml_lines.Path, warnings: list[str]) -> str:
     """Validate a TOML value for a slurm.conf key and return it as slurm.conf text. Raises ConfigError.
 
     An invalid option within the value only adds to `warnings` if a default can apply instead.

@@ -1,5 +1,7 @@
 """Reads the [flurm] table of flurm.toml and tracks key locations, so that errors give file and line."""
 
+from __future__ import annotations
+
 import datetime
 import re
 import tomllib
@@ -8,10 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import flurm.config.settings as settings
+import flurm.config.suggestions as suggestions
+import flurm.config.toml_lines as toml_lines
 from flurm.config.errors import ConfigError, closest_match
-from flurm.config.suggestions import suggest_key, suggest_line
-from flurm.config.toml_lines import Path as KeyPath
-from flurm.config.toml_lines import locate_keys, nearest_line
 
 __all__ = ["TomlSource", "display_value"]
 
@@ -19,13 +20,13 @@ __all__ = ["TomlSource", "display_value"]
 class TomlSource:
     """The [flurm] table of a configuration file, with the line of each key for error messages."""
 
-    def __init__(self, name: str, table: dict[str, Any], lines: dict[KeyPath, int]) -> None:
+    def __init__(self, name: str, table: dict[str, Any], lines: dict[toml_lines.Path, int]) -> None:
         """Wrap the parsed [flurm] table of the file `name`. `lines` maps key paths to line numbers."""
         self.name, self.table, self.lines = name, table, lines
-        self.overridden: set[KeyPath] = set()
+        self.overridden: set[toml_lines.Path] = set()
 
     @classmethod
-    def read(cls, path: str | Path | None) -> "TomlSource":
+    def read(cls, path: str | Path | None) -> TomlSource:
         """Parse the flurm.toml at `path`, or return an empty source for None. Raises ConfigError."""
         if path is None:
             return cls("defaults", {}, {})
@@ -36,9 +37,10 @@ class TomlSource:
             location = re.search(r" \(at line (\d+), column \d+\)", str(error))
             message = str(error).replace(location[0], "") if location else str(error)
             line = int(location[1]) if location else None
-            hint = suggest_line(text.split("\n")[line - 1]) if line else None
+            hint = suggestions.suggest_line(text.split("\n")[line - 1]) if line else None
             raise ConfigError(f"not TOML: {message}", file=str(path), line=line, suggestion=hint) from error
-        return cls(str(path), _flurm_table(document, str(path), locate_keys(text)), locate_keys(text))
+        lines = toml_lines.locate_keys(text)
+        return cls(str(path), _flurm_table(document, str(path), lines), lines)
 
     def override(self, overrides: Mapping[str, object]) -> None:
         """Overwrite values in flurm.toml's [flurm] table, given by dotted key such as "slurmd.cpus"."""
@@ -50,16 +52,20 @@ class TomlSource:
             table[last] = value
             self.overridden.add((*parents, last))
 
-    def error(self, expected: str, path: KeyPath, value: object = None, hint: str | None = None) -> ConfigError:
+    def error(self, expected: str, path: toml_lines.Path, value: object = None, hint: str | None = None) -> ConfigError:
         """Build a ConfigError with the file and line of the key at `path`, which is relative to [flurm]."""
         dotted = ".".join(str(part) if isinstance(part, str) else f"[{part}]" for part in path).replace(".[", "[")
         if path in self.overridden:
             return ConfigError(expected, file="overrides", key=dotted, value=value, suggestion=hint)
-        line = nearest_line(self.lines, ("flurm", *path))
+        line = toml_lines.nearest_line(self.lines, ("flurm", *path))
         return ConfigError(expected, file=self.name, line=line, key=dotted, value=value, suggestion=hint)
 
     def parse_table(
-        self, table: Mapping[str, Any], keys: tuple[settings.Key, ...], key_path: KeyPath, skipped: tuple[str, ...]
+        self,
+        table: Mapping[str, Any],
+        keys: tuple[settings.Key, ...],
+        key_path: toml_lines.Path,
+        skipped: tuple[str, ...],
     ) -> dict[str, Any]:
         """Return a table's parsed values by attribute. Raises ConfigError for an unknown key or invalid value.
 
@@ -72,7 +78,7 @@ class TomlSource:
                 continue
             if name not in known:
                 raise self.error(
-                    "unknown key", (*key_path, name), display_value(value), suggest_key(name, keys, skipped)
+                    "unknown key", (*key_path, name), display_value(value), suggestions.suggest_key(name, keys, skipped)
                 )
             if isinstance(value, datetime.time):  # TOML reads 02:00:00 as a time of day.
                 raise self.error(
@@ -111,7 +117,7 @@ def _read_text(path: str | Path) -> str:
         raise ConfigError("not TOML: expected UTF-8 text", file=str(path)) from error
 
 
-def _flurm_table(document: dict[str, Any], file: str, lines: dict[KeyPath, int]) -> dict[str, Any]:
+def _flurm_table(document: dict[str, Any], file: str, lines: dict[toml_lines.Path, int]) -> dict[str, Any]:
     """Return the [flurm] table. Raises ConfigError if the document has any other top-level key."""
     names = [*(key.name for key in settings.CLUSTER), *settings.CLUSTER_TABLES]
     for name, value in document.items():
@@ -123,7 +129,7 @@ def _flurm_table(document: dict[str, Any], file: str, lines: dict[KeyPath, int])
         raise ConfigError(
             "unknown key",
             file=file,
-            line=nearest_line(lines, (name,)),
+            line=toml_lines.nearest_line(lines, (name,)),
             key=name,
             value=display_value(value),
             suggestion=hint,

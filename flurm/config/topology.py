@@ -12,7 +12,7 @@ from pathlib import Path
 from flurm.config.errors import ConfigError
 from flurm.config.slurmconf.companions import TOPOLOGY_CONF
 from flurm.config.slurmconf.parser import Record, Setting, parse_file
-from flurm.core.records.nodes import Switch
+from flurm.core.records import nodes as node_records
 from flurm.core.records.record import UNLIMITED
 from protocol.hostlist import HostlistError, expand, fold, sort_hostnames
 
@@ -22,7 +22,9 @@ FILE = "topology.conf"
 _TREE, _BLOCK = "topology/tree", "topology/block"
 
 
-def load_switches(slurm_conf: str, plugin: str | None, nodes: list[str], warnings: list[str]) -> tuple[Switch, ...]:
+def load_switches(
+    slurm_conf: str, plugin: str | None, nodes: list[str], warnings: list[str]
+) -> tuple[node_records.Switch, ...]:
     """Return the switches of the topology.conf next to a slurm.conf, in file order.
 
     The result is empty unless `plugin` is topology/tree or topology/block. `nodes` lists all configured node names in
@@ -51,7 +53,7 @@ def load_switches(slurm_conf: str, plugin: str | None, nodes: list[str], warning
     return _SwitchTreeBuilder(parsed.records["SwitchName"], nodes, warnings).build()
 
 
-def topology_address_env(switches: tuple[Switch, ...], node: str) -> dict[str, str]:
+def topology_address_env(switches: tuple[node_records.Switch, ...], node: str) -> dict[str, str]:
     """Return the SLURM_TOPOLOGY_ADDR variables for a node, or {} if it is not in the topology.
 
     They give the path from the top switch, or from the node's block, down to the node.
@@ -67,7 +69,7 @@ def topology_address_env(switches: tuple[Switch, ...], node: str) -> dict[str, s
     return {"SLURM_TOPOLOGY_ADDR": ".".join([*names, node]), "SLURM_TOPOLOGY_ADDR_PATTERN": ".".join([*kinds, "node"])}
 
 
-def _blocks_as_switches(records: list[Record], block_sizes: Setting | None) -> tuple[Switch, ...]:
+def _blocks_as_switches(records: list[Record], block_sizes: Setting | None) -> tuple[node_records.Switch, ...]:
     """Convert BlockName records into a switch hierarchy.
 
     Each block is a leaf, adjacent blocks combine into the larger BlockSizes, and one root switch covers all of them.
@@ -89,11 +91,13 @@ def _blocks_as_switches(records: list[Record], block_sizes: Setting | None) -> t
         for group in (names[first : first + size // sizes[0]] for first in range(0, len(names), size // sizes[0])):
             if len(group) > 1 or not level:
                 switches.append(
-                    Switch(fold(group), level, fold([n for item in group for n in members[item]]), block_size=size)
+                    node_records.Switch(
+                        fold(group), level, fold([n for item in group for n in members[item]]), block_size=size
+                    )
                 )
     return (
         *switches,
-        Switch("", len(sizes), fold([n for item in members.values() for n in item]), block_size=UNLIMITED),
+        node_records.Switch("", len(sizes), fold([n for item in members.values() for n in item]), block_size=UNLIMITED),
     )
 
 
@@ -114,19 +118,19 @@ class _SwitchTreeBuilder:
                 raise record.name.error("this switch is defined more than once")
             self._records[record.name.value] = record
 
-    def build(self) -> tuple[Switch, ...]:
+    def build(self) -> tuple[node_records.Switch, ...]:
         """Return all switches in file order, and warn about unknown or badly connected nodes."""
         switches = tuple(self._build_switch(name) for name in self._records)
         self._warn_about_nodes(switches)
         return switches
 
-    def _build_switch(self, name: str) -> Switch:
+    def _build_switch(self, name: str) -> node_records.Switch:
         """Convert the named SwitchName record to a `Switch` with its level and all nodes below it."""
         record = self._records[name]
         level, descendants = self._resolve_subtree(name, ())
         nodes, children = record.text("Nodes"), record.text("Switches")
         speed = record.settings.get("LinkSpeed")
-        return Switch(
+        return node_records.Switch(
             name=name,
             level=level,
             nodes=nodes if nodes is not None else fold(sorted(descendants, key=self._node_order.__getitem__)),
@@ -165,7 +169,7 @@ class _SwitchTreeBuilder:
             level, nodes = max(level, child_level + 1), nodes | child_nodes
         return level, nodes
 
-    def _warn_about_nodes(self, switches: tuple[Switch, ...]) -> None:
+    def _warn_about_nodes(self, switches: tuple[node_records.Switch, ...]) -> None:
         """Warn about nodes that are unknown, on several leaf switches or on none."""
         leaves = [switch for switch in switches if switch.level == 0]
         connected = [name for switch in leaves for name in dict.fromkeys(expand(switch.nodes))]

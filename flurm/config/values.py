@@ -9,8 +9,8 @@ The reference generator looks up parsers by function name, and reads `low`, `hig
 import re
 from collections.abc import Callable, Iterable
 
-from flurm.core.policy.tres import parse_weights
-from flurm.core.select.licenses import parse as parse_licenses
+from flurm.core.policy import tres as core_tres
+from flurm.core.select import licenses as core_licenses
 
 Parser = Callable[[object], object]
 
@@ -269,7 +269,7 @@ def licenses(value: object) -> str:
     """Validate a license list in Slurm's syntax, such as "matlab:4,ansys". It may be empty."""
     try:
         text = any_text(value)
-        parse_licenses(text)
+        core_licenses.parse(text)
     except ValueError:
         raise ValueError('expected license names with counts, like "matlab:4,ansys:2"') from None
     return text
@@ -277,7 +277,7 @@ def licenses(value: object) -> str:
 
 def weights(value: object) -> str:
     """Validate TRES weights in Slurm's syntax, such as "CPU=1,Mem=0.25G"."""
-    parse_weights(spec := text(value))
+    core_tres.parse_weights(spec := text(value))
     return spec
 
 

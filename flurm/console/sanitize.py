@@ -6,13 +6,13 @@ Slurm's commands print them unchanged. On a terminal, FLURM's commands print a q
 
 from __future__ import annotations
 
-import re
+from flurm.util.lazy_pattern import lazy_pattern
 
 __all__ = ["sanitize_text"]
 
 _CONTROL_CHARACTERS = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069"
-_UNSAFE_IN_TEXT = re.compile(f"[{_CONTROL_CHARACTERS}]")
-_UNSAFE_IN_LINE = re.compile(rf"[\t\n{_CONTROL_CHARACTERS}]")
+_UNSAFE_IN_TEXT = lazy_pattern(f"[{_CONTROL_CHARACTERS}]")
+_UNSAFE_IN_LINE = lazy_pattern(rf"[\t\n{_CONTROL_CHARACTERS}]")
 
 
 def sanitize_text(text: str, *, multiline: bool = False) -> str:

@@ -95,8 +95,22 @@ def _connect_to_first(addresses: Sequence[str], port: int, timeout_s: float) -> 
     """Connect to the first address that accepts within `timeout_s`, or raise the last one's OSError."""
     for address in addresses[:-1]:
         with contextlib.suppress(OSError):
-            return socket.create_connection((address, port), timeout=timeout_s)
-    return socket.create_connection((addresses[-1], port), timeout=timeout_s)
+            return _connect(address, port, timeout_s)
+    return _connect(addresses[-1], port, timeout_s)
+
+
+def _connect(address: str, port: int, timeout_s: float) -> socket.socket:
+    """Connect to an address. IPv4 does without `getaddrinfo`, whose IDNA codec is slow to import."""
+    if ":" in address or not is_ip_address(address):
+        return socket.create_connection((address, port), timeout=timeout_s)
+    connection = socket.socket()
+    try:
+        connection.settimeout(timeout_s)
+        connection.connect((address, port & 0xFFFF))  # As in getaddrinfo. Ports on the wire may have 32 bits.
+    except BaseException:
+        connection.close()
+        raise
+    return connection
 
 
 def local_address_for(peer: str) -> str | None:

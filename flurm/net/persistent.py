@@ -13,11 +13,11 @@ from flurm.net.hosts import ServerCheck, connect_any, resolve_host
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError
 from flurm.portable.sockets import NO_SIGNAL
 from flurm.util.keepalive import enable_keepalive
-from protocol.auth import FrameSigner
+from protocol.auth.identity import FrameSigner
 from protocol.dbd_constants import PersistType
 from protocol.errno import Errno, errno_text
 from protocol.errors import DecodeError
-from protocol.messages import PersistInit, PersistReply
+from protocol.messages.replies import PersistInit, PersistReply
 from protocol.persist import InitAccepted, InitRefused, PersistClient, PersistState, PersistTarget, ReplyReceived
 from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST, Version

@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
 from flurm.portable.sockets import NO_SIGNAL
-from protocol.auth import ANY, FrameSigner
+from protocol.auth.identity import FrameSigner
+from protocol.auth.munge import ANY
 from protocol.codec import decode_body
 from protocol.errors import ProtocolError
 from protocol.exchange import make_request

@@ -9,12 +9,22 @@ from pathlib import Path
 
 from flurm.portable import IS_LINUX
 
-__all__ = ["boot_id", "disk_mib", "free_memory", "up_time_s", "usable_cpus"]
+__all__ = ["boot_id", "disk_mib", "free_memory", "total_memory", "up_time_s", "usable_cpus"]
 
 
 def usable_cpus() -> set[int]:
     """Return the IDs of the CPUs that this process may run on."""
     return os.sched_getaffinity(0) if IS_LINUX else set(range(os.cpu_count() or 1))
+
+
+def total_memory() -> int:
+    """Return the host's memory in bytes."""
+    if IS_LINUX:
+        # Unlike sysconf, this file shows the limit of a container that uses lxcfs.
+        return int(Path("/proc/meminfo").read_bytes().partition(b"MemTotal:")[2].split()[0]) << 10
+    import psutil
+
+    return psutil.virtual_memory().total
 
 
 def free_memory() -> int:

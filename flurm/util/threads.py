@@ -15,7 +15,7 @@ import re
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent import futures
 from typing import Any, TypeVar
 
 from flurm.aliases import install_aliases
@@ -98,9 +98,9 @@ def background_thread(purpose: str, work: Callable[[], object], *, owner: str | 
     return threading.Thread(target=work, name=format_thread_name(purpose, owner), daemon=True)
 
 
-def run_in_thread(purpose: str, work: Callable[[], _T]) -> Future[_T]:
+def run_in_thread(purpose: str, work: Callable[[], _T]) -> futures.Future[_T]:
     """Run `work` on a daemon thread and return its future. A hang does not block the program's exit."""
-    future: Future[_T] = Future()
+    future: futures.Future[_T] = futures.Future()
 
     def run() -> None:
         """Run the work and store its result or exception in the future."""
@@ -113,9 +113,9 @@ def run_in_thread(purpose: str, work: Callable[[], _T]) -> Future[_T]:
     return future
 
 
-def create_thread_pool(purpose: str, max_workers: int) -> ThreadPoolExecutor:
+def create_thread_pool(purpose: str, max_workers: int) -> futures.ThreadPoolExecutor:
     """Create a thread pool whose threads are named after the calling actor, if any, and `purpose`."""
-    return ThreadPoolExecutor(max_workers, thread_name_prefix=format_thread_name(purpose))
+    return futures.ThreadPoolExecutor(max_workers, thread_name_prefix=format_thread_name(purpose))
 
 
 def rename_current_thread(purpose: str) -> None:

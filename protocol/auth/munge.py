@@ -40,7 +40,7 @@ from protocol.auth.munge_algorithms import (
     decompress,
 )
 from protocol.errors import ProtocolError
-from protocol.native import core
+from protocol.native import core, load_libcrypto
 
 __all__ = [
     "ANY",
@@ -129,6 +129,7 @@ class MungeKey:
         """Derive the cipher and MAC keys from munge.key's contents. Raises ValueError below 32 bytes."""
         if len(secret) < 32:
             raise ValueError(f"a MUNGE key of {len(secret)} bytes is too short; the minimum is 32 bytes")
+        load_libcrypto()
         self.cipher_key = hashlib.sha1(secret + b"1").digest()  # noqa: S324  # required by MUNGE
         self.mac_key = hashlib.sha1(secret + b"2").digest()  # noqa: S324  # required by MUNGE
 

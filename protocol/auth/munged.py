@@ -30,7 +30,7 @@ from typing import Protocol
 
 import msgspec
 
-from protocol.auth import munge
+import protocol.auth.munge as munge
 from protocol.auth.message_reader import SingleMessageReader
 from protocol.auth.munge import ANY, DEFAULT_TTL_S, MAX_TTL_S, Credential, MungeKey
 from protocol.auth.munge_algorithms import CipherType, MacType, ZipType

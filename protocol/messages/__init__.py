@@ -1,4 +1,4 @@
-# ruff: noqa: F403
+# ruff: noqa: F401, F403
 """Record classes for the bodies of all Slurm messages, with one module per area.
 
 Importing this package registers every body. It re-exports each module's `__all__`, so `from protocol.messages import
@@ -22,6 +22,7 @@ from protocol.messages.dbd_jobs import *
 from protocol.messages.dbd_lists import *
 from protocol.messages.dbd_messages import *
 from protocol.messages.dbd_records import *
+from protocol.messages.empty_bodies import *
 from protocol.messages.federation import *
 from protocol.messages.gres import *
 from protocol.messages.job_control import *
@@ -38,35 +39,12 @@ from protocol.messages.stepmgr import *
 from protocol.messages.stepmgr_state import *
 from protocol.messages.steps import *
 from protocol.messages.topology import *
-from protocol.schema import declare_empty
+from protocol.schema import BODIES, Record, declare_empty
 
-declare_empty(
-    (
-        MessageType.REQUEST_NODE_REGISTRATION_STATUS,
-        MessageType.REQUEST_RECONFIGURE,
-        MessageType.REQUEST_PING,
-        MessageType.REQUEST_CONTROL,
-        MessageType.REQUEST_HEALTH_CHECK,
-        MessageType.REQUEST_TAKEOVER,
-        MessageType.REQUEST_ACCT_GATHER_UPDATE,
-        MessageType.REQUEST_TOPO_CONFIG,
-        MessageType.REQUEST_BURST_BUFFER_INFO,
-        MessageType.REQUEST_FED_INFO,
-        MessageType.REQUEST_CONTROL_STATUS,
-        MessageType.REQUEST_DAEMON_STATUS,
-        MessageType.SRUN_PING,
-        MessageType.SRUN_STEPS_DRAINED,
-        MessageType.RESPONSE_FORWARD_FAILED,
-        MessageType.ACCOUNTING_FIRST_REG,
-        MessageType.ACCOUNTING_REGISTER_CTLD,
-        MessageType.REQUEST_CONTAINER_START,
-        MessageType.REQUEST_CONTAINER_PTY,
-        MessageType.REQUEST_CONTAINER_STATE,
-        DbdMessageType.DBD_RECONFIG,
-        DbdMessageType.DBD_GET_STATS,
-        DbdMessageType.DBD_CLEAR_STATS,
-        DbdMessageType.DBD_SHUTDOWN,
-    )
-)
+
+def all_bodies() -> dict[int, type[Record] | None]:
+    """Return the complete `BODIES` table, of which a client command at first loads only a part."""
+    return BODIES
+
 
 install_aliases(__name__)

@@ -19,12 +19,19 @@ from typing import Any
 
 from flurm.aliases import install_aliases
 
-__all__ = ["core", "native_status"]
+__all__ = ["core", "load_libcrypto", "native_status"]
 
 
 def native_status() -> str:
     """Return a line for `flurm status` that says whether the C extension is in use, and if not, why."""
+    if core is not None and not load_libcrypto():
+        return "in use, but credentials are processed in Python because libcrypto was not found"
     return _status
+
+
+def load_libcrypto() -> bool:
+    """Let the C extension process MUNGE credentials, and return whether it can. Clients of munged do not need this."""
+    return core is not None and any(core.use_libcrypto(os.fsencode(library)) for library in _libcrypto_candidates())
 
 
 def _load(sources: str) -> tuple[Any, str]:
@@ -45,8 +52,6 @@ def _load(sources: str) -> tuple[Any, str]:
             None,
             "built for another release (reinstall or rebuild it, then restart): using the pure Python implementation",
         )
-    if not any(_core.use_libcrypto(os.fsencode(library)) for library in _libcrypto_candidates()):
-        return _core, "in use, but credentials are processed in Python because libcrypto was not found"
     return _core, "in use"
 
 

@@ -22,7 +22,7 @@ from flurm.cli.common import format_config_error
 from flurm.cli.doctor import accounting, cgroups, clocks, cluster, host_names, keys, machine, ports
 from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
-from flurm.cli.main import config_option
+from flurm.cli.group import config_option
 from flurm.cli.plugin_script_checks import find_script_problems
 from flurm.cli.program_checks import find_unrunnable_programs
 from flurm.config import ConfigError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from protocol.messages import DbAssocMembers
+from protocol.messages.accounting import DbAssocMembers
 
 __all__ = ["nested_set_bounds", "walk_tree"]
 

@@ -13,7 +13,7 @@ from flurm.client.job_fields.task_layout import format_cpu_freq
 from flurm.core.records.registry import CPU, DISK, MEMORY, PAGES, VIRTUAL_MEMORY
 from protocol import hostlist
 from protocol.constants import NO_VAL
-from protocol.messages import DbStep
+from protocol.messages.dbd_jobs import DbStep
 
 __all__ = ["CPU_FREQ_COLUMNS", "USAGE_COLUMNS", "disk_columns"]
 

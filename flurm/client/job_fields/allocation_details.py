@@ -8,7 +8,7 @@ from flurm.bridge.info.cores import iter_job_nodes
 from flurm.client.job_fields.schema import FormatContext
 from protocol.constants import NO_VAL
 from protocol.hostlist import fold
-from protocol.messages import JobInfo
+from protocol.messages.job_info import JobInfo
 
 __all__ = ["allocation_detail_lines"]
 

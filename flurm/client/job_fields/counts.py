@@ -14,7 +14,7 @@ from flurm.client.job_fields.task_layout import SHAPE_OPTIONS, is_arbitrary, par
 from flurm.client.sbatch.option_aliases import NODE_COUNTS
 from protocol.constants import JobFlag
 from protocol.hostlist import HostlistError, expand
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["COMMAND_KEY", "apply_counts"]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["add_job_env"]
 

@@ -25,7 +25,8 @@ from flurm.client.job_fields.schema import (
 from flurm.client.options import flag, optional_arg, with_arg
 from flurm.client.text_files import decode_text_file
 from protocol.constants import JobFlag, OpenMode
-from protocol.messages import JobDescription, JobInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.job_submit import JobDescription
 from protocol.versions import Version
 
 __all__ = ["FIELDS", "SWITCH_WAIT"]

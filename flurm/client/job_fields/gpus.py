@@ -8,8 +8,9 @@ from flurm.client.errors import CommandError
 from flurm.client.job_fields.environment import add_job_env
 from flurm.client.job_fields.parsers import parse_count, parse_size_mib
 from flurm.client.job_fields.schema import Options
+from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import NO_VAL, JobFlag
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = [
     "apply_gpu_options",
@@ -21,9 +22,9 @@ __all__ = [
     "tasks_implied_by_gpus",
 ]
 
-_BIND = re.compile(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_gpu:[\dxa-f*,]+)", re.IGNORECASE)
+_BIND = lazy_pattern(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_gpu:[\dxa-f*,]+)", re.IGNORECASE)
 _LEVEL = r"(low|medium|high|highm1|\d+)"
-_FREQUENCY = re.compile(rf"({_LEVEL}(,memory={_LEVEL})?|memory={_LEVEL})(,verbose)?", re.IGNORECASE)
+_FREQUENCY = lazy_pattern(rf"({_LEVEL}(,memory={_LEVEL})?|memory={_LEVEL})(,verbose)?", re.IGNORECASE)
 _FLAGS = {
     "enforce-binding": JobFlag.GRES_ENFORCE_BIND,
     "disable-binding": JobFlag.GRES_DISABLE_BIND,
@@ -35,7 +36,7 @@ _CONFLICTING_FLAGS = (
     JobFlag.GRES_ENFORCE_BIND | JobFlag.GRES_DISABLE_BIND,
     JobFlag.GRES_ONE_TASK_PER_SHARING | JobFlag.GRES_MULT_TASKS_PER_SHARING,
 )
-_GPU = re.compile(r"(gres[:/])?gpu(:|$)")
+_GPU = lazy_pattern(r"(gres[:/])?gpu(:|$)")
 _NTASKS_PER_GPU_CONFLICTS = ("gpus_per_task", "gpus_per_socket", "ntasks_per_node")
 _EXPORTED_OPTIONS = ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task", "cpus_per_gpu", "ntasks_per_gpu")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flurm.bridge.name_service import get_passwd_entry
+from flurm.bridge import name_service
 from flurm.bridge.state_names import format_job_state, format_job_state_compact
 from flurm.client import jobs
 from flurm.client.errors import CommandError
@@ -12,7 +12,7 @@ from flurm.client.job_fields.parsers import always, parse_int, skip_empty
 from flurm.client.job_fields.schema import Column, FormatContext, JobField, Update, line_if_set, new_line, same_line
 from flurm.client.options import flag, optional_arg, with_arg
 from protocol.constants import NICE_OFFSET, NO_VAL, JobFlag
-from protocol.messages import JobInfo
+from protocol.messages.job_info import JobInfo
 
 __all__ = ["FIELDS"]
 
@@ -96,7 +96,7 @@ def _parse_nice_update(value: str, now_s: float) -> int:
 def _parse_user_id(value: str, now_s: float) -> int:
     """Parse `UserId=`, which selects the owner of the jobs to update."""
     try:
-        return get_passwd_entry(value).pw_uid
+        return name_service.get_passwd_entry(value).pw_uid
     except KeyError:
         raise CommandError(f"Invalid UserID: {value}\nRequest aborted") from None
 

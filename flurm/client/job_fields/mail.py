@@ -6,7 +6,7 @@ from flurm.client.errors import CommandError
 from flurm.client.job_fields.schema import JobField, Update, new_line, same_line
 from flurm.client.options import with_arg
 from protocol.constants import MailFlag
-from protocol.messages import JobInfo
+from protocol.messages.job_info import JobInfo
 
 __all__ = ["FIELDS"]
 

@@ -10,7 +10,7 @@ from flurm.client.job_fields.schema import Column, JobField, Update, line_if_set
 from flurm.client.options import with_arg
 from protocol.constants import JobFlag
 from protocol.hostlist import expand, fold
-from protocol.messages import JobInfo
+from protocol.messages.job_info import JobInfo
 
 __all__ = ["FIELDS"]
 

@@ -17,7 +17,8 @@ from flurm.client.format_strings import Truncation
 from flurm.client.job_fields.parsers import ValueParser
 from flurm.client.options import Option
 from protocol.constants import JobFlag
-from protocol.messages import JobDescription, JobInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.job_submit import JobDescription
 from protocol.schema import Record
 
 __all__ = [

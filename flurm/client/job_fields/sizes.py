@@ -31,8 +31,8 @@ from flurm.client.job_fields.schema import (
 )
 from flurm.client.options import flag, optional_arg, with_arg
 from protocol.constants import CORE_SPEC_THREAD, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
-from protocol.messages import JobInfo
 from protocol.messages.common import MultiCoreData
+from protocol.messages.job_info import JobInfo
 from protocol.versions import Version
 
 __all__ = ["FIELDS"]

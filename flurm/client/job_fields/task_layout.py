@@ -12,9 +12,12 @@ from flurm.client.job_fields.environment import add_job_env
 from flurm.client.job_fields.parsers import InvalidCountError, parse_count, skip_empty
 from flurm.client.job_fields.schema import Column, JobField, Options, new_line
 from flurm.client.options import with_arg
+from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import NO_VAL, MemBind, ProfileFlag, TaskDistribution
 from protocol.hostlist import expand, fold
-from protocol.messages import JobDescription, JobInfo, StepInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.job_submit import JobDescription
+from protocol.messages.steps import StepInfo
 
 __all__ = [
     "FIELDS",
@@ -162,7 +165,7 @@ _MEM_BIND_MODIFIERS = {"verbose": MemBind.VERBOSE, "sort": MemBind.SORT, "prefer
 _MEM_BIND_LISTS = {"map_mem": MemBind.MAP, "mask_mem": MemBind.MASK}
 MEM_BINDS = _MEM_BIND_MODIFIERS | _MEM_BIND_TYPES | _MEM_BIND_LISTS
 _MEM_BIND_ALIASES = {"p": "prefer", "q": "quiet", "v": "verbose"}
-_BIND_LIST_ITEM = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
+_BIND_LIST_ITEM = lazy_pattern(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
 
 
 def split_bind_spec(spec: str) -> tuple[list[str], list[str]]:

@@ -24,7 +24,8 @@ from flurm.client.job_fields.schema import (
 )
 from flurm.client.options import flag, with_arg
 from protocol.constants import INFINITE, NO_VAL, JobFlag
-from protocol.messages import JobDescription, JobInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["FIELDS"]
 

@@ -8,7 +8,7 @@ from flurm.client.job_fields.gpus import apply_gpu_options, parse_gpu_bind, pars
 from flurm.client.job_fields.parsers import ValueParser, parse_count, parse_size_mib, skip_empty
 from flurm.client.job_fields.schema import Column, JobField, Options, Update, UpdateRequest, line_if_set
 from flurm.client.options import with_arg
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["FIELDS"]
 

@@ -41,10 +41,10 @@ from flurm.client.sacct.fields import (
     parse_job_state,
 )
 from flurm.client.steps.step_ids import parse_selected_step
+from protocol import credential
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL, JobReason, JobState
 from protocol.constants import DbdMessageType as Dbd
-from protocol.credential import SLUID_PATTERN, parse_sluid
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.versions import Version
 
@@ -271,12 +271,12 @@ def _parse_optional_minutes(text: str | None) -> int:
 def _parse_job_selector(text: str, client: AccountingClient) -> wire.SelectedStep:
     """Parse a job id or SLUID with an optional step. Raises ValueError."""
     job, dot, step = text.partition(".")
-    if not re.fullmatch(SLUID_PATTERN, job):
+    if not re.fullmatch(credential.SLUID_PATTERN, job):
         return parse_selected_step(text)
     if client.version < Version.V26_05:
         raise ValueError(f"{job}: slurmdbd older than 26.05 accepts only numeric job ids")
     selector = parse_selected_step(f"1{dot}{step}")
-    selector.step_id.job_id, selector.step_id.sluid = NO_VAL, parse_sluid(job)
+    selector.step_id.job_id, selector.step_id.sluid = NO_VAL, credential.parse_sluid(job)
     return selector
 
 

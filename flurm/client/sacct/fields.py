@@ -19,6 +19,7 @@ from flurm.client.accounting.units import AUTO_UNIT, format_size
 from flurm.client.accounting.usage_columns import CPU_FREQ_COLUMNS, USAGE_COLUMNS, disk_columns
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
+from protocol import credential
 from protocol.constants import (
     BATCH_STEP,
     EXTERN_STEP,
@@ -29,10 +30,9 @@ from protocol.constants import (
     JobStateFlag,
     TaskDistribution,
 )
-from protocol.credential import format_sluid
 from protocol.dbd_constants import DbJobFlag
 from protocol.job_ids import format_het_suffix
-from protocol.messages import DbJob, DbStep
+from protocol.messages.dbd_jobs import DbJob, DbStep
 
 __all__ = [
     "COLUMNS",
@@ -309,7 +309,7 @@ NEWER_COLUMNS = (
     _job_column("FailedNode", 8, "failed_node"),
     _job_column("QOSREQ", 10, "qos_req"),
     _job_column("SegmentSize", 11, "segment_size", lambda size: size or None),
-    Column("SLUID", 14, lambda row: format_sluid(row.job.db_index) if row.job.sluid else None),
-    Column("OriginalSLUID", 14, lambda row: format_sluid(row.job.sluid) if row.job.sluid else None),
+    Column("SLUID", 14, lambda row: credential.format_sluid(row.job.db_index) if row.job.sluid else None),
+    Column("OriginalSLUID", 14, lambda row: credential.format_sluid(row.job.sluid) if row.job.sluid else None),
 )
 """Columns added after 22.05. `ALL` omits them, because scripts rely on its column positions."""

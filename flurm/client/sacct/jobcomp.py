@@ -16,7 +16,7 @@ from flurm.client.accounting import table
 from flurm.client.accounting.connection import parse_gid, parse_past_time, parse_uid, split_commas
 from flurm.client.sacct.fields import COLUMNS, parse_job_state
 from flurm.client.steps.step_ids import parse_selected_step
-from flurm.config import Config
+from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
 from protocol.constants import NO_VAL
 from protocol.hostlist import expand

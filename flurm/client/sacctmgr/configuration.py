@@ -10,7 +10,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.version import VERSION_TEXT
 from flurm.config.accounting import accounting_addresses, build_accounting_settings
 from protocol.constants import DbdMessageType as Dbd
-from protocol.messages import DbdGetConfig
+from protocol.messages.dbd_messages import DbdGetConfig
 from protocol.versions import Version
 
 __all__ = ["show"]

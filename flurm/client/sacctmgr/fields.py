@@ -17,7 +17,7 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ADMIN_LEVELS, CPU, MEMORY, NODE, SHARES_USE_PARENT
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, PreemptMode
 from protocol.dbd_constants import ClusterClass, QosFlag
-from protocol.messages import DbCluster
+from protocol.messages.accounting import DbCluster
 
 __all__ = [
     "ACCOUNT_FIELDS",

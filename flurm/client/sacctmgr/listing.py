@@ -27,7 +27,8 @@ from flurm.client.sacctmgr.parser import ParsedCommand
 from flurm.core.records.registry import NODE
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AccountFlag, AssocCondFlag, ClusterFlag, QosCondFlag
-from protocol.messages import DbAssocCond, DbUser
+from protocol.messages.accounting import DbUser
+from protocol.messages.dbd_cond import DbAssocCond
 
 __all__ = ["fetch_records", "show"]
 

@@ -20,7 +20,7 @@ from flurm.client.sacctmgr.flat_file import (
 )
 from flurm.core.records.registry import ROOT
 from protocol.constants import INFINITE, NO_VAL
-from protocol.messages import DbAssocMembers
+from protocol.messages.accounting import DbAssocMembers
 
 __all__ = ["LoadPlan", "diff_fields", "with_placeholder_qos"]
 

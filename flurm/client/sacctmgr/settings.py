@@ -8,7 +8,8 @@ from typing import Any
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr import fields as v
 from protocol.constants import INFINITE
-from protocol.messages import DbAssocMembers, DbQos
+from protocol.messages.accounting import DbAssocMembers
+from protocol.messages.accounting_qos import DbQos
 
 __all__ = ["format_association_limits", "format_qos_settings"]
 

@@ -9,7 +9,7 @@ from flurm.client import formatting
 from flurm.client.accounting import table
 from flurm.client.rpc_stats import RpcStats, format_time_with_epoch
 from protocol.constants import DbdMessageType, MessageType
-from protocol.messages import DbRollup, DbRpcObj, DbStats
+from protocol.messages.accounting_usage import DbRollup, DbRpcObj, DbStats
 
 __all__ = ["format_statistics"]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from flurm.bridge.name_service import get_passwd_entry, resolve_group
+from flurm.bridge import name_service
 from flurm.client import cluster_selection, federation, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
@@ -32,18 +32,14 @@ from flurm.client.sbatch.options import (
 from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.submit_retry import retry_while_busy
+from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, fold_sorted
 from protocol.job_ids import HET_ENV_KEYWORDS
-from protocol.messages import (
-    JobDescription,
-    JobDescriptionList,
-    JobInfo,
-    ReturnCodeText,
-    SubmitResponse,
-    WillRunResponse,
-)
+from protocol.messages.job_info import JobInfo
+from protocol.messages.job_submit import JobDescription, JobDescriptionList, SubmitResponse, WillRunResponse
+from protocol.messages.replies import ReturnCodeText
 
 __all__ = ["OPTIONS", "merge_component_environments", "read_script", "run", "run_test_only"]
 
@@ -127,11 +123,11 @@ def _set_job_owner(job: JobDescription, uid: str | None, gid: str | None) -> Non
     option = "--uid"
     try:
         if uid is not None:
-            user = get_passwd_entry(uid)
+            user = name_service.get_passwd_entry(uid)
             job.user_id, job.group_id = user.pw_uid, user.pw_gid
         option = "--gid"
         if gid is not None:
-            if (group_id := resolve_group(gid)) is None:
+            if (group_id := name_service.resolve_group(gid)) is None:
                 raise KeyError(gid)
             job.group_id = grp.getgrgid(group_id).gr_gid
     except KeyError:
@@ -338,6 +334,7 @@ def _print_will_run(responses: list[WillRunResponse], placement: str, program: s
 
 def _wait_for_job(job_id: int, controller: ControllerClient) -> int:
     """Poll until the job ends and return its exit code, or an array's highest, including purged tasks."""
+    load_deferred_modules()
     delay_s = _FIRST_POLL_S
     statuses: dict[int, int] = {}
     while True:

@@ -14,15 +14,16 @@ from flurm.client.errors import CommandError
 from flurm.client.options import ParsedOptions, parse
 from flurm.client.sbatch.options import OPTIONS
 from flurm.client.sbatch.pbs_lsf import DIRECTIVE_TRANSLATORS
+from flurm.util.lazy_pattern import lazy_pattern
 
 __all__ = ["parse_directives", "split_hetjob_script"]
 
-_TOKEN = re.compile(
+_TOKEN = lazy_pattern(
     r"""(?P<blank>\s+)|(?P<note>#.*)|(?P<quoted>'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
     r"""|(?:[^\s'"#\\]|\\(?!\s+$).)+|\\""",
     re.ASCII,
 )
-_ESCAPED = re.compile(r"\\(.)")
+_ESCAPED = lazy_pattern(r"\\(.)")
 
 
 def parse_directives(script: str, name: str = "-", external_options: Container[str] = ()) -> ParsedOptions:

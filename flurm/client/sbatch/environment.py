@@ -7,7 +7,6 @@ SLURM_RLIMIT_*.
 from __future__ import annotations
 
 import os
-import re
 import resource
 import socket
 import threading
@@ -15,6 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from flurm.client.errors import CommandError
+from flurm.util.lazy_pattern import lazy_pattern
 
 __all__ = [
     "exported_env",
@@ -36,8 +36,8 @@ _ENV_VAR_BY_OPTION = {
     "gpu_freq": "SLURM_GPU_FREQ",
     "open_mode": "SLURM_OPEN_MODE",
 }
-_EXPORT_ITEM = re.compile(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
-_GET_USER_ENV_VALUE = re.compile(r"\d*[LSls]?")
+_EXPORT_ITEM = lazy_pattern(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
+_GET_USER_ENV_VALUE = lazy_pattern(r"\d*[LSls]?")
 _RESOURCE_ENV_PREFIXES = ("SLURM_GPUS", "SLURM_CPUS_PER_GPU", "SLURM_NTASKS_PER_GPU", "SLURM_MEM_PER_", "SLURM_TRES_")
 _TASK_ENV_PREFIXES = (
     "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_TASK", "SLURM_THREADS_PER_CORE",

@@ -10,12 +10,13 @@ from collections.abc import Iterable
 
 from flurm.client.errors import CommandError
 from flurm.client.options import ParsedOptions
+from flurm.util.lazy_pattern import lazy_pattern
 
 __all__ = ["NODE_COUNTS", "translate_newer_options"]
 
 NODE_COUNTS = "node_counts"
 """A pseudo-option with the list from `--nodes=1,2,4`, or None. `nodes` then holds the overall range."""
-_NODE_COUNT_ITEM = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
+_NODE_COUNT_ITEM = lazy_pattern(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
 _OPTION_BY_TRES = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}
 
 

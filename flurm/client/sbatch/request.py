@@ -19,7 +19,7 @@ from flurm.client.sbatch.environment import (
     without_job_resource_env,
 )
 from protocol.constants import SELECT_CONS_TRES, JobFlag
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["Options", "Script", "build_base_description", "build_job_description"]
 

@@ -27,16 +27,9 @@ from flurm.core.records.name_case import ascii_lower
 from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
 from protocol.hostlist import expand
-from protocol.messages import (
-    JobInfo,
-    JobInfoRequest,
-    JobInfoResponse,
-    KillJobs,
-    KillJobsResponse,
-    KillStep,
-    StepId,
-    UserJobsRequest,
-)
+from protocol.messages.common import StepId
+from protocol.messages.job_control import KillJobs, KillJobsResponse, KillStep
+from protocol.messages.job_info import JobInfo, JobInfoRequest, JobInfoResponse, UserJobsRequest
 
 __all__ = ["OPTIONS", "run"]
 

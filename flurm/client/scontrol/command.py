@@ -28,13 +28,8 @@ from flurm.client.scontrol.show import ENTITIES, ShowOptions, ping, print_node_a
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.errno import errno_text
-from protocol.messages import (
-    LastUpdate,
-    SetFsDampeningFactor,
-    ShutdownRequest,
-    TokenRequest,
-    TokenResponse,
-)
+from protocol.messages.common import LastUpdate
+from protocol.messages.config import SetFsDampeningFactor, ShutdownRequest, TokenRequest, TokenResponse
 
 __all__ = ["KEYWORDS", "OPTIONS", "VOCABULARY", "run"]
 

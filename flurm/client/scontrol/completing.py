@@ -10,7 +10,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_time
 from protocol.constants import JobStateFlag, MessageType, ShowFlag
-from protocol.messages import JobInfoRequest, JobInfoResponse
+from protocol.messages.job_info import JobInfoRequest, JobInfoResponse
 
 __all__ = ["show"]
 

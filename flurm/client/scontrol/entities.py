@@ -14,15 +14,11 @@ from flurm.client.scontrol.jobs import update_jobs
 from flurm.client.scontrol.update import parse_pairs, parse_update
 from flurm.client.scontrol.update_partition import parse_partition_update
 from protocol.constants import MessageType
-from protocol.messages import (
-    JobDescription,
-    NodeUpdate,
-    PartitionDelete,
-    PartitionUpdate,
-    ReservationName,
-    ReservationUpdate,
-    StepUpdate,
-)
+from protocol.messages.job_submit import JobDescription
+from protocol.messages.nodes import NodeUpdate
+from protocol.messages.partitions import PartitionDelete, PartitionUpdate
+from protocol.messages.reservations import ReservationName, ReservationUpdate
+from protocol.messages.steps import StepUpdate
 from protocol.schema import Record
 
 __all__ = ["create", "delete", "request_or_fail", "run_simple_rpc", "update"]

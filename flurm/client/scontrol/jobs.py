@@ -34,22 +34,11 @@ from protocol.constants import (
     SuspendOp,
 )
 from protocol.errno import Errno, errno_text
-from protocol.messages import (
-    BatchScript,
-    JobArrayErrors,
-    JobDescription,
-    JobIdRequest,
-    JobInfo,
-    JobInfoRequest,
-    JobInfoResponse,
-    JobNotify,
-    RequeueJob,
-    ReturnCode,
-    ReturnCodeText,
-    StepId,
-    SuspendJob,
-    TopJob,
-)
+from protocol.messages.common import StepId
+from protocol.messages.job_control import JobArrayErrors, JobNotify, RequeueJob, SuspendJob, TopJob
+from protocol.messages.job_info import BatchScript, JobIdRequest, JobInfo, JobInfoRequest, JobInfoResponse
+from protocol.messages.job_submit import JobDescription
+from protocol.messages.replies import ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import Version
 

@@ -18,13 +18,15 @@ from typing import NamedTuple
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_ctime, format_time, or_null
-from flurm.config import Config
 from flurm.config.hostnames import find_local_nodes
+from flurm.config.records import Config
 from flurm.net import step_socket
-from flurm.node.daemon_startup import flurmd_port
-from flurm.node.launch.spec import StepKey
+from flurm.node import daemon_startup
+from flurm.node.launch import spec
 from protocol.constants import NO_VAL, MessageType
-from protocol.messages import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse, SlurmdStatus, SrunTimeout
+from protocol.messages.job_info import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse
+from protocol.messages.nodes import SlurmdStatus
+from protocol.messages.srun import SrunTimeout
 from protocol.step_socket import parse_socket_name
 
 __all__ = [
@@ -86,7 +88,7 @@ def list_steps(args: list[str], config: Config) -> list[LocalStep]:
     except OSError as error:
         print(f"scontrol: error: Domain socket directory {spool}: {error.strerror}", file=sys.stderr)
         return []
-    return [LocalStep(job_id, StepKey(job_id, step_id=step_id).step, path) for (job_id, step_id), path in entries]
+    return [LocalStep(job_id, spec.StepKey(job_id, step_id=step_id).step, path) for (job_id, step_id), path in entries]
 
 
 def list_jobs(args: list[str], config: Config) -> list[LocalStep]:
@@ -221,7 +223,7 @@ def _daemon_address(config: Config) -> tuple[str, int]:
     """Return the (host, port) of the node daemon on this host."""
     name = _local_node_name(config)
     node = config.node(name)
-    return (node and node.address) or "localhost", flurmd_port(config, name)
+    return (node and node.address) or "localhost", daemon_startup.flurmd_port(config, name)
 
 
 def _local_node_name(config: Config) -> str:

@@ -14,7 +14,7 @@ from flurm.client.scontrol.pairs import single_arg_or_none
 from flurm.config.option_codes import DEBUG_FLAGS
 from protocol.constants import MessageType
 from protocol.hostlist import HostlistError, expand
-from protocol.messages import SetDebugFlags, SetDebugLevel
+from protocol.messages.config import SetDebugFlags, SetDebugLevel
 from protocol.schema import Record
 
 __all__ = ["set_flags", "set_level", "set_scheduler_level"]

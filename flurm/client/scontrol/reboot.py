@@ -5,7 +5,7 @@ from __future__ import annotations
 from flurm.client.abbreviations import lookup_keyword
 from flurm.client.errors import CommandError
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag, RebootFlag
-from protocol.messages import NodeUpdate, RebootRequest
+from protocol.messages.nodes import NodeUpdate, RebootRequest
 
 __all__ = ["parse_cancel_reboot", "parse_reboot"]
 

@@ -15,7 +15,12 @@ from flurm.client.scontrol.pairs import Pair, Setter, text_setter
 from flurm.client.scontrol.show_job import join_lines
 from protocol.constants import NO_VAL, NO_VAL64, MessageType
 from protocol.constants import ReservationFlag as F
-from protocol.messages import ReservationInfo, ReservationInfoRequest, ReservationInfoResponse, ReservationUpdate
+from protocol.messages.reservations import (
+    ReservationInfo,
+    ReservationInfoRequest,
+    ReservationInfoResponse,
+    ReservationUpdate,
+)
 
 __all__ = ["format_reservation_flags", "parse_reservation", "print_reservation_table", "show"]
 

@@ -12,7 +12,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.storage import trusted_paths
 from protocol.constants import NO_VAL
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["write_scripts"]
 

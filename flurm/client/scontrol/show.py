@@ -28,18 +28,11 @@ from flurm.client.text_files import decode_text_file
 from protocol.constants import NO_VAL, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand, fold, fold_sorted
-from protocol.messages import (
-    BuildInfoResponse,
-    JobInfo,
-    JobInfoRequest,
-    JobInfoResponse,
-    LastUpdate,
-    PartitionInfoRequest,
-    PartitionInfoResponse,
-    StepId,
-    StepInfoRequest,
-    StepInfoResponse,
-)
+from protocol.messages.common import LastUpdate, StepId
+from protocol.messages.config import BuildInfoResponse
+from protocol.messages.job_info import JobInfo, JobInfoRequest, JobInfoResponse
+from protocol.messages.partitions import PartitionInfoRequest, PartitionInfoResponse
+from protocol.messages.steps import StepInfoRequest, StepInfoResponse
 
 __all__ = ["ShowOptions", "ping", "print_node_addresses", "show"]
 

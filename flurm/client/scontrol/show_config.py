@@ -23,7 +23,7 @@ from protocol.constants import (
     SelectFlag,
 )
 from protocol.field_constants import CpuGovernor
-from protocol.messages import BuildInfoResponse
+from protocol.messages.config import BuildInfoResponse
 
 __all__ = ["config_lines"]
 

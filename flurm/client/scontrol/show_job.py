@@ -13,7 +13,9 @@ from flurm.client.job_fields.task_layout import format_cpu_freq_request
 from flurm.client.squeue.fields import format_step_info_id
 from protocol.constants import INFINITE, JobState
 from protocol.hostlist import count
-from protocol.messages import JobInfo, NodeInfo, StepInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.nodes import NodeInfo
+from protocol.messages.steps import StepInfo
 
 __all__ = ["format_job", "format_step", "join_lines"]
 

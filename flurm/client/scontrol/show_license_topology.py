@@ -9,15 +9,8 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from protocol.constants import MessageType, ShowFlag
 from protocol.hostlist import HostlistError, expand
-from protocol.messages import (
-    LicenseInfo,
-    LicenseInfoRequest,
-    LicenseInfoResponse,
-    TopologyBlock,
-    TopologyInfoRequest,
-    TopologyInfoResponse,
-    TopologySwitch,
-)
+from protocol.messages.stats import LicenseInfo, LicenseInfoRequest, LicenseInfoResponse
+from protocol.messages.topology import TopologyBlock, TopologyInfoRequest, TopologyInfoResponse, TopologySwitch
 from protocol.versions import Version
 
 __all__ = ["show_licenses", "show_topology"]

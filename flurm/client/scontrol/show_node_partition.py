@@ -22,7 +22,9 @@ from protocol.constants import (
     PartitionFlag,
 )
 from protocol.hostlist import expand
-from protocol.messages import JobDefaults, NodeInfo, PartitionInfo
+from protocol.messages.common import JobDefaults
+from protocol.messages.nodes import NodeInfo
+from protocol.messages.partitions import PartitionInfo
 
 __all__ = ["format_node", "format_partition", "partitions_by_node"]
 

@@ -8,7 +8,7 @@ from flurm.client.abbreviations import lookup_keyword
 from flurm.client.scontrol.pairs import Pair, unsupported_key_error
 from protocol.constants import MessageType
 from protocol.field_constants import UpdateMode
-from protocol.messages import SuspendExcUpdate
+from protocol.messages.config import SuspendExcUpdate
 
 __all__ = ["build_requests"]
 

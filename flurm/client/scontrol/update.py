@@ -20,7 +20,9 @@ from flurm.client.scontrol.update_node import parse_node_update
 from flurm.client.scontrol.update_partition import parse_partition_update
 from protocol.constants import NO_VAL, SELECT_CONS_TRES
 from protocol.job_ids import JOB_ID_PATTERN
-from protocol.messages import JobDescription, StepId, StepUpdate
+from protocol.messages.common import StepId
+from protocol.messages.job_submit import JobDescription
+from protocol.messages.steps import StepUpdate
 
 __all__ = ["UpdateRequest", "empty_job_update", "parse_job_update", "parse_pairs", "parse_update"]
 

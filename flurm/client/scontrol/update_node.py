@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from flurm.client.errors import CommandError
 from flurm.client.scontrol.pairs import Pair, Setter, apply_pairs, int_setter, set_cpu_bind, text_setter
 from protocol.constants import INFINITE, NO_VAL, NodeState, NodeStateFlag
-from protocol.messages import NodeUpdate
+from protocol.messages.nodes import NodeUpdate
 
 __all__ = ["parse_node_update"]
 

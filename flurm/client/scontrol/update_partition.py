@@ -19,7 +19,7 @@ from protocol.constants import (
     PartitionState,
     PreemptMode,
 )
-from protocol.messages import PartitionUpdate
+from protocol.messages.partitions import PartitionUpdate
 
 __all__ = ["parse_partition_update"]
 

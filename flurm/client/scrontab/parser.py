@@ -17,7 +17,8 @@ from flurm.client.options import UsageError, parse
 from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options
 from flurm.client.sbatch.request import Script, build_job_description
 from protocol.field_constants import CronFlag
-from protocol.messages import CronEntry, JobDescription
+from protocol.messages.common import CronEntry
+from protocol.messages.job_submit import JobDescription
 from protocol.wire import Bits
 
 __all__ = ["parse_crontab"]

@@ -11,7 +11,7 @@ from flurm.client.options import JSON_YAML_OPTIONS, UsageError, flag, parse, wit
 from flurm.client.rpc_stats import RpcStats, format_time_with_epoch
 from protocol.codec import message_name
 from protocol.constants import MessageType, StatsCommand
-from protocol.messages import StatsRequest, StatsResponse
+from protocol.messages.stats import StatsRequest, StatsResponse
 
 __all__ = ["OPTIONS", "run"]
 

@@ -30,13 +30,10 @@ from flurm.client.sinfo.fields import FIELDS_BY_LETTER, FIELDS_BY_NAME
 from flurm.client.sinfo.filters import STATE_NAMES, SinfoRequest, build_request
 from flurm.client.sinfo.group_keys import node_group_key, partition_group_key
 from flurm.client.sinfo.groups import NodeGroup, group_nodes, sort_groups
+from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import MessageType, ShowFlag
-from protocol.messages import (
-    NodeInfo,
-    PartitionInfo,
-    PartitionInfoRequest,
-    PartitionInfoResponse,
-)
+from protocol.messages.nodes import NodeInfo
+from protocol.messages.partitions import PartitionInfo, PartitionInfoRequest, PartitionInfoResponse
 
 __all__ = ["OPTIONS", "parse_request", "render_lines", "run"]
 
@@ -118,6 +115,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         if period_s is None:
             return status
         print(flush=True)
+        load_deferred_modules()
         time.sleep(int(period_s))
 
 

@@ -11,7 +11,8 @@ from flurm.client.formatting import format_duration, format_time, or_null
 from flurm.client.preempt_mode import format_preempt_mode
 from flurm.client.sinfo.groups import NodeGroup
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag
-from protocol.messages import NodeInfo, PartitionInfo
+from protocol.messages.nodes import NodeInfo
+from protocol.messages.partitions import PartitionInfo
 from protocol.versions import Version
 
 __all__ = ["FIELDS_BY_LETTER", "FIELDS_BY_NAME"]

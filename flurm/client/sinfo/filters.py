@@ -11,7 +11,7 @@ from flurm.bridge.state_names import NODE_STATE_NAMES
 from flurm.client.errors import CommandError
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.hostlist import expand
-from protocol.messages import NodeInfo
+from protocol.messages.nodes import NodeInfo
 
 __all__ = ["STATE_NAMES", "SinfoRequest", "build_request"]
 

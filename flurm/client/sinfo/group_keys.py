@@ -11,7 +11,8 @@ from typing import Any
 from flurm.bridge.state_names import format_node_state
 from flurm.client.format_strings import Column
 from protocol.constants import PartitionFlag
-from protocol.messages import NodeInfo, PartitionInfo
+from protocol.messages.nodes import NodeInfo
+from protocol.messages.partitions import PartitionInfo
 
 __all__ = ["node_group_key", "partition_group_key"]
 

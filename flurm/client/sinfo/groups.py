@@ -11,7 +11,8 @@ import msgspec
 from flurm.bridge.state_names import format_partition_state
 from protocol.constants import NodeState, NodeStateFlag, PartitionFlag
 from protocol.hostlist import expand, fold_sorted
-from protocol.messages import NodeInfo, PartitionInfo
+from protocol.messages.nodes import NodeInfo
+from protocol.messages.partitions import PartitionInfo
 
 __all__ = ["NodeGroup", "group_nodes", "sort_groups"]
 

@@ -18,8 +18,8 @@ from flurm.client.format_strings import FormatField, parse_short_format, render
 from flurm.client.options import ParsedOptions, UsageError, flag, optional_arg, parse, with_arg
 from flurm.client.raw_job_ids import resolve_raw_job_id
 from protocol.constants import NICE_OFFSET, MessageType
-from protocol.messages import LastUpdate, PriorityFactorsRequest, PriorityFactorsResponse
-from protocol.messages.stats import PriorityFactors
+from protocol.messages.common import LastUpdate
+from protocol.messages.stats import PriorityFactors, PriorityFactorsRequest, PriorityFactorsResponse
 from protocol.messages.stats import PriorityFactorsObject as Row
 from protocol.versions import Version
 

@@ -13,7 +13,7 @@ import msgspec
 from flurm.client import jobs
 from flurm.client.jobs import format_id_ranges, parse_task_ids
 from protocol.constants import NO_VAL
-from protocol.messages import JobInfo
+from protocol.messages.job_info import JobInfo
 
 __all__ = ["expand_arrays", "merge_pending_tasks", "narrow_to_tasks"]
 

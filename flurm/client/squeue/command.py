@@ -49,19 +49,13 @@ from flurm.client.squeue.filters import (
 )
 from flurm.client.squeue.sorting import sort_jobs, sort_latest_first, sort_steps
 from flurm.core.records.name_case import ascii_lower
+from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, sort_hostnames
-from protocol.messages import (
-    JobInfo,
-    JobInfoRequest,
-    JobInfoResponse,
-    StepId,
-    StepInfo,
-    StepInfoRequest,
-    StepInfoResponse,
-    UserJobsRequest,
-)
+from protocol.messages.common import StepId
+from protocol.messages.job_info import JobInfo, JobInfoRequest, JobInfoResponse, UserJobsRequest
+from protocol.messages.steps import StepInfo, StepInfoRequest, StepInfoResponse
 
 __all__ = ["OPTIONS", "run"]
 
@@ -174,6 +168,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         if period_s is None:
             return status
         print(flush=True)
+        load_deferred_modules()
         time.sleep(int(period_s))
 
 

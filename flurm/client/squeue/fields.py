@@ -17,7 +17,8 @@ from flurm.client.job_fields.schema import Column, FormatContext, JobField
 from flurm.client.job_fields.task_layout import format_cpu_freq
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, PENDING_STEP
 from protocol.job_ids import format_het_suffix
-from protocol.messages import JobInfo, StepInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.steps import StepInfo
 from protocol.versions import Version
 
 __all__ = [

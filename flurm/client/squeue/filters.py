@@ -9,15 +9,17 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.bridge.name_service import get_passwd_entry
+from flurm.bridge import name_service
 from flurm.bridge.state_names import JOB_STATE_NAMES, parse_job_state
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.squeue.arrays import narrow_to_tasks
 from flurm.client.squeue.fields import format_step_info_id
 from flurm.core.records.name_case import ascii_lower
+from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import NO_VAL, JobState, JobStateFlag
-from protocol.messages import JobInfo, StepInfo
+from protocol.messages.job_info import JobInfo
+from protocol.messages.steps import StepInfo
 
 __all__ = [
     "ALL_STATES",
@@ -170,7 +172,7 @@ def _selects_step(selector: JobSelector, step: StepInfo) -> bool:
     return job_matches and selector.step in (None, format_step_info_id(step).rpartition(".")[2].partition("+")[0])
 
 
-_JOB = re.compile(r"\+?(\d+)(?:_(\d+)|\+(\d+))?(?:\.(\w+))?", re.ASCII)
+_JOB = lazy_pattern(r"\+?(\d+)(?:_(\d+)|\+(\d+))?(?:\.(\w+))?", re.ASCII)
 
 
 def parse_job_selectors(text: str) -> list[JobSelector]:
@@ -206,7 +208,7 @@ def parse_users(text: str, on_unknown: Callable[[str], None]) -> set[int]:
     uids = {NO_VAL}
     for token in filter(None, text.split(",")):
         try:
-            uids.add(get_passwd_entry(token).pw_uid)
+            uids.add(name_service.get_passwd_entry(token).pw_uid)
         except KeyError:
             on_unknown(token)
     return uids

@@ -16,7 +16,7 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import JSON_YAML_OPTIONS, UsageError, flag, parse, with_arg
 from flurm.core.records.registry import SHARES_USE_PARENT
 from protocol.constants import INFINITE64, NO_VAL, MessageType
-from protocol.messages import SharesRequest, SharesResponse
+from protocol.messages.stats import SharesRequest, SharesResponse
 
 __all__ = ["OPTIONS", "run"]
 

@@ -21,12 +21,15 @@ from flurm.client.errors import NotConfiguredError
 from flurm.client.steps.ports import listen
 from flurm.net.rpc import receive
 from flurm.net.splice import splice
-from protocol.auth import CredentialError, JwtSigner
+from protocol.auth.jwt import JwtSigner
+from protocol.auth.munge import CredentialError
 from protocol.codec import decode_body
 from protocol.constants import MessageType
 from protocol.exchange import make_reply
 from protocol.frame import decode_frame
-from protocol.messages import NetForward, ReturnCode, StepId
+from protocol.messages.common import StepId
+from protocol.messages.replies import ReturnCode
+from protocol.messages.srun import NetForward
 
 __all__ = ["Inbox"]
 

@@ -14,7 +14,7 @@ from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps import x11
 from flurm.client.steps.diagnostics import CommandLog
 from protocol.job_ids import JOB_ID_PATTERN
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["build_interactive_job", "build_option_table", "cap_nodes_to_tasks", "int_option"]
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 
 from flurm.client.errors import NotConfiguredError
-from flurm.config import Config
+from flurm.config.records import Config
 from flurm.net.ports import listen_on_first_free
 from flurm.util.threads import background_thread
 from protocol.errors import ProtocolError

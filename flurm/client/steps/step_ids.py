@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from flurm.node.launch.spec import StepKey
+from flurm.node.launch import spec
 from protocol.constants import NO_VAL, SpecialStep
 from protocol.job_ids import JOB_ID_PATTERN, format_het_suffix
-from protocol.messages import SelectedStep, StepId
+from protocol.messages.common import SelectedStep, StepId
 
 __all__ = ["format_step_id", "make_step_id", "parse_selected_step", "parse_step_id"]
 
@@ -43,4 +43,4 @@ def format_step_id(step: StepId) -> str:
     """Format a wire step ID, such as `12.3+1`."""
     if step.step_id == NO_VAL:
         return str(step.job_id)
-    return f"{step.job_id}.{StepKey(step.job_id, 0, step.step_id).step}{format_het_suffix(step.step_het_comp)}"
+    return f"{step.job_id}.{spec.StepKey(step.job_id, 0, step.step_id).step}{format_het_suffix(step.step_het_comp)}"

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.ports import listen
-from flurm.config import Config
+from flurm.config.records import Config
 from flurm.util.keepalive import enable_keepalive
 from flurm.util.output_errors import write_all
 from flurm.util.threads import background_thread

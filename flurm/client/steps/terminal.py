@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.ports import listen
-from flurm.config import Config
+from flurm.config.records import Config
 
 __all__ = ["WindowSizeServer", "pty_fd", "raw_mode"]
 

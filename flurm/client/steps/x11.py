@@ -9,7 +9,7 @@ import subprocess
 
 from flurm.client.steps.diagnostics import CommandLog
 from protocol.constants import X11Flag
-from protocol.messages import JobDescription
+from protocol.messages.job_submit import JobDescription
 
 __all__ = ["connect", "request_forwarding"]
 

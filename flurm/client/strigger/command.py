@@ -16,7 +16,7 @@ from protocol.constants import NO_VAL, MessageType
 from protocol.field_constants import TriggerFlag, TriggerResource, TriggerType
 from protocol.hostlist import expand
 from protocol.job_ids import JOB_ID_PATTERN
-from protocol.messages import Trigger, TriggerMessage
+from protocol.messages.srun import Trigger, TriggerMessage
 
 __all__ = ["OPTIONS", "run"]
 

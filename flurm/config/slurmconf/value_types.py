@@ -14,7 +14,7 @@ import flurm.config.option_codes as f
 import flurm.config.values as v
 from flurm.aliases import install_aliases
 from flurm.config.numbers import uint_parser
-from flurm.core.policy.tres import parse_weights
+from flurm.core.policy import tres
 from flurm.core.records.name_case import ascii_lower
 
 _UNSET_VALUES = ("", "none", "(null)")
@@ -214,7 +214,7 @@ def _reject_power_action(_: str) -> str:
 
 def _check_tres_weights(text: str) -> str:
     """Return TRES weights such as "CPU=1,Mem=0.25G" unchanged, or raise ValueError if they are invalid."""
-    parse_weights(text)
+    tres.parse_weights(text)
     return text
 
 

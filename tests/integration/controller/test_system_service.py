@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.cli.daemons import serving
-from flurm.cli.main import group
+from flurm.cli.group import group
 from flurm.console.backups import Backups
 from flurm.storage import backup
 from tests.support.controller.in_process import running_controller, write_config

@@ -13,7 +13,7 @@ import click
 import pytest
 
 from flurm.cli import flurmd
-from flurm.cli.main import group
+from flurm.cli.group import group
 from tests.support.faults.daemons import Daemons
 
 RELEASED = Path(__file__).parents[2] / "data/released"

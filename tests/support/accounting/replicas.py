@@ -15,7 +15,7 @@ from click.testing import CliRunner
 
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history.database import Database
-from flurm.cli.main import group
+from flurm.cli.group import group
 from flurm.controller.ha import proposals
 from flurm.controller.ha.membership import Membership
 from flurm.controller.names import STATE_MANAGER

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from flurm.cli.main import group
+from flurm.cli.group import group
 
 TIMEOUT_S = 60
 

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.accounting.store import AccountingStore
-from flurm.cli.main import group
+from flurm.cli.group import group
 from flurm.storage.layout import Store
 from tests.support.accounting.replicas import corrupt_table
 

@@ -21,7 +21,13 @@ from protocol.messages import DbJob, DbStep, StepId
 
 @pytest.mark.parametrize(
     ("command", "status", "with_plugins", "exits_immediately"),
-    [("sbatch", 0, False, True), ("sbatch", 1, False, False), ("sbatch", 0, True, False), ("srun", 0, False, False)],
+    [
+        ("sbatch", 0, False, True),
+        ("sbatch", 1, False, False),
+        ("sbatch", 0, True, False),
+        ("srun", 0, False, False),
+        ("squeue", 0, False, True),
+    ],
 )
 def test_successful_sbatch_without_plugins_exits_immediately(
     monkeypatch, command, status, with_plugins, exits_immediately
@@ -30,8 +36,8 @@ def test_successful_sbatch_without_plugins_exits_immediately(
     monkeypatch.setattr(os, "_exit", exit_codes.append)
     monkeypatch.setattr(sys, "argv", ["flurm", command])
     monkeypatch.setattr(cli, "_dispatch", lambda _: status)
-    for setup_function in ("ensure_utf8_mode", "tune_gc"):
-        monkeypatch.setattr(cli, setup_function, lambda: None)
+    for setup_function in ("ensure_utf8_mode", "tune_gc", "prepare_command"):
+        monkeypatch.setattr(cli, setup_function, lambda *_: None)
     monkeypatch.setitem(sys.modules, "flurm.client.spank", SimpleNamespace())
     if not with_plugins:
         del sys.modules["flurm.client.spank"]

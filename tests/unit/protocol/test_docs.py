@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli.main import group
+from flurm.cli.group import group
 from protocol.recorded_messages import check_round_trip, decode_recorded
 from protocol.traffic_parser import TrafficParser
 from protocol.versions import Version

@@ -6,7 +6,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli.main import group
+from flurm.cli.group import group
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.raft.records import Configuration, Entry, EntryKind, HardState

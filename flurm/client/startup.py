@@ -1,0 +1,56 @@
+"""Process-wide settings that shorten the start of a client command, most of whose run time goes into imports.
+
+The modules listed here are imported by code that commands share with the daemons, but a typical command does not use
+them. They are executed on first use (see `flurm.util.deferred_imports`). To keep it that way, code that commands load
+uses `module.name` for their contents, and imports from the submodules of the listed packages.
+tests/integration/client/test_imports.py checks the result.
+"""
+
+import gc
+import sys
+
+from flurm.util.deferred_imports import defer_imports
+
+__all__ = ["prepare_command"]
+
+DEFERRED_LIBRARIES = (
+    "base64", "bz2", "concurrent.futures", "difflib", "glob", "hashlib", "hmac", "json", "msgspec.inspect",
+    "msgspec.json", "msgspec.msgpack", "msgspec.toml", "msgspec.yaml", "psutil", "secrets", "tomllib",
+)  # fmt: skip
+DEFERRED_MODULES = {
+    "flurm": ("config",),
+    "flurm.bridge": ("name_service",),
+    "flurm.config": ("auth", "burst_buffer", "lint", "mcs", "suggestions", "toml_lines"),
+    "flurm.core": ("policy.tres", "records.cluster", "records.nodes", "select.licenses"),
+    "flurm.node": ("daemon_startup", "launch.spec"),
+    "protocol": ("auth", "compiler", "credential", "messages"),
+    "protocol.auth": ("authenticator", "jwt", "slurm_token"),
+    "protocol.messages": ("config", "credentials", "dbd_cond"),
+}
+"""FLURM's deferred modules, by package."""
+SHADOWED_MODULES = ("flurm.config.load",)
+"""The submodules whose package exports a function of the same name."""
+LONG_RUNNING_COMMANDS = ("salloc", "sattach", "srun")
+"""These run as long as a job, during which an upgrade may replace FLURM's files. They defer only libraries."""
+GC_THRESHOLD = 200_000
+"""More objects than a command's imports create. They all stay alive, so a collection would find nothing."""
+
+
+def prepare_command(name: str) -> None:
+    """Set up a process that runs nothing but the client command `name`."""
+    gc.set_threshold(GC_THRESHOLD)
+    modules = [f"{package}.{module}" for package, modules in DEFERRED_MODULES.items() for module in modules]
+    modules += [f"flurm.{module}" for module in modules if module.startswith("protocol.")]  # As named when installed.
+    defer_imports([*DEFERRED_LIBRARIES, *(() if name in LONG_RUNNING_COMMANDS else modules)], SHADOWED_MODULES)
+    _import_msgspec()
+
+
+def _import_msgspec() -> None:
+    """Import msgspec without its optional dependency typing_extensions, which takes longer to load than msgspec."""
+    if "typing_extensions" in sys.modules:
+        return
+    sys.modules["typing_extensions"] = None  # type: ignore[assignment]  # Makes its import fail.
+    try:
+        import msgspec  # noqa: F401
+    finally:
+        del sys.modules["typing_extensions"]

@@ -1,0 +1,80 @@
+"""What client commands import, which decides how quickly they start."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from protocol import native
+from tests.support.controller.in_process import running_controller
+
+LIST_IMPORTS = """
+import os, sys
+before = set(sys.modules)
+from flurm.cli.main import main
+from flurm.util.deferred_imports import is_deferred
+os._exit = lambda status: None
+status = main()
+print(*(name for name, module in sys.modules.items() if name not in before and not is_deferred(module)))
+sys.exit(status)
+"""
+UNUSED_PACKAGES = {
+    "actors", "asyncio", "click", "cryptography", "dataclasses", "flurm.aliases.modules", "flurm.app",
+    "flurm.config.show", "flurm.core.records.cluster", "flurm.otp", "flurm.sched", "logging", "psutil",
+    "structlog", "typing_extensions",
+}  # fmt: skip
+UNUSED_WITH_NATIVE_CORE = {"Crypto", "_hashlib", "inspect", "protocol.compiler", "subprocess"}
+MAX_MODULES = {
+    "squeue": 178,
+    "sbatch -H --wrap true": 182,
+    "sinfo": 155,
+    "scancel -n none": 162,
+    "scontrol ping": 230,
+    "sacct": 200,
+}
+"""The limits count FLURM's own modules, because those of the libraries vary with their releases."""
+
+
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("imports")
+    with running_controller(directory, embedded_node=True):
+        yield os.environ | {"FLURM_CONF": str(directory / "state" / "slurm.conf")}
+
+
+def run_python(*args, env=None):
+    result = subprocess.run([sys.executable, "-c", *args], env=env, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+@pytest.mark.parametrize("command", MAX_MODULES)
+def test_command_imports_only_what_it_needs(environment, command):
+    modules = set(run_python(LIST_IMPORTS, *command.split(), env=environment).splitlines()[-1].split())
+    assert modules & (UNUSED_PACKAGES | (UNUSED_WITH_NATIVE_CORE if native.core else set())) == set()
+    assert sum(name.startswith(("flurm", "protocol")) for name in modules) <= MAX_MODULES[command]
+
+
+def test_command_decodes_a_message_whose_module_it_has_not_imported():
+    script = """
+from flurm.client.startup import prepare_command
+prepare_command("squeue")
+from protocol import codec, constants, schema, versions
+kind = constants.MessageType.REQUEST_STATS_INFO
+print(kind in schema.BODIES, codec.decode_body(kind, bytes(2), versions.NEWEST) is not None)
+"""
+    assert run_python(script) == "False True\n"
+
+
+@pytest.mark.parametrize("command", ["srun", "slurmctld"])
+def test_long_running_program_defers_none_of_flurms_modules(command):
+    script = """
+import sys
+from flurm.cli.main import main
+from flurm.util.deferred_imports import is_deferred
+main()
+import flurm.client.connection
+print([name for name, module in sys.modules.items() if name.startswith(("flurm", "protocol")) and is_deferred(module)])
+"""
+    assert run_python(script, command, "-V").splitlines()[-1] == "[]"
