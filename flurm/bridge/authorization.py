@@ -59,6 +59,7 @@ __all__ = [
     "partitions_denied_to_caller",
     "partitions_denied_to_user",
     "sees_jobs_by_label",
+    "sees_only_own_jobs",
 ]
 
 ANONYMOUS_UID = 0xFFFFFFFF
@@ -168,6 +169,14 @@ def may_see_job(context: Context, job: Job) -> bool:
         or not is_hidden_from_caller(context, PrivateData.JOBS)
         or _may_see_label(context, job.spec.mcs_label)
     )
+
+
+def sees_only_own_jobs(context: Context) -> bool:
+    """Return whether PrivateData=jobs hides all other users' jobs. Coordinators and MCS labels are exceptions."""
+    if not is_hidden_from_caller(context, PrivateData.JOBS):
+        return False
+    user = context.cluster.registry.user_by_uid(context.uid)
+    return not (user is not None and user.coordinates) and not sees_jobs_by_label(context)
 
 
 def sees_jobs_by_label(context: Context) -> bool:

@@ -51,8 +51,9 @@ def node_info(request: wire.NodeInfoRequest, context: Context) -> RpcResponse:
     if is_unchanged(request.last_update, changed_s, context.now_s):
         return NO_CHANGE
     hidden = authorization.nodes_hidden_from_caller(context, request.show_flags)
+    cache = context.response_cache.nodes
     response = show_nodes.nodes_response(
-        context.cluster, context.version, request.show_flags, context.now_s, context.loads, hidden
+        context.cluster, context.version, request.show_flags, context.now_s, context.loads, hidden, cache
     )
     return MessageType.RESPONSE_NODE_INFO, response
 
@@ -79,6 +80,7 @@ def partition_info(request: wire.PartitionInfoRequest, context: Context) -> RpcR
         context.now_s,
         denied=authorization.partitions_denied_to_caller(context),
         version=context.version,
+        cache=context.response_cache.partitions,
     )
     return MessageType.RESPONSE_PARTITION_INFO, response
 

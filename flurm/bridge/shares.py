@@ -16,12 +16,15 @@ from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, mat
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
+from flurm.bridge.live_usage import UsageMeter
 from flurm.core.policy.assoc_qos_limits import UsageGroup
 from flurm.core.policy.limit_usage import LimitUsage, submitted_by_group
 from flurm.core.policy.tres import WALL
-from flurm.core.policy.usage import charge_and_decay, raw_usage
+from flurm.core.policy.usage import charge_and_decay, raw_usage, subtree_usage
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import NODE, STANDARD_TRES, Association, Registry
+from flurm.core.records.state_cache import StateCache
 from flurm.sched.priority.fair_tree import ShareTree, raw_shares
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, MessageType, PrivateData
@@ -33,22 +36,37 @@ _MAX_WIRE_VALUE = 1 << 63
 """The product of billing weights and time limits can overflow the wire field."""
 
 
-class _UsageView:
-    """A cluster's associations and QOS with their accrued usage and current allocations."""
+class _Accounts:
+    """What `sshare` derives from the registry alone: the association tree, its order and the TRES."""
 
-    def __init__(self, context: Context) -> None:
-        """Compute the cluster's association and QOS usage, charged and decayed up to the request's time."""
-        cluster = charge_and_decay(context.cluster, context.now_s)
-        self.context, self.registry = context, cluster.registry if cluster.accounting.is_configured else Registry()
-        self.converter = RegistryView(self.registry, context.version)
-        self.shares = ShareTree(cluster, context.config.fair_share_dampening_factor)
-        self.rows = self.shares.rows if cluster.accounting.is_configured else []
+    def __init__(self, cluster: Cluster, dampening: int) -> None:
+        """Build and sort the cluster's association tree. `dampening` is FairShareDampeningFactor."""
+        self.registry = cluster.registry if cluster.accounting.is_configured else Registry()
+        self.tree, self.meter = ShareTree(cluster, dampening), UsageMeter(cluster)
+        rows = self.tree.rows if cluster.accounting.is_configured else []
+        self.rows = [(ascii_lower(row.user), row) for row in sorted(rows, key=RegistryView(self.registry).sort_key)]
+        """The associations in listing order, each with its user's name in lower case."""
         self.tres = dict(enumerate(STANDARD_TRES, 1)) | dict(
             sorted((e.id, e.name) for e in list_rows(self.registry.tres))
         )
-        self._limit_usage = LimitUsage(context.cluster, context.now_s)
-        self._accrued = {"association": self.shares.usage_by_id, "qos": dict(cluster.qos_usage)}
-        self._submitted = submitted_by_group(context.cluster)
+
+
+_ACCOUNTS_CACHE = StateCache[int, _Accounts]("registry accounting settings scheduling partitions machine_version", 2)
+
+
+class _ShareView:
+    """A cluster's associations and their shares, as one caller sees them."""
+
+    shares: ShareTree
+    """The tree with current usage, which the user of this class computes."""
+
+    def __init__(self, context: Context) -> None:
+        """Look up the cached association tree."""
+        cache, dampening = _ACCOUNTS_CACHE.for_state(context.cluster), context.config.fair_share_dampening_factor
+        if dampening not in cache:
+            cache[dampening] = _Accounts(context.cluster, dampening)
+        self.context, self.accounts = context, cache[dampening]
+        self.registry, self.tres = self.accounts.registry, self.accounts.tres
 
     def fair_share_factor(self, row: Association) -> float:
         """Return an association's stored fair-share factor, or compute it if the association is new."""
@@ -60,6 +78,33 @@ class _UsageView:
     def _factors(self) -> dict[int, float]:
         """Freshly computed fair-share factors, by association ID."""
         return self.shares.factors()
+
+    def visible_associations(self, request: Any, *private: PrivateData) -> list[Association]:
+        """Return the requested associations; under PrivateData, only those the caller owns or coordinates."""
+        users = set(lowercase_names(request.user_list))
+        rows = [row for user, row in self.accounts.rows if not (users and user) or user in users]
+        if accounts := set(lowercase_names(request.acct_list)):
+            rows = [row for row in rows if row.account in accounts]
+        if not any(authorization.is_hidden_from_caller(self.context, flag) for flag in private):
+            return rows
+        caller, coordinates = self.registry.user_by_uid(self.context.uid), self.registry.is_coordinator
+        return [
+            row for row in rows if caller and (row.user == caller.name or coordinates(caller, row.cluster, row.account))
+        ]
+
+
+class _UsageView(_ShareView):
+    """A cluster's associations and QOS with their accrued usage and current allocations."""
+
+    def __init__(self, context: Context) -> None:
+        """Compute the cluster's association and QOS usage, charged and decayed up to the request's time."""
+        super().__init__(context)
+        cluster = charge_and_decay(context.cluster, context.now_s)
+        self.converter = RegistryView(self.registry, context.version)
+        self.shares = self.accounts.tree.with_usage(subtree_usage(cluster))
+        self._limit_usage = LimitUsage(context.cluster, context.now_s)
+        self._accrued = {"association": self.shares.usage_by_id, "qos": dict(cluster.qos_usage)}
+        self._submitted = submitted_by_group(context.cluster)
 
     def usage_fields(self, kind: str, row_id: int) -> dict[str, Any]:
         """Return the protocol record fields that association usage and QOS usage have in common.
@@ -106,28 +151,8 @@ class _UsageView:
         """Return the (running, running or pending) job counts of an association or QOS."""
         return self._limit_usage.totals((kind, row_id, None), WALL)[0], self._submitted.get((kind, row_id, None), 0)
 
-    def visible_associations(self, request: Any, *private: PrivateData) -> list[Association]:
-        """Return the requested associations; under PrivateData, only those the caller owns or coordinates."""
-        caller, is_private = (
-            self.registry.user_by_uid(self.context.uid),
-            any(authorization.is_hidden_from_caller(self.context, flag) for flag in private),
-        )
-        rows = self.rows
-        if accounts := set(lowercase_names(request.acct_list)):
-            rows = [row for row in rows if row.account in accounts]
-        if users := set(lowercase_names(request.user_list)):
-            rows = [row for row in rows if not row.user or ascii_lower(row.user) in users]
-        if is_private:
-            coordinates = self.registry.is_coordinator
-            rows = [
-                row
-                for row in rows
-                if caller and (row.user == caller.name or coordinates(caller, row.cluster, row.account))
-            ]
-        return sorted(rows, key=self.converter.sort_key)
 
-
-def _parse_tres_limits(view: _UsageView, text: str | None) -> list[int]:
+def _parse_tres_limits(view: _ShareView, text: str | None) -> list[int]:
     """Convert a TRES string to a list with one limit per TRES, using INFINITE64 where none is set."""
     amounts = tres.parse_amounts(text)
     return [amounts.get(tres_id, INFINITE64) for tres_id in view.tres]
@@ -135,9 +160,12 @@ def _parse_tres_limits(view: _UsageView, text: str | None) -> list[int]:
 
 def share_info(request: wire.SharesRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_SHARE_INFO (`sshare`)."""
-    view, records = _UsageView(context), []
-    for row in view.visible_associations(request, PrivateData.USAGE):
-        used, (shares, usage, level) = view.usage_fields("association", row.id), view.shares.normalized(row)
+    view, records = _ShareView(context), []
+    rows = view.visible_associations(request, PrivateData.USAGE)
+    used, left_min = view.accounts.meter.measure(context.cluster, context.now_s, [row.id for row in rows], [*view.tres])
+    view.shares = view.accounts.tree.with_usage(used)
+    for row in rows:
+        accrued, (shares, usage, level) = used.get(row.id, {}), view.shares.normalized(row)
         is_root = not (row.user or row.parent)
         records.append(
             wire.AssocSharesObject(
@@ -148,21 +176,21 @@ def share_info(request: wire.SharesRequest, context: Context) -> RpcResponse:
                 partition=row.partition or None,
                 shares_norm=shares,
                 shares_raw=NO_VAL if is_root else raw_shares(row),
-                tres_run_secs=used["grp_used_tres_run_secs"],
+                tres_run_secs=[min(round(60 * minutes), _MAX_WIRE_VALUE) for minutes in left_min[row.id]],
                 tres_grp_mins=_parse_tres_limits(
                     view, limits.to_wire_fields(row.limits, wire.DbAssocMembers)["grp_tres_mins"]
                 ),
                 usage_efctv=usage,
                 usage_norm=NO_VAL if is_root else view.shares.raw_usage(row) / view.shares.total,
                 usage_raw=min(int(view.shares.raw_usage(row)), _MAX_WIRE_VALUE),
-                usage_tres_raw=used["usage_tres_raw"],
+                usage_tres_raw=[f"{accrued.get(tres_id, 0):.0f}" for tres_id in view.tres],
                 fs_factor=view.fair_share_factor(row),
                 level_fs=NO_VAL if is_root else level,
                 user=int(bool(row.user)),
             )
         )
     return MessageType.RESPONSE_SHARE_INFO, wire.SharesResponse(
-        [*view.tres.values()] * bool(view.rows), records or None
+        [*view.tres.values()] * bool(view.accounts.rows), records or None
     )
 
 

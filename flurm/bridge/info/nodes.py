@@ -6,9 +6,10 @@ derive MIXED from its allocated CPUs.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import reduce
-from operator import or_
+from itertools import compress, count
+from operator import attrgetter, is_not, ne, or_
 from typing import NamedTuple
 
 from flurm.bridge.info import gres
@@ -32,6 +33,7 @@ from protocol.wire import Bits
 
 __all__ = [
     "NEXT_STATES",
+    "NodeInfoCache",
     "NodeLoad",
     "derived_node_flags",
     "hidden_nodes",
@@ -62,26 +64,73 @@ _NO_SENSORS = ExtSensorsData(consumed_energy=NO_VAL64, temperature=NO_VAL)
 _UNKNOWN_LOAD = NodeLoad(NO_VAL, NO_VAL64)
 _EMPTY = NodeInfo(power=NO_VAL, select_nodeinfo=SelectNodeInfo(SELECT_CONS_TRES, 0, 0, None, 0.0))
 """The placeholder for a hidden node in versions before 24.11."""
+_CONFIGURATION = attrgetter("node_order", "partitions", "settings", "scheduling", "registry.tres", "reservations")
+_SHOW_DETAIL, _SHOW_FUTURE = int(ShowFlag.DETAIL), int(ShowFlag.FUTURE)
+
+
+class _NodeListing(NamedTuple):
+    """The records of all nodes in index order, and what they were built from."""
+
+    configuration: object
+    planned: int
+    nodes: Sequence[Node | None]
+    loads: Sequence[NodeLoad | None]
+    infos: list[NodeInfo]
+
+
+class NodeInfoCache:
+    """The node records of the last responses, so that the next one rebuilds only those of changed nodes.
+
+    Threads share it without a lock, because a stored listing and its records never change.
+    """
+
+    def __init__(self) -> None:
+        """Start with no cached records."""
+        self._listings: dict[tuple[bool, int], _NodeListing] = {}
+
+    def list_nodes(self, cluster: Cluster, version: int, show_flags: int, loads: LoadLookup) -> list[NodeInfo]:
+        """Return the current records of all nodes, with placeholders for FUTURE nodes unless they are requested."""
+        key, names = (version >= Version.V24_11, int(show_flags) & (_SHOW_DETAIL | _SHOW_FUTURE)), cluster.node_order
+        configuration, old = _CONFIGURATION(cluster), self._listings.get(key)
+        if old is None or old.configuration != configuration:
+            old = _NodeListing(configuration, 0, [None] * len(names), [None] * len(names), [_EMPTY] * len(names))
+        nodes, planned = list(map(cluster.nodes.__getitem__, names)), _planned_node_mask(cluster)
+        new = _NodeListing(configuration, planned, nodes, list(map(loads, names)), old.infos.copy())
+        changed, unknown = set(compress(count(), map(is_not, nodes, old.nodes))), _unknown_load(version)
+        changed.update(bit_indexes((planned ^ old.planned) & (1 << len(names)) - 1))
+        if cluster.settings.mcs is not None:  # A node's label comes from its jobs.
+            changed.update(node.index for node in nodes if node_label(cluster, node) != old.infos[node.index].mcs_label)
+        for index in changed:
+            node, load = nodes[index], new.loads[index] or unknown
+            is_omitted = node.state is NodeState.FUTURE and not key[1] & _SHOW_FUTURE
+            new.infos[index] = _placeholder(node) if is_omitted else node_info(node, load, key[1], cluster)
+        rebuilt = _with_suspend_times(cluster, [new.infos[index] for index in changed])
+        _with_planned_flags(cluster, _with_reservations(cluster, rebuilt), version, planned)
+        for index in set(compress(count(), map(ne, new.loads, old.loads))) - changed:
+            if new.infos[index].name:
+                new.infos[index] = _with_load(new.infos[index].__copy__(), new.loads[index] or unknown)
+        self._listings[key] = new
+        return new.infos
 
 
 def nodes_response(
-    cluster: Cluster, version: int, show_flags: int, now_s: int, loads: LoadLookup, hidden: int = 0
-) -> NodeInfoResponse:
+    cluster: Cluster, version: int, show_flags: int, now_s: int, loads: LoadLookup, hidden: int = 0,
+    cache: NodeInfoCache | None = None,
+) -> NodeInfoResponse:  # fmt: skip
     """List all nodes in index order, with placeholders for those in the `hidden` mask."""
-    unknown = _unknown_load(version)
-    count = len(cluster.node_order)
-    infos: list[NodeInfo | None] = []
-    for node in cluster.nodes_in((1 << count) - 1):
-        if node.state is NodeState.FUTURE and not show_flags & ShowFlag.FUTURE:
-            infos.append(_placeholder(node))
-        elif not hidden >> node.index & 1:
-            infos.append(node_info(node, loads(node.name) or unknown, show_flags, cluster))
-        elif version >= Version.V24_11:
-            infos.append(None)
-        else:
-            infos.append(_EMPTY)
-    infos = _with_planned_flags(cluster, _with_reservations(cluster, _with_suspend_times(cluster, infos)), version)
-    return NodeInfoResponse(len(infos), now_s, infos, Bits(count, hidden))
+    records = (cache or NodeInfoCache()).list_nodes(cluster, version, show_flags, loads)
+    infos, placeholder = list[NodeInfo | None](records), None if version >= Version.V24_11 else _EMPTY
+    for index in bit_indexes(hidden & (1 << len(records)) - 1):
+        if records[index].name:
+            infos[index] = placeholder
+    return NodeInfoResponse(len(infos), now_s, infos, Bits(len(infos), hidden))
+
+
+def _with_load(info: NodeInfo, load: NodeLoad) -> NodeInfo:
+    """Set a record's load, free memory and power consumption, and return it."""
+    info.cpu_load, info.free_mem = load.cpu_load, load.free_memory_mib
+    info.energy = AcctGatherEnergy(current_watts=load.watts, ave_watts=load.mean_watts)
+    return info
 
 
 def _with_suspend_times(cluster: Cluster, infos: list[NodeInfo | None]) -> list[NodeInfo | None]:
@@ -94,10 +143,11 @@ def _with_suspend_times(cluster: Cluster, infos: list[NodeInfo | None]) -> list[
     return infos
 
 
-def _with_planned_flags(cluster: Cluster, infos: list[NodeInfo | None], version: int) -> list[NodeInfo | None]:
+def _with_planned_flags(
+    cluster: Cluster, infos: list[NodeInfo | None], version: int, planned: int
+) -> list[NodeInfo | None]:
     """Flag idle and mixed nodes as PLANNED if backfill has reserved them; before 24.11 only idle ones."""
     states = (NodeState.IDLE, NodeState.MIXED) if version >= Version.V24_11 else (NodeState.IDLE,)
-    planned = _planned_node_mask(cluster)
     for info in filter(None, infos if planned else ()):
         node = cluster.nodes.get(info.name or "")
         if node is not None and planned >> node.index & 1 and node.display_state in states:
@@ -176,7 +226,8 @@ def one_node_response(
         return NodeInfoResponse(0, now_s, [], None)
     load = loads(node.name) or _unknown_load(version)
     infos = _with_reservations(cluster, [node_info(node, load, show_flags, cluster)])
-    return NodeInfoResponse(1, now_s, _with_planned_flags(cluster, _with_suspend_times(cluster, infos), version), None)
+    infos = _with_planned_flags(cluster, _with_suspend_times(cluster, infos), version, _planned_node_mask(cluster))
+    return NodeInfoResponse(1, now_s, infos, None)
 
 
 def hidden_nodes(cluster: Cluster, show_flags: int, denied: frozenset[str] = frozenset()) -> int:
@@ -213,7 +264,6 @@ def wire_node_state(node: Node) -> int:
 def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: Cluster = _NO_CLUSTER) -> NodeInfo:
     """Build the info record of one node."""
     facts = node.facts
-    load = load or _UNKNOWN_LOAD
     features = ",".join(node.features) or None
     active = features if node.active_features is None else ",".join(node.active_features) or None
     used = tres.build_amounts(cluster, "", node.occupied_cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
@@ -223,7 +273,7 @@ def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: C
     used_cpus = min(node.occupied_cpus, node.job_cpus)
     threads = node.cpus_per_core
     system_cpus = sum((1 << threads) - 1 << core * threads for core in bit_indexes(node.system_cores))
-    return NodeInfo(
+    info = NodeInfo(
         name=node.name,
         node_hostname=node.hostname or node.name,
         node_addr=node.address or node.name,
@@ -245,9 +295,6 @@ def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: C
         core_spec_cnt=node.system_cores.bit_count(),
         cpu_spec_list=format_tasks(system_cpus) if system_cpus else None,
         mem_spec_limit=node.system_memory_mib,
-        cpu_load=load.cpu_load,
-        free_mem=load.free_memory_mib,
-        energy=AcctGatherEnergy(current_watts=load.watts, ave_watts=load.mean_watts),
         weight=node.weight,
         cpu_bind=node.cpu_bind,
         reason=node.reason,
@@ -269,8 +316,8 @@ def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: C
         features=features,
         features_act=active,
         gres=gres.format_node_gres(node),
-        gres_used=gres.format_gres_used(node) if show_flags & ShowFlag.DETAIL else None,
-        gres_drain="N/A" if show_flags & ShowFlag.DETAIL else None,
+        gres_used=gres.format_gres_used(node) if show_flags & _SHOW_DETAIL else None,
+        gres_drain="N/A" if show_flags & _SHOW_DETAIL else None,
         comment=node.comment,
         extra=node.extra,
         instance_id=node.instance_id,
@@ -279,3 +326,4 @@ def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: C
         power=NO_VAL,
         tres_fmt_str=format_tres_amounts(cluster, tres.tres_of_node(cluster, node), NODE),
     )
+    return _with_load(info, load or _UNKNOWN_LOAD)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import compress
+from operator import attrgetter, is_not
 
 from flurm.bridge.info.resources import format_tres_amounts, node_bits, node_list
 from flurm.core.policy.tres import partition_tres
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.nodes import Partition
+from flurm.core.records.nodes import Node, Partition
 from protocol.constants import (
     INFINITE16,
     MEM_PER_CPU,
@@ -21,7 +23,28 @@ from protocol.constants import (
 from protocol.messages import JobDefaults, PartitionInfo, PartitionInfoResponse
 from protocol.versions import Version
 
-__all__ = ["in_configured_order", "partition_info", "partitions_response"]
+__all__ = ["PartitionInfoCache", "in_configured_order", "partition_info", "partitions_response"]
+
+_CONFIGURATION = attrgetter("node_order", "partitions", "settings", "scheduling", "registry.tres", "registry.resources")
+_HARDWARE = attrgetter("cpus", "job_cpus", "real_memory_mib", "devices")
+
+
+class PartitionInfoCache:
+    """A thread-safe cache of partition records, which are expensive because they add up the TRES of all nodes."""
+
+    def __init__(self) -> None:
+        """Start with no cached records."""
+        self._current: tuple[object, list[Node], dict[tuple[str, int], PartitionInfo]] = None, [], {}
+
+    def for_state(self, cluster: Cluster) -> dict[tuple[str, int], PartitionInfo]:
+        """Return the valid records by partition name and protocol version. The caller may add to them."""
+        configuration, nodes = _CONFIGURATION(cluster), list(map(cluster.nodes.__getitem__, cluster.node_order))
+        old_configuration, old_nodes, records = self._current
+        changed = compress(zip(old_nodes, nodes, strict=False), map(is_not, old_nodes, nodes))
+        if configuration != old_configuration or any(_HARDWARE(old) != _HARDWARE(new) for old, new in changed):
+            records = {}
+        self._current = configuration, nodes, records
+        return records
 
 
 def partitions_response(
@@ -32,13 +55,15 @@ def partitions_response(
     *,
     denied: frozenset[str] = frozenset(),
     version: int = Version.V22_05,
+    cache: PartitionInfoCache | None = None,
 ) -> PartitionInfoResponse:
     """List the partitions in the configured `order`, omitting hidden and `denied` ones without SHOW_ALL."""
-    records = [
-        partition_info(cluster, partition, version)
-        for partition in in_configured_order(cluster, order)
-        if show_flags & ShowFlag.ALL or not (partition.hidden or partition.name in denied)
-    ]
+    known, records = cache.for_state(cluster) if cache else {}, []
+    for partition in in_configured_order(cluster, order):
+        if show_flags & ShowFlag.ALL or not (partition.hidden or partition.name in denied):
+            if (key := (partition.name, version)) not in known:
+                known[key] = partition_info(cluster, partition, version)
+            records.append(known[key])
     return PartitionInfoResponse(len(records), now_s, records)
 
 

@@ -29,6 +29,9 @@ from flurm.bridge.info.job_templates import JobEncoder
 from flurm.bridge.info.jobs import UserNameLookup
 from flurm.bridge.info.last_update import ChangeTracker, job_tables, node_tables, partition_tables
 from flurm.bridge.info.listing import JobListing, build_listing, encode_header
+from flurm.bridge.info.nodes import NodeInfoCache
+from flurm.bridge.info.partitions import PartitionInfoCache
+from flurm.bridge.info.priority_listing import PriorityListing
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.util.threads import blocking_section
@@ -91,7 +94,7 @@ class _CachedListing:
 
 
 class ResponseCache:
-    """A cache of encoded job listings, with change trackers for jobs, nodes and partitions.
+    """The cached parts of job, priority, node and partition listings, and their change trackers.
 
     Thread-safe: the job pages and each listing have their own lock, and every other access is one dict operation.
     """
@@ -104,6 +107,8 @@ class ResponseCache:
         self._pages_lock, self._variants_lock = threading.Lock(), threading.Lock()
         self._pages_idle_sweeps = 0
         self._locks: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
+        self._priorities: dict[int, PriorityListing] = {}
+        self.nodes, self.partitions = NodeInfoCache(), PartitionInfoCache()
         self.peak_job_count = 0
         """The largest job count seen by a sweep since the heap was last trimmed."""
         self.job_changes, self.node_changes, self.partition_changes = (
@@ -169,6 +174,12 @@ class ResponseCache:
             body.writelines(encoder.encode(cluster, user_name, jobs[start : start + PAGE_SIZE]))
         return body.getvalue()
 
+    def encode_priorities(self, cluster: Cluster, version: int, now_s: int, encode: Callable[[Job], Chunk]) -> Body:
+        """Return the RESPONSE_PRIORITY_FACTORS body for all jobs. `encode` returns the records of one job."""
+        with _holding(self._locks.setdefault((PriorityListing, version), threading.Lock())):
+            listing = self._priorities.setdefault(version, PriorityListing())
+            return listing.build(cluster, self.job_pages(cluster), now_s, encode)
+
     def sweep(self, cluster: Cluster) -> None:
         """Evict what is idle or mostly describes purged jobs, and drop cached user names."""
         max_jobs = 2 * len(cluster.jobs)
@@ -184,6 +195,10 @@ class ResponseCache:
         self._pages_idle_sweeps += 1
         if self._pages_idle_sweeps > MAX_IDLE_SWEEPS or self._pages.job_count > max_jobs:
             self._pages = JobPages()
+        for version, listing in self._priorities.copy().items():
+            listing.idle_sweeps += 1
+            if listing.idle_sweeps > MAX_IDLE_SWEEPS or not listing.is_valid_for(cluster):
+                self._priorities.pop(version, None)
         clear_digest_cache()
 
     @property

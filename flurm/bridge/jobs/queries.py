@@ -60,7 +60,7 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
     skips_revoked = may_skip and not show_flags & ShowFlag.ALL
     show_flags = authorization.effective_show_flags(context, show_flags)
     if authorization.is_hidden_from_caller(context, PrivateData.JOBS):
-        if _sees_other_users_jobs(context):
+        if not authorization.sees_only_own_jobs(context):
             jobs = context.response_cache.ordered_jobs(context.cluster, user_id)
             return _jobs_response(context, [*authorization.filter_visible_jobs(context, jobs, show_flags)], show_flags)
         if user_id not in (None, context.uid):
@@ -73,12 +73,6 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
         context.cluster, context.version, show_flags, context.now_s, backfill_s, context.names.user, view
     )
     return MessageType.RESPONSE_JOB_INFO, body
-
-
-def _sees_other_users_jobs(context: Context) -> bool:
-    """Return whether PrivateData=jobs may show the caller other users' jobs, as a coordinator or by MCS label."""
-    user = context.cluster.registry.user_by_uid(context.uid)
-    return (user is not None and bool(user.coordinates)) or authorization.sees_jobs_by_label(context)
 
 
 def _are_jobs_unchanged(context: Context, last_update_s: int) -> bool:
@@ -176,7 +170,7 @@ def _all_visible_jobs(context: Context) -> list[Job]:
     if not authorization.is_hidden_from_caller(context, PrivateData.JOBS):
         return context.response_cache.ordered_jobs(context.cluster)
     jobs = context.response_cache.ordered_jobs(
-        context.cluster, None if _sees_other_users_jobs(context) else context.uid
+        context.cluster, context.uid if authorization.sees_only_own_jobs(context) else None
     )
     return list(authorization.filter_visible_jobs(context, jobs, ShowFlag.ALL))
 

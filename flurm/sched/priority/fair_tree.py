@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Iterator
+from copy import copy
 from itertools import groupby, islice
 from typing import NamedTuple
 
@@ -62,6 +63,14 @@ class ShareTree:
             key: sum(raw_shares(row) % SHARES_USE_PARENT for row in rows) for key, rows in self._children.items()
         }
         self._normalized = {row.id: NormalizedShares(0.0 if self.is_fair_tree else 1.0, 1.0) for row in self._roots}
+
+    def with_usage(self, usage_by_id: dict[int, usage.TresSeconds]) -> ShareTree:
+        """Return the same tree with another result of `usage.subtree_usage`."""
+        tree = copy(self)
+        tree.usage_by_id = usage_by_id
+        tree.total = sum(map(tree.raw_usage, self._roots)) or 1
+        tree._normalized = {row.id: self._normalized[row.id] for row in self._roots}
+        return tree
 
     def raw_usage(self, row: Association) -> float:
         """Return the billing-seconds used by an association and its descendants."""

@@ -188,6 +188,10 @@ def test_out_of_bounds_program_is_rejected(fields, steps):
         core.Program(IntListRecord, fields, steps, int)
 
 
+def test_k12_declines_chunks_that_are_not_tuples_of_bytes():
+    assert [core.k12(1, body) for body in ((b"a",), ([b"a"],), ((bytearray(1),),), [(b"a",)])] == [None] * 4
+
+
 def test_k12_matches_library_at_block_and_chunk_boundaries():
     edges = [0, 168, 336, *(8192 * chunks for chunks in (1, 2, 4, 5, 6, 9))]
     sizes = [edge + delta for edge in edges for delta in range(-6, 2) if edge + delta >= 0] + [8192 * 257 + 9]

@@ -70,6 +70,7 @@ def _fuzz_in_subprocess(seconds: int, extension_path: str) -> None:
     assert core.__file__ == extension_path
     for size in (0, 167, 8188, 8189, 5 * 8192 + 1):
         core.k12(1, bytes(size))
+        core.k12(1, ((), (b"", bytes(size), b"x") * 3, (bytes(size),)))
     for data in islice(mutations(list(targets.native_seeds()), Random(1)), SHORT_ROUND_INPUTS):
         targets.run_input(data)
     if seconds:

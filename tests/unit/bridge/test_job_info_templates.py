@@ -151,7 +151,9 @@ def test_every_field_of_a_job_is_varied():
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("version", Version, ids=lambda version: version.name)
-def test_template_encoding_matches_direct_encoding(version, seed, monkeypatch):
+@pytest.mark.parametrize("min_repeats", [1, 10_000])
+def test_template_encoding_matches_direct_encoding(version, seed, min_repeats, monkeypatch):
+    monkeypatch.setattr(job_templates, "MIN_REPEATS", min_repeats)
     rng = random.Random(f"{version} {seed}")
     monkeypatch.setattr(
         job_templates.JobEncoder, "_encode_directly", None

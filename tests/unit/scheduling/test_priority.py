@@ -15,8 +15,10 @@ from flurm.sched.priority import decay
 from flurm.sched.priority.fair_tree import ShareTree
 from flurm.sched.queue import queue_order
 from protocol import messages as wire
+from protocol.codec import decode_body
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.dbd_constants import QosFlag
+from protocol.versions import NEWEST
 from tests.support.bridge.request_helpers import make_job_description
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, load_config
 
@@ -222,7 +224,8 @@ def test_sprio_keeps_private_jobs_private():
     site = full_site(*AGE_PRIORITY, "PrivateData=jobs")
     alices_job, _ = site.run(), site.run(user=BOB)
     _, response = site.send_rpc(MessageType.REQUEST_PRIORITY_FACTORS, wire.PriorityFactorsRequest())
-    assert [factors.job_id for factors in response.priority_factors_list] == [alices_job]
+    records = decode_body(MessageType.RESPONSE_PRIORITY_FACTORS, response, NEWEST).priority_factors_list
+    assert [factors.step_id.job_id for factors in records] == [alices_job]
 
 
 def test_partition_factor_does_not_carry_over_to_other_partition():

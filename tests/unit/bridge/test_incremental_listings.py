@@ -1,0 +1,238 @@
+"""Cached listings must equal fresh ones, and cost work in proportion to what has changed."""
+
+import random
+from dataclasses import replace
+from itertools import chain
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from actors.protocol_encoder import ProtocolEncoder
+from flurm.bridge.info import job_pages, job_templates
+from flurm.bridge.info.job_filter import in_listing_order
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.info.nodes import NodeLoad
+from flurm.bridge.info.response_cache import ResponseCache
+from flurm.bridge.jobs import priorities
+from flurm.bridge.jobs.fields import FIELDS
+from flurm.core.jobs.targets import ArrayRequest
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import ArrayTask, Job, Script
+from flurm.core.records.registry import Account, Association, User
+from flurm.core.records.tables import put_changed_jobs, put_new_jobs
+from protocol import messages as wire
+from protocol.codec import decode_body, encode_body
+from protocol.constants import MessageType as M
+from protocol.schema import Record
+from protocol.versions import NEWEST, Version
+from tests.support.bridge.request_helpers import dispatch_request
+from tests.support.call_count import count_calls
+from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
+from tests.thorough import THOROUGH
+
+SEEDS = range(12 if THOROUGH else 2)
+CONF = (
+    *("PriorityWeightAge=100000", "PriorityWeightFairShare=100000", "PriorityMaxAge=100", "PriorityCalcPeriod=1"),
+    *("PriorityWeightTRES=cpu=1000", "PreemptType=preempt/qos", "PreemptMode=requeue"),
+    "PartitionName=other Nodes=ALL TRESBillingWeights=cpu=1.3",
+)
+REQUESTS = {
+    "squeue": (M.REQUEST_JOB_INFO, wire.JobInfoRequest()),
+    "squeue -u": (M.REQUEST_JOB_USER_INFO, wire.UserJobsRequest(BOB)),
+    "sprio": (M.REQUEST_PRIORITY_FACTORS, wire.PriorityFactorsRequest()),
+    "nodes": (M.REQUEST_NODE_INFO, wire.NodeInfoRequest()),
+    "partitions": (M.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest()),
+}
+
+
+def ask(site, name, cache, uid=ALICE, **changes):
+    """Return the encoded response to a request, without the timestamp of a job listing."""
+    context = replace(site.context(uid), response_cache=cache, **changes)
+    msg_type, body = dispatch_request(*REQUESTS[name], context)
+    body = encode_body(msg_type, body, context.version) if isinstance(body, Record) else bytes(body)
+    return body[:4] + body[20:] if msg_type == M.RESPONSE_JOB_INFO else body
+
+
+def random_history(rng, *lines):
+    """Yield a site after each of a series of random events."""
+    site = SchedulingSite(*CONF, *lines, nodes=4)
+
+    def submit():
+        options = rng.choice(
+            ({}, {"array": ArrayRequest(0b1111)}, {"begin_s": site.now_s + 20}, {"partitions": ("other", "debug")})
+        )
+        site.run(rng.choice((1, 1, 2, 7)), rng.randint(1, 3), rng.choice((ALICE, BOB)), **options)
+
+    def change_qos():
+        limits = {"usage_factor": rng.choice((0.5, 1, 1.7)), "preempt_exempt_time": rng.randrange(99)}
+        site.put_rows(site.cluster.registry.qos["normal"].with_(limits=limits))
+
+    def grow_node():
+        node, cluster = site.cluster.nodes["n1"], site.cluster
+        nodes = cluster.nodes.set("n1", node.with_(real_memory_mib=node.real_memory_mib + 1))
+        site.cluster = cluster.with_(nodes=nodes, shape_version=cluster.shape_version + 1)
+
+    events = [
+        *[submit, lambda: site.wait(rng.choice((1, 15, 60)))] * 5,
+        *(change_qos, grow_node),
+        lambda: site.cancel(rng.randint(1, site.cluster.next_job_id)),
+        lambda: site.put_rows(Association("here", "arts", "bob", "debug", id=7, deleted=rng.random() < 0.4)),
+        lambda: site.reserve(f"r{site.now_s}", minutes=1, flags="MAINT IGNORE_JOBS", nodes="n2"),
+    ]
+    for _ in range(70):
+        rng.choice(events)()
+        yield site
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("lines", [(), ("PrivateData=jobs",), ("PriorityFlags=CALCULATE_RUNNING",)], ids=str)
+def test_cached_responses_equal_fresh_ones(seed, lines, monkeypatch):
+    monkeypatch.setattr(job_pages, "PAGE_SIZE", 4)
+    rng, cache, loads, states = random.Random(f"{seed}{lines}"), ResponseCache(), {}, []
+    version = rng.choice(list(Version))
+    for site in random_history(rng, *lines):
+        loads[rng.choice(site.cluster.node_order)] = NodeLoad(rng.randrange(9), 1, rng.randrange(9))
+        states.append({"cluster": site.cluster, "now_s": site.now_s})
+        for name in REQUESTS:
+            # Concurrent requests can reach the cache with their snapshots out of order.
+            options = {"uid": rng.choice((ALICE, BOB)), "version": version, "loads": loads.get}
+            options |= rng.choice(states[-2:])
+            cached = ask(site, name, cache, **options)
+            with monkeypatch.context() as plain:
+                plain.setattr(priorities, "_FACTOR_INPUTS", id)
+                assert cached == ask(site, name, ResponseCache(), **options), name
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_sshare_agrees_with_the_association_manager(seed):
+    for site in random_history(random.Random(seed)):
+        shares = site.send_rpc(M.REQUEST_SHARE_INFO, wire.SharesRequest())[1].assoc_shares_list
+        rows = site.send_rpc(M.REQUEST_ASSOC_MGR_INFO, wire.AssocMgrInfoRequest(flags=1))[1].assoc_list
+        assert [(row.tres_run_secs, row.usage_tres_raw, f"{row.usage_efctv:f}") for row in shares] == [
+            (row.usage.grp_used_tres_run_secs, row.usage.usage_tres_raw, row.usage.usage_efctv) for row in rows
+        ]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_pages_keep_listing_order_when_ids_are_reused(seed, monkeypatch):
+    monkeypatch.setattr(job_pages, "PAGE_SIZE", 4)
+    rng, cache, jobs, array_ids = random.Random(seed), ResponseCache(), {}, (3, 17, 30)
+    for _ in range(150):
+        for job_id in rng.sample(range(1, 40), rng.choice((1, 2, 20))):
+            array_id = job_id if job_id in array_ids else rng.choice((None, *array_ids))
+            spec = make_spec(user=rng.choice((ALICE, BOB)))
+            jobs[job_id] = rng.choice((None, Job(job_id, spec, array=array_id and ArrayTask(array_id, job_id))))
+        cluster = put_new_jobs(Cluster(), list(filter(None, jobs.values())))
+        expected = [jobs[job_id] for job_id in in_listing_order(cluster)]
+        assert cache.ordered_jobs(cluster) == expected
+        assert cache.ordered_jobs(cluster, BOB) == [job for job in expected if job.spec.user_id == BOB]
+
+
+def site_with_queue(count, nodes=2):
+    """Return a site with `count` pending jobs, of which Bob owns the first three."""
+    site, specs = SchedulingSite(*CONF, nodes=nodes), (make_spec(), make_spec(user=BOB))
+    jobs = [Job(n, specs[n <= 3], partition="debug", priority=0x123456) for n in range(1, count + 1)]
+    site.cluster = put_new_jobs(site.cluster, jobs)
+    return site
+
+
+def set_priorities(site, priority):
+    site.cluster = put_changed_jobs(site.cluster, [job.with_(priority=priority) for job in site.cluster.jobs.values()])
+
+
+@pytest.mark.parametrize("name", REQUESTS)
+def test_work_after_a_change_hardly_grows_with_the_site(name):
+    def calls_after_change(scale):
+        site, cache = site_with_queue(200 * scale, nodes=40 * scale), ResponseCache()
+
+        def request():
+            dispatch_request(*REQUESTS[name], replace(site.context(ALICE), response_cache=cache, loads={}.get))
+
+        request()
+        cluster = put_changed_jobs(site.cluster, [site.job(2).with_(reason_text="changed")])
+        site.cluster = cluster.with_(nodes=cluster.nodes.set("n1", cluster.nodes["n1"].with_(comment="changed")))
+        return count_calls(request)
+
+    assert calls_after_change(10) < calls_after_change(1) + 250
+
+
+def encoded_ids(site, cache, monkeypatch, name="squeue"):
+    """Return the IDs of the jobs that a listing encodes, and check the listing."""
+    spy = Mock(wraps=job_templates.JobEncoder.encode)
+    expected = ask(site, name, ResponseCache())
+    monkeypatch.setattr(job_templates.JobEncoder, "encode", lambda *args: spy(*args))
+    assert ask(site, name, cache) == expected
+    return [job.id for job in chain.from_iterable(call.args[3] for call in spy.call_args_list)]
+
+
+@pytest.fixture
+def listed():
+    """Return a site and a cache that has listed its ten jobs."""
+    site, cache = site_with_queue(10), ResponseCache()
+    ask(site, "squeue", cache)
+    return site, cache
+
+
+def test_listing_of_one_user_shares_the_records_of_the_full_listing(listed, monkeypatch):
+    assert encoded_ids(*listed, monkeypatch, "squeue -u") == []
+
+
+def test_new_priorities_are_patched_into_cached_records(listed, monkeypatch):
+    set_priorities(listed[0], 77)
+    assert encoded_ids(*listed, monkeypatch) == []
+
+
+def test_priority_that_equals_another_field_is_not_confused_with_it(listed):
+    site, cache = listed
+    for priority in (ALICE, 1, 256, 0, 5, 1 << 40, 6):
+        set_priorities(site, priority)
+        assert ask(site, "squeue", cache) == ask(site, "squeue", ResponseCache())
+
+
+@pytest.mark.parametrize(
+    ("rows", "expected"),
+    [
+        ((Account("new"), Association("here", "new", id=8, parent="root")), []),
+        ((User("carol", 4242), Association("here", "arts", "carol", id=8)), []),
+        ((Association("here", "arts", "bob", "debug", id=8),), [1, 2, 3]),
+        ((User("bob", BOB, default_accounts={"here": "physics"}),), [1, 2, 3]),
+    ],
+)
+def test_account_change_discards_only_the_records_of_its_users(listed, monkeypatch, rows, expected):
+    site, cache = listed
+    site.cluster = site.cluster.with_(own_registry=site.cluster.registry.with_rows(rows))
+    assert encoded_ids(site, cache, monkeypatch) == expected
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ({"job_id_list": [9, 2, 2, 99]}, [2, 9]),
+        ({"uid_list": [BOB]}, [1, 2, 3]),
+        ({"uid_list": [BOB, 0], "partitions": "debug,other"}, [1, 2, 3]),
+        ({"uid_list": [BOB], "job_id_list": [9, 2]}, [2]),
+        ({"partitions": "other"}, []),
+    ],
+)
+def test_sprio_applies_the_filters_of_old_clients(query, expected):
+    request = wire.PriorityFactorsRequest()
+    request.request = type(request.request)(**query)
+    response = decode_body(*site_with_queue(10).send_rpc(M.REQUEST_PRIORITY_FACTORS, request), NEWEST)
+    assert [record.step_id.job_id for record in response.priority_factors_list] == expected
+
+
+def test_job_record_has_the_script_fields_of_the_field_table():
+    fields = [field for field in FIELDS if field.info_name and field.name in Script.__struct_fields__]
+    job = Job(1, make_spec(), Script(**{field.name: field.name for field in fields}))
+    info = job_info(Cluster(), job, NEWEST, 0, str)
+    assert [getattr(info, field.info_name) for field in fields] == [field.name for field in fields]
+
+
+def test_hot_upgrade_replaces_the_cache():
+    published, old, inbox = SimpleNamespace(), ResponseCache(), []
+    system = SimpleNamespace(env=SimpleNamespace(published=published))
+    encoder = SimpleNamespace(system=system, pid=1, info=lambda _, message: inbox.append(message))
+    assert job_info.__module__ in ProtocolEncoder.runs_code_of(encoder, old)
+    state = ProtocolEncoder.code_change(encoder, 1, old, None)
+    assert ProtocolEncoder.handle_info(encoder, *inbox, state).state is published.response_cache is not old
