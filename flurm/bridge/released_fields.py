@@ -1,7 +1,7 @@
-"""The configuration fields that machine version 2 (release 95a7e4d2) knows.
+"""The configuration fields that older machine versions know.
 
-This table is frozen. A field that is added to one of these records needs no entry: it stays out of the portable digest,
-and out of `Configure` until version 3 is active.
+These tables are frozen. A field that is added to one of their records stays out of the portable digest, and out of
+`Configure` until the newest version is active. Adding a machine version requires a table for its predecessor.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ import msgspec
 
 from flurm.config.records import NodeConfig, PartitionConfig
 from flurm.core.commands import Configure
-from flurm.core.compat import capabilities
 from flurm.core.records.burst_buffer import BurstBufferSettings
 from flurm.core.records.cluster import AccountingSettings, Settings
+from flurm.core.records.mcs import Mcs
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, SuspendExclusions
 from flurm.core.records.record import stored_names
@@ -83,15 +83,21 @@ _VERSION_2: dict[type, str] = {
         tres_billing_weights""",
 }
 """The stored field names of each record, in the order in which that release encodes them."""
+_VERSION_3 = _VERSION_2 | {Settings: f"{_VERSION_2[Settings]} mcs", Mcs: "plugin enforced select private_data groups"}
 
 
-def _attributes(record: type) -> dict[str, str]:
-    """Map stored field names to attribute names, for the fields that state machine version 2 knows."""
+def _attributes(record: type, stored_fields: str) -> dict[str, str]:
+    """Map the space-separated stored names of a record's fields to their attribute names."""
     attribute_of = {stored: name for name, stored in stored_names(record).items()}
-    return {stored: attribute_of[stored] for stored in _VERSION_2[record].split()}
+    return {stored: attribute_of[stored] for stored in stored_fields.split()}
 
 
-_ATTRIBUTES = {record: _attributes(record) for record in _VERSION_2}
+KNOWN_FIELDS = {
+    version: {record: _attributes(record, names) for record, names in table.items()}
+    # Only controllers that also support version 2 share a log of version 1.
+    for version, table in {1: _VERSION_2, 2: _VERSION_2, 3: _VERSION_3}.items()
+}
+"""For each machine version except the newest, the attribute names of each record by stored name."""
 
 
 def for_machine_version(command: Configure, version: int) -> Configure:
@@ -99,7 +105,7 @@ def for_machine_version(command: Configure, version: int) -> Configure:
 
     Fields at their default values are not written to the Raft log.
     """
-    return command if capabilities.decodes_all_settings(version) else _without_later_fields(command)
+    return _without_later_fields(command, KNOWN_FIELDS[version]) if version in KNOWN_FIELDS else command
 
 
 def as_encoded_by_version_2(value: Any) -> Any:
@@ -107,11 +113,11 @@ def as_encoded_by_version_2(value: Any) -> Any:
     return _keep_version_2_fields(value, msgspec.to_builtins(value))
 
 
-def _without_later_fields(value: Any) -> Any:
-    """Copy configuration records recursively, resetting fields added after state machine version 2."""
-    if (record := type(value)) in _VERSION_2:
-        return record(**{name: _without_later_fields(getattr(value, name)) for name in _ATTRIBUTES[record].values()})
-    return tuple(map(_without_later_fields, value)) if record is tuple else value
+def _without_later_fields(value: Any, known: dict[type, dict[str, str]]) -> Any:
+    """Copy configuration records recursively, resetting the fields that are not in `known`."""
+    if (record := type(value)) in known:
+        return record(**{name: _without_later_fields(getattr(value, name), known) for name in known[record].values()})
+    return tuple([_without_later_fields(item, known) for item in value]) if record is tuple else value
 
 
 def _keep_version_2_fields(value: Any, encoded: Any) -> Any:
@@ -122,7 +128,7 @@ def _keep_version_2_fields(value: Any, encoded: Any) -> Any:
     if (record := type(value)) in _VERSION_2:
         return {
             stored: _keep_version_2_fields(getattr(value, name), encoded[stored])
-            for stored, name in _ATTRIBUTES[record].items()
+            for stored, name in KNOWN_FIELDS[2][record].items()
             if stored in encoded
         }
     return list(map(_keep_version_2_fields, value, encoded)) if record is tuple else encoded

@@ -114,6 +114,16 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     bf_max_job_user: int = 0
     bf_min_age_reserve: int = 0
     bf_min_prio_reserve: int = 0
+    bf_interval: int = 0
+    bf_max_time: int = 0
+    bf_max_job_assoc: int = 0
+    bf_max_job_user_part: int = 0
+    bf_max_job_start: int = 0
+    bf_max_job_array_resv: int = 20
+    bf_one_resv_per_job: bool = False
+    bf_licenses: bool = False
+    bf_busy_nodes: bool = False
+    bf_hetjob_prio: str = ""
     sched_max_job_start: int = 0
     assoc_limit_stop: bool = False
     preempt_reorder_count: int = 1

@@ -54,6 +54,20 @@ def _parse_percent(text: str) -> object:
     raise ValueError("expected a number above 0, up to 100")
 
 
+def _parse_backfill_interval(text: str) -> object:
+    """Parse bf_interval. Raises ValueError."""
+    if text == "-1" or (text.isdecimal() and 1 <= int(text) <= 10_800):
+        return int(text)
+    raise ValueError("expected 1 to 10800 seconds, or -1 to disable backfill")
+
+
+def _parse_hetjob_priority(text: str) -> object:
+    """Parse bf_hetjob_prio. Raises ValueError."""
+    if text.lower() in ("min", "avg", "max"):
+        return text.lower()
+    raise ValueError("expected min, avg or max")
+
+
 FLAG = ValueType("", lambda _: True)
 SECONDS = ValueType("seconds", v.integer(0, 999_999_999))
 COUNT = ValueType("number", v.integer(0, 0xFFFFFFFF))
@@ -69,6 +83,19 @@ _NETWORK_NOTE = "FLURM's networking does not use this option"
 _RESTART_NOTE = "a daemon changes its listening addresses only when it restarts"
 _STRICT_ORDER_NOTE = "not needed: FLURM always preempts jobs in strict order"
 _ALLOC_NOTE = "flurmd treats this flag as PrologFlags=Alloc"
+_UNNEEDED_SCHEDULER_OPTIONS = {
+    "batch_sched_delay defer defer_batch max_rpc_cnt max_sched_time sched_interval sched_min_interval":
+        "the scheduler runs a bounded quick pass after each event, without blocking requests",
+    "default_queue_depth partition_job_depth":
+        "the quick pass limits its own work, and the backfill sweep covers the rest of the queue",
+    "bf_continue": "a backfill sweep always continues where it paused",
+    "bf_yield_interval bf_yield_rpc_cnt bf_yield_sleep": "backfill runs in short slices and holds no lock",
+    "bf_resolution bf_window_linear": "backfill plans to the second",
+    "bf_node_space_size": "the backfill plan has no table of fixed size",
+    "bf_running_job_reserve": "the backfill plan always includes running jobs",
+    "bf_hetjob_immediate":
+        "a heterogeneous job starts as soon as all its components fit; this option does not imply bf_hetjob_prio=min",
+}  # fmt: skip
 
 
 def _constant_type(option: str) -> ValueType:
@@ -139,10 +166,22 @@ PARAMETERS = (
         "bb_array_stage_cnt",
         "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
         "bf_min_prio_reserve", "bf_window", "preempt_reorder_count", "sched_max_job_start")),
-    *_flags("SchedulerParameters", "batch_sched_delay bf_continue bf_interval bf_max_time bf_resolution "
-        "bf_yield_interval bf_yield_sleep default_queue_depth defer defer_batch max_rpc_cnt max_sched_time "
-        "partition_job_depth sched_interval sched_min_interval", Support.NO_EFFECT,
-        "not needed: the scheduler evaluates the whole queue after every change, without blocking requests"),
+    *(Parameter("SchedulerParameters", name, kind, name, "the default is used") for name, kind in (
+        ("bf_hetjob_prio", ValueType("min, avg or max", _parse_hetjob_priority)),
+        ("bf_interval", ValueType("seconds, 1 to 10800, or -1", _parse_backfill_interval)),
+        ("bf_max_job_array_resv", ValueType("number, up to 1000", v.integer(0, 1000))),
+        ("bf_max_job_assoc", COUNT),
+        ("bf_max_job_start", ValueType("number, up to 10000", v.integer(0, 10_000))),
+        ("bf_max_job_user_part", COUNT),
+        ("bf_max_time", ValueType("seconds, 1 to 3600", v.integer(1, 3600))))),
+    *(Parameter("SchedulerParameters", name, FLAG, name)
+      for name in ("bf_busy_nodes", "bf_licenses", "bf_one_resv_per_job")),
+    *(row for names, reason in _UNNEEDED_SCHEDULER_OPTIONS.items()
+      for row in _flags("SchedulerParameters", names, Support.NO_EFFECT, f"not needed: {reason}")),
+    *_flags("SchedulerParameters", "bf_allow_magnetic_slot", Support.DIFFERS,
+        "this option does not change how backfill plans jobs that a magnetic reservation attracts"),
+    *_flags("SchedulerParameters", "bf_topopt_enable bf_topopt_iterations", Support.DIFFERS,
+        "backfill does not delay a job to reduce the fragmentation of the topology"),
     *_flags("SchedulerParameters", "salloc_wait_nodes", Support.NO_EFFECT,
         "applies only to Slurm's salloc; FLURM's salloc always waits until the nodes are ready"),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),
@@ -222,9 +261,7 @@ def parse_option_settings(key: str, text: str, warnings: list[str]) -> dict[str,
 
 
 _SLURM_ONLY_OPTIONS = frozenset({
-    "bf_hetjob_prio", "bf_max_job_array_resv", "bf_max_job_assoc", "bf_max_job_start", "bf_max_job_user_part",
-    "bf_running_job_reserve", "bf_window_linear", "bf_yield_rpc_cnt", "disable_hetjob_steps", "enable_async_reply",
-    "interactive_step_set_cpu_freq", "max_job_bf", "sbatch_wait_nodes",
+    "disable_hetjob_steps", "enable_async_reply", "interactive_step_set_cpu_freq", "max_job_bf", "sbatch_wait_nodes",
 })  # fmt: skip
 """Valid Slurm options that are not in the table. They must not be reported as misspellings of similar names."""
 
