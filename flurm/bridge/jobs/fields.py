@@ -189,6 +189,7 @@ SPECIAL_FIELDS = {
     "origin_cluster": "part of the address for the allocation response",
     "partitions": "a list; job info reports one partition for a running job",
     "protocol_version": "from the request header",
+    "qos_choices": "a list in `qos` on the wire",
     "requested_priority": "a priority of 0 holds the job",
     "takes_max_time": "set when the request omits the value",
     "response_host": "part of the address for the allocation response",

@@ -106,6 +106,11 @@ def supports_holds_in_plans(cluster: Cluster) -> bool:
     return cluster.machine_version >= 3
 
 
-def decodes_all_settings(machine_version: int) -> bool:
-    """Return whether controllers of this version decode every field of `Configure`, such as the MCS settings."""
-    return machine_version >= 3
+def supports_partition_priorities(cluster: Cluster) -> bool:
+    """Return whether a job has a separate priority in each of its partitions."""
+    return cluster.machine_version >= 4
+
+
+def supports_qos_lists(cluster: Cluster) -> bool:
+    """Return whether a job can request several QOS."""
+    return cluster.machine_version >= 4

@@ -5,7 +5,7 @@ later versions, so a rule is listed only under the last version before it change
 """
 
 from flurm.core import configuration, pools, rejection_texts, request_dedup
-from flurm.core.compat import v2
+from flurm.core.compat import v2, v3
 from flurm.core.compat.dispatch import replace, rule_table
 from flurm.core.compat.v1 import configuration as v1_configuration
 from flurm.core.compat.v1 import dependencies as v1_dependencies
@@ -195,5 +195,10 @@ VERSION_2 = rule_table(
     replace(rejection_texts.template_of, v2.template_of),
 )
 
-OLD_RULES = {1: VERSION_1, 2: VERSION_2}
+VERSION_3 = rule_table(
+    replace(priority.rank_alternatives, v3.rank_alternatives),
+    replace(priority.rank_requeued, v3.rank_requeued),
+)
+
+OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}
 """The table of each supported version except the newest."""

@@ -30,7 +30,7 @@ from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
 from flurm.core.nodes.drain import is_drained_or_failing
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.policy import preempt_rules, usage
+from flurm.core.policy import preempt_rules, priority, usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import NO_PAUSE, Job
@@ -408,7 +408,7 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
         hold_text = job.reason_text if job.reason_text == TOO_MANY_LAUNCHES_HELD else LAUNCH_FAILED_HELD
         text = hold_text if reason is Reason.LAUNCH_FAILURE else None
         requeued = requeued.with_(priority=0, hold="user", requeue_held=True, reason_text=text)
-    return requeued
+    return priority.rank_requeued(cluster, requeued)
 
 
 @versioned

@@ -193,6 +193,8 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         reason=Reason.NONE,
         reason_text=None,
         partition=partition.name,
+        priority=priority.priority_in(job, partition.name, job.spec.qos),
+        priorities=(),
         time_limit_min=limit,
         start_s=now_s,
         end_s=now_s + 60 * limit if limit != UNLIMITED else now_s + 365 * 24 * 3600,

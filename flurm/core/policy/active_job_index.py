@@ -20,6 +20,10 @@ class ActiveJobIndex:
         self.jobs: JobsById = {job.id: job for job in cluster.active_jobs()}
         self._groups: dict[Callable[[Job], Any], dict[Any, JobsById]] = {}
         self._caches: dict[Callable[[Job], Any], dict[Any, Any]] = {}
+        self.usage_table: Any = None
+        """The jobs' usage against limits, which `flurm.core.policy.running_usage` keeps here."""
+        self.replaced: dict[int, Job | None] = {}
+        """For each job that has changed since `usage_table` was stored, its record at that time."""
         self._shares: dict[int, dict[int, NodeShare]] | None = None
         self._changed_nodes: set[int] = set()
         self.node_cache: object = None
@@ -38,6 +42,13 @@ class ActiveJobIndex:
         """Return the indexes of the nodes whose jobs have changed since the last call, or the first `shares_on`."""
         changed, self._changed_nodes = self._changed_nodes, set()
         return changed
+
+    def _record_change(self, job_id: int) -> None:
+        """Note that a job is about to change, or drop the usage table if building a new one is cheaper."""
+        if self.usage_table is not None:
+            self.replaced.setdefault(job_id, self.jobs.get(job_id))
+            if len(self.replaced) > len(self.jobs) // 2 + 16:
+                self.usage_table, self.replaced = None, {}
 
     def group_by(self, key_func: Callable[[Job], K]) -> dict[K, JobsById]:
         """Return the jobs in non-empty groups by key. The caller must not modify the result."""
@@ -62,6 +73,7 @@ class ActiveJobIndex:
 
     def add(self, job: Job) -> None:
         """Add a job that now holds resources."""
+        self._record_change(job.id)
         self.jobs[job.id] = job
         if self._shares is not None:
             for share in _held_shares(job):
@@ -73,6 +85,7 @@ class ActiveJobIndex:
 
     def remove(self, job_id: int) -> None:
         """Remove a job that has released its resources or is being replaced by a newer record."""
+        self._record_change(job_id)
         job = self.jobs.pop(job_id)
         if self._shares is not None:
             for share in _held_shares(job):

@@ -21,12 +21,12 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Association, Qos
 from flurm.core.records.scheduling import LimitKey
-from flurm.core.records.state_cache import StateCache
 
 PART_MIN_NODE, PART_MAX_NODE, PART_TIME_LIMIT, ENFORCE_USAGE_THRES, NO_RESERVE, REQ_RESV = 1, 2, 4, 8, 0x10, 0x20
 DENY_LIMIT, OVER_PART_QOS, NO_DECAY, USAGE_FACTOR_SAFE, RELATIVE = 0x40, 0x80, 0x100, 0x200, 0x400
 """Bits of `Qos.flags`."""
 MAX_CACHED_LIMITS = 20_000
+CACHED_LIMITS_PER_ASSOCIATION = 4
 _NO_QOS = Qos("", 0)
 _ACCRUE_LIMITS = frozenset(row.name for row in QOS_LIMITS if row.measure is Measure.ACCRUING)
 
@@ -79,7 +79,8 @@ _PARTITION_OVERRIDES = (
     (PART_MAX_NODE, "max_nodes", UNLIMITED),
     (PART_TIME_LIMIT, "max_time_min", UNLIMITED),
 )
-_CACHE = StateCache[tuple[Any, ...], EffectiveLimits]("registry partitions accounting settings", MAX_CACHED_LIMITS)
+_cache: tuple[object, object, object, object, dict[tuple[Any, ...], EffectiveLimits]] = None, None, None, None, {}
+"""The registry, partitions, accounting settings and settings, with the limits that were resolved from them."""
 
 
 def effective_limits_of(cluster: Cluster, job: JobSpec | LimitKey, partition: str) -> EffectiveLimits:
@@ -87,16 +88,34 @@ def effective_limits_of(cluster: Cluster, job: JobSpec | LimitKey, partition: st
 
     Results are cached.
     """
-    cache = _CACHE.for_state(cluster)
+    # A `StateCache` would take longer to compare the tables than the rest of a lookup takes.
+    registry, partitions, accounting, settings, cache = _cache
+    if not (
+        registry is cluster.registry
+        and partitions is cluster.partitions
+        and accounting is cluster.accounting
+        and settings is cluster.settings
+    ):
+        cache = _new_cache(cluster)
     key = job.user_id, job.user_name, job.account, job.qos, partition
     limits = cache.get(key)
     if limits is None:
+        if len(cache) >= MAX_CACHED_LIMITS + CACHED_LIMITS_PER_ASSOCIATION * len(cluster.registry.associations):
+            cache = _new_cache(cluster)
         limits = cache[key] = _resolve_limits(cluster, LimitKey(*key))
     if isinstance(job, LimitKey) or not job.limit_overrides:
         return limits
     if (overridden := cache.get((key, job.limit_overrides))) is None:
         overridden = cache[key, job.limit_overrides] = _apply_overrides(limits, job.limit_overrides)
     return overridden
+
+
+def _new_cache(cluster: Cluster) -> dict[tuple[Any, ...], EffectiveLimits]:
+    """Start an empty cache for this state. Other threads keep the one that they already hold."""
+    global _cache
+    entries: dict[tuple[Any, ...], EffectiveLimits] = {}
+    _cache = cluster.registry, cluster.partitions, cluster.accounting, cluster.settings, entries
+    return entries
 
 
 def usage_groups_in(cluster: Cluster, job: JobSpec | LimitKey, partitions: Iterable[str]) -> set[UsageGroup]:

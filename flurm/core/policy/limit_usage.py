@@ -12,7 +12,7 @@ from flurm.core.policy import tres, usage
 from flurm.core.policy.active_job_index import ActiveJobIndex
 from flurm.core.policy.assoc_qos_limits import AppliedLimit, Measure, UsageGroup
 from flurm.core.policy.effective_limits import USAGE_FACTOR_SAFE, EffectiveLimits, effective_limits_of, usage_groups_in
-from flurm.core.policy.running_usage import RunningUsage, UsageBucket, collect_running_usage
+from flurm.core.policy.running_usage import UsageBucket, UsageTable, usage_table_of
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
@@ -74,30 +74,23 @@ class LimitUsage:
     def __init__(self, cluster: Cluster, now_s: int, active_jobs: ActiveJobIndex | None = None) -> None:
         """Prepare to count the usage of running jobs at `now_s` against association and QOS limits.
 
-        `active_jobs` is an index to reuse. Without it, one is built on first use.
+        `active_jobs` is a long-lived index, from which only the changes are read. Without it, the first use reads all
+        running jobs.
         """
         self._cluster, self._now_s, self._active_jobs = cluster, now_s, active_jobs
         self._is_safe = "safe" in cluster.accounting.enforced
         self._sums: dict[tuple[UsageGroup, int], tuple[int, int, int, float, float]] = {}
         self._held: dict[UsageGroup, dict[int, float]] = defaultdict(dict)
+        self._added: dict[UsageGroup, list[UsageBucket]] = defaultdict(list)
+        self._added_nodes: dict[UsageGroup, int] = defaultdict(int)
+        self._recorded_s: dict[tuple[UsageGroup, int], float] = {}
         self._counts_minutes = False
         self._checks: dict[EffectiveLimits, list[_LimitCheck]] = {}
 
     @cached_property
-    def _usage_by_group(self) -> dict[UsageGroup, list[RunningUsage | UsageBucket]]:
-        """The usage of running jobs, listed under each association or QOS scope that counts them."""
-        by_group: dict[UsageGroup, list[RunningUsage | UsageBucket]] = defaultdict(list)
-        for item in collect_running_usage(
-            self._cluster, self._now_s, self._active_jobs or ActiveJobIndex(self._cluster)
-        ):
-            for group in item.limits.groups:
-                by_group[group].append(item)
-        return by_group
-
-    @cached_property
-    def _association_usage(self) -> dict[int, usage.TresSeconds]:
-        """The recorded usage of each association, including its descendants."""
-        return usage.subtree_usage(self._cluster)
+    def _running(self) -> UsageTable:
+        """The usage of running jobs. Later changes of the index do not affect it."""
+        return usage_table_of(self._cluster, self._active_jobs or ActiveJobIndex(self._cluster))
 
     def add(self, limits: EffectiveLimits, job_usage: JobUsage) -> None:
         """Count one more running job against the limits of its associations and QOS."""
@@ -109,10 +102,12 @@ class LimitUsage:
             job_usage.minutes * limits.qos_value("usage_factor", 1),
             0,
         )
+        _ = self._running  # Read the index before the caller can add the same job to it.
         if self._counts_minutes:
             self._checks.clear()
         for group in limits.groups:
-            self._usage_by_group[group].append(bucket)
+            self._added[group].append(bucket)
+            self._added_nodes[group] |= bucket.nodes
             for tres_id in (held := self._held[group]):
                 held[tres_id] += job_usage.amounts.get(tres_id, 0)
 
@@ -122,9 +117,8 @@ class LimitUsage:
         The usage of all these jobs counts as requested.
         """
         trial = LimitUsage(self._cluster, self._now_s)
-        trial._usage_by_group = defaultdict(
-            list, {group: [*self._usage_by_group[group]] for limits, _ in jobs for group in limits.groups}
-        )
+        trial._running = self._running
+        trial._added.update({group: [*self._added[group]] for limits, _ in jobs for group in limits.groups})
         for limits, job_usage in jobs:
             if violation := trial.find_violation(limits, job_usage):
                 taken = self._used_amount(violation.bound, limits) if violation.used else 0
@@ -135,7 +129,7 @@ class LimitUsage:
     def _used_amount(self, bound: AppliedLimit, limits: EffectiveLimits) -> float:
         """Return the amount that already counts against a limit."""
         if bound.limit.measure is Measure.HELD and bound.tres == NODE:
-            return self.totals(bound.group, NODE)[1].bit_count()
+            return self._nodes_of(bound.group).bit_count()
         check = self._build_check(bound, limits)
         return check[3][bound.tres] if check else 0
 
@@ -145,7 +139,8 @@ class LimitUsage:
         `add` keeps the returned dictionary current.
         """
         if tres_id not in (held := self._held[group]):
-            held[tres_id] = sum([item.held(tres_id) for item in self._usage_by_group[group]])
+            added = sum([bucket.amounts.get(tres_id, 0) for bucket in self._added[group]])
+            held[tres_id] = self._running.of_group(group).held(self._cluster, tres_id) + added
         return held
 
     def totals(self, group: UsageGroup, tres_id: int) -> tuple[int, int, float, float]:
@@ -154,22 +149,30 @@ class LimitUsage:
         The result is (amount held, node mask, remaining TRES-minutes, TRES-minutes used but not yet charged).
         """
         seen, held, nodes, remaining, unbilled = self._sums.get((group, tres_id), (0, 0, 0, 0.0, 0.0))
-        items = self._usage_by_group[group]
-        if seen < len(items):
-            for amounts, count, mask, left_min, unbilled_min in (
-                bucket for item in items[seen:] for bucket in item.buckets
-            ):
-                amount = amounts.get(tres_id, 0)
-                held, nodes = held + amount * count, nodes | mask
-                remaining, unbilled = remaining + amount * left_min, unbilled + amount * unbilled_min
-            self._sums[group, tres_id] = len(items), held, nodes, remaining, unbilled
+        buckets = self._added[group][seen:]
+        if (group, tres_id) not in self._sums:
+            buckets = self._running.of_group(group).buckets(self._cluster, self._now_s) + buckets
+        for amounts, count, mask, left_min, unbilled_min in buckets:
+            amount = amounts.get(tres_id, 0)
+            held, nodes = held + amount * count, nodes | mask
+            remaining, unbilled = remaining + amount * left_min, unbilled + amount * unbilled_min
+        self._sums[group, tres_id] = len(self._added[group]), held, nodes, remaining, unbilled
         return held, nodes, remaining, unbilled
+
+    def _nodes_of(self, group: UsageGroup) -> int:
+        """Return the mask of the nodes that the jobs of an association or QOS scope use."""
+        return self._running.of_group(group).nodes | self._added_nodes[group]
 
     def minutes_spent(self, bound: AppliedLimit) -> float:
         """Return the TRES-minutes used so far under a limit, including run time not yet charged."""
         kind, group_id, _ = bound.group
-        recorded = (self._cluster.qos_usage if kind == "qos" else self._association_usage).get(group_id, {})
-        return recorded.get(bound.tres, 0.0) / 60 + self.totals(bound.group, bound.tres)[3]
+        if (recorded_s := self._recorded_s.get((bound.group, bound.tres))) is None:
+            recorded_s = self._recorded_s[bound.group, bound.tres] = (
+                self._cluster.qos_usage.get(group_id, {}).get(bound.tres, 0.0)
+                if kind == "qos"
+                else usage.subtree_seconds(self._cluster, group_id, bound.tres)
+            )
+        return recorded_s / 60 + self.totals(bound.group, bound.tres)[3]
 
     def find_violation(self, limits: EffectiveLimits, job_usage: JobUsage) -> LimitViolation | None:
         """Return the first limit that prevents a job from starting, or None."""
@@ -218,7 +221,7 @@ class LimitUsage:
 
     def _check_node_count(self, bound: AppliedLimit, job_usage: JobUsage) -> LimitViolation | None:
         """Return the violation of a group node limit, or None. Nodes that the group already uses count once."""
-        nodes = self.totals(bound.group, NODE)[1]
+        nodes = self._nodes_of(bound.group)
         taken = nodes.bit_count()
         additional = (
             (job_usage.allocation.node_mask & ~nodes).bit_count()

@@ -5,6 +5,8 @@ therefore shows exactly the values that order the queue.
 """
 
 from collections.abc import Iterable
+from functools import lru_cache
+from itertools import product, starmap
 from typing import NamedTuple
 
 from flurm.core.commands import RecalculatePriorities
@@ -16,13 +18,15 @@ from flurm.core.policy import tres
 from flurm.core.policy.effective_limits import effective_limits_of, total_tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec, PriorityOffset
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, NODE, Association, Qos
-from flurm.core.records.scheduling import PriorityState, PriorityWeights, limit_key_of
+from flurm.core.records.scheduling import PriorityState, PriorityWeights
 from flurm.core.records.tables import put_changed_jobs
+
+MAX_PRIORITY = UNLIMITED - 2
 
 
 class PriorityFactors(NamedTuple):
@@ -39,7 +43,7 @@ class PriorityFactors(NamedTuple):
 
 def clamp_priority(priority: int) -> int:
     """Clamp a priority so that it is neither 0 (held) nor the value that means unset."""
-    return max(1, min(priority, UNLIMITED - 2))
+    return 1 if priority < 1 else MAX_PRIORITY if priority > MAX_PRIORITY else priority
 
 
 def priority_in(job: Job, partition_name: str, qos: str | None) -> int:
@@ -77,34 +81,44 @@ def _highest_priority(rows: Iterable[Association | Qos]) -> int:
     return max((value for value in priorities if isinstance(value, int)), default=0)
 
 
-def factors_of(cluster: Cluster, job: Job, partition: Partition) -> PriorityFactors:
-    """Return the weighted priority factors of a job in one of its partitions."""
+def factors_of(cluster: Cluster, job: Job, partition: Partition, qos: str | None = None) -> PriorityFactors:
+    """Return the weighted priority factors of a job in one of its partitions and QOS (by default `spec.qos`)."""
     settings, ranking = cluster.scheduling.priorities, cluster.priority_state
-    weights, limits = settings.weights or PriorityWeights(), effective_limits_of(cluster, job.spec, partition.name)
-    spec, totals = job.spec, ranking.totals.get(partition.name, {})
+    weights, flags, highest = settings.weights or PriorityWeights(), settings.flags, ranking.highest
+    spec = job.spec if qos is None or qos == job.spec.qos else job.spec.with_(qos=qos)
+    limits = effective_limits_of(cluster, spec, partition.name)
+    since_s = queued_since_s(cluster, job) if "accrue_always" in flags else max(job.eligible_s, job.accrue_s)
+    age_s, max_age_s = ranking.calculated_s - since_s, settings.max_age_s
+    # This runs for every pending job, so factors without a weight are not computed.
+    return PriorityFactors(
+        weights.age * (0.0 if age_s <= 0 else 1 if age_s >= max_age_s else age_s / max_age_s),
+        weights.association
+        and weights.association * _normalize(flags, "assoc", limits.association_value("priority"), highest[0]),
+        weights.fair_share * (ranking.fair_shares.get(limits.lineage[0].id, 0) if limits.lineage else 0),
+        weights.size and weights.size * _size_factor(cluster, job, partition),
+        weights.partition and weights.partition * _normalize(flags, "part", partition.priority_job_factor, highest[1]),
+        weights.qos and weights.qos * _normalize(flags, "qos", limits.qos_value("priority"), highest[2]),
+        _tres_factors(cluster, spec, partition.name, weights.tres) if weights.tres else {},
+    )
+
+
+def _normalize(flags: tuple[str, ...], factor: str, value: float, maximum: float) -> float:
+    """Scale a value to the range 0 to 1, unless a NO_NORMAL flag disables that for this factor."""
+    is_raw = flags and (f"no_normal_{factor}" in flags or "no_normal_all" in flags)
+    return value if is_raw else value / max(value, maximum, 1)
+
+
+def _tres_factors(cluster: Cluster, spec: JobSpec, partition_name: str, weights: str) -> dict[str, float]:
+    """Return the weighted factor of each TRES in PriorityWeightTRES."""
+    flags, totals = cluster.scheduling.priorities.flags, cluster.priority_state.totals.get(partition_name, {})
     if spec.memory_per_node_mib == 0:
         spec = spec.with_(memory_per_node_mib=totals.get(tres.MIN_NODE_MEMORY, 0))
-    requested = tres.requested_tres(cluster, spec, partition.name)
-
-    def normalize(factor: str, value: float, maximum: float) -> float:
-        """Scale a value to the range 0 to 1, unless a NO_NORMAL flag disables that for this factor."""
-        is_raw = f"no_normal_{factor}" in settings.flags or "no_normal_all" in settings.flags
-        return value if is_raw else value / max(value, maximum, 1)
-
-    since_s = queued_since_s(cluster, job) if "accrue_always" in settings.flags else max(job.eligible_s, job.accrue_s)
-    return PriorityFactors(
-        weights.age * min(1, max(0, ranking.calculated_s - since_s) / max(1, settings.max_age_s)),
-        weights.association * normalize("assoc", limits.association_value("priority"), ranking.highest[0]),
-        weights.fair_share * (ranking.fair_shares.get(limits.lineage[0].id, 0) if limits.lineage else 0),
-        weights.size * _size_factor(cluster, requested, time_limit_of(job, partition)),
-        weights.partition * normalize("part", partition.priority_job_factor, ranking.highest[1]),
-        weights.qos * normalize("qos", limits.qos_value("priority"), ranking.highest[2]),
-        {
-            name: weight * normalize("tres", requested.get(row.id, 0), totals.get(row.id, 0))
-            for name, weight in tres.parse_weights(weights.tres or "").items()
-            if (row := cluster.registry.tres.get(name)) is not None
-        },
-    )
+    requested, rows = tres.requested_tres(cluster, spec, partition_name), cluster.registry.tres
+    return {
+        name: weight * _normalize(flags, "tres", requested.get(row.id, 0), totals.get(row.id, 0))
+        for name, weight in tres.parse_weights(weights).items()
+        if (row := rows.get(name)) is not None
+    }
 
 
 @versioned
@@ -113,38 +127,78 @@ def queued_since_s(cluster: Cluster, job: Job) -> int:
     return job.resubmitted_s
 
 
-def _size_factor(cluster: Cluster, requested: tres.Amounts, minutes: int) -> float:
+def _size_factor(cluster: Cluster, job: Job, partition: Partition) -> float:
     """Return the job size factor, from 0 to 1."""
     settings, totals = cluster.scheduling.priorities, cluster.priority_state.totals.get("", {})
-    nodes, cpus = (min(1, requested[tres_id] / (totals.get(tres_id) or 1)) for tres_id in (NODE, CPU))
-    size = max(nodes, cpus) / max(1, minutes) if "small_relative_to_time" in settings.flags else (nodes + cpus) / 2
+    nodes = min(1, job.spec.min_nodes / (totals.get(NODE) or 1))
+    cpus = min(1, tres.requested_cpus_with_gres(job.spec) / (totals.get(CPU) or 1))
+    if "small_relative_to_time" in settings.flags:
+        size = max(nodes, cpus) / max(1, time_limit_of(job, partition))
+    else:
+        size = (nodes + cpus) / 2
     return 1 - size if settings.favors_small else size
 
 
 def with_multifactor_priority(cluster: Cluster, job: Job) -> Job:
     """Return the job with its priority recomputed, unless it is held or its priority was set explicitly."""
-    settings = cluster.scheduling.priorities
-    if (
-        settings.weights is None
-        or not job.priority
-        or job.has_fixed_priority
-        or job.partition not in cluster.partitions
-    ):
+    settings, spec = cluster.scheduling.priorities, job.spec
+    if settings.weights is None or not job.priority or job.has_fixed_priority:
+        return job.with_(priorities=()) if job.priorities else job
+    partition = cluster.partitions.get(job.partition)
+    if partition is None or (job.state is not JobState.PENDING and "calculate_running" not in settings.flags):
         return job
-    if job.state is not JobState.PENDING and "calculate_running" not in settings.flags:
-        return job
-    partitions = filter(None, map(cluster.partitions.get, {job.partition, *job.possible_partitions}))
-    # Use the minimum, or one partition's high priority would carry over to all the others.
-    total = min(_sum_factors(factors_of(cluster, job, partition)) for partition in partitions)
-    return job.with_(priority=clamp_priority(total + job.spec.site_factor - job.spec.nice))
+    if spec.qos_choices or job.priorities or spec.partitions != (job.partition,):
+        return rank_alternatives(cluster, job)
+    priority = clamp_priority(unclamped_priority(cluster, job, partition))
+    return job if priority == job.priority else job.with_(priority=priority)
 
 
-def _sum_factors(factors: PriorityFactors) -> int:
-    """Add up a job's weighted priority factors, including TRES, and truncate to an integer."""
-    total = 0.0
-    for factor in (*factors[:-1], *factors.tres.values()):
+@versioned
+def rank_alternatives(cluster: Cluster, job: Job) -> Job:
+    """Return the job with a multifactor priority for each combination of its partitions and QOS."""
+    values = {
+        (partition.name, qos): unclamped_priority(cluster, job, partition, qos)
+        for partition in filter(None, map(cluster.partitions.get, job.possible_partitions))
+        for qos in job.possible_qos
+    }
+    return _with_priorities(job, values) if values else job
+
+
+@versioned
+def rank_requeued(cluster: Cluster, job: Job) -> Job:
+    """Rank a requeued job again if it has alternatives, which must not inherit the priority of its last run."""
+    return with_multifactor_priority(cluster, job) if job.spec.qos_choices or len(job.spec.partitions) > 1 else job
+
+
+def _with_priorities(job: Job, values: dict[tuple[str, str | None], int]) -> Job:
+    """Return the job with these priorities by partition and QOS."""
+    highest = min(max(values.values()), MAX_PRIORITY)
+    # Values below 1 keep their distance, because `scontrol top` may raise them again.
+    offsets = tuple([(*key, min(highest - value, MAX_PRIORITY)) for key, value in values.items() if value < highest])
+    return job.with_(priority=clamp_priority(highest), priorities=_shared_offsets(offsets) if offsets else ())
+
+
+@lru_cache(1024)
+def _shared_offsets(offsets: tuple[tuple[str, str | None, int], ...]) -> tuple[PriorityOffset, ...]:
+    """Convert offsets to records that all jobs with the same offsets share."""
+    return tuple(starmap(PriorityOffset, offsets))
+
+
+def _without_decrease(before: Job, job: Job) -> Job:
+    """Return the job with no priority below its previous value (PriorityFlags=INCR_ONLY)."""
+    if not job.priority or not (before.priorities or job.priorities):
+        return job.with_(priority=max(job.priority, before.priority))
+    keys = product(job.possible_partitions, job.possible_qos)
+    return _with_priorities(job, {key: max(priority_in(job, *key), priority_in(before, *key)) for key in keys})
+
+
+def unclamped_priority(cluster: Cluster, job: Job, partition: Partition, qos: str | None = None) -> int:
+    """Return the truncated sum of a job's weighted factors, plus its site factor and minus its nice value."""
+    age, association, fair_share, size, by_partition, by_qos, by_tres = factors_of(cluster, job, partition, qos)
+    total = 0.0 + age + association + fair_share + size + by_partition + by_qos
+    for factor in by_tres.values():
         total += factor  # The rounding of sum() differs between Python versions.
-    return int(total)
+    return int(total) + job.spec.site_factor - job.spec.nice
 
 
 def accrual_key(job: Job) -> str:
@@ -152,7 +206,8 @@ def accrual_key(job: Job) -> str:
 
     It is the key of `PriorityState.first_not_accruing`.
     """
-    return "\t".join(map(str, limit_key_of(job.spec, ",".join(job.possible_partitions))))
+    spec, partitions = job.spec, ",".join(job.possible_partitions)
+    return f"{spec.user_id}\t{spec.user_name}\t{spec.account}\t{spec.requested_qos}\t{partitions}"
 
 
 def update_priorities(cluster: Cluster, command: RecalculatePriorities) -> Outcome:
@@ -166,15 +221,16 @@ def update_priorities(cluster: Cluster, command: RecalculatePriorities) -> Outco
         updated = with_multifactor_priority(
             cluster, job.with_(accrue_s=ranking.calculated_s) if is_not_accruing else job
         )
-        updated = updated.with_(priority=max(updated.priority, job.priority)) if only_rises else updated
-        if is_not_accruing or updated.priority != job.priority:
+        updated = _without_decrease(job, updated) if only_rises else updated
+        if is_not_accruing or updated.priority != job.priority or updated.priorities != job.priorities:
             changed.append(updated)
     cluster = cluster.with_(
         priority_state=ranking.with_(calculated_through=None if command.is_last else max(command.ids, default=0))
     )
     if not changed:
         return Outcome(cluster)
-    return Outcome(put_changed_jobs(cluster, changed).with_(jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
+    jobs = cluster.jobs.update({job.id: job for job in changed})  # No index depends on priorities or age.
+    return Outcome(cluster.with_(jobs=jobs, jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
 
 
 def convert_to_basic_priorities(cluster: Cluster) -> Cluster:
@@ -186,5 +242,5 @@ def convert_to_basic_priorities(cluster: Cluster) -> Cluster:
     changed = []
     for job in sorted(jobs, key=lambda job: (-job.priority, job.id)):
         cluster, priority = next_basic_priority(cluster, 0)
-        changed.append(job.with_(priority=priority))
+        changed.append(job.with_(priority=priority, priorities=()))
     return put_changed_jobs(cluster, changed)

@@ -12,7 +12,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE
 from flurm.core.select import licenses
 from flurm.core.select.gres_budget import cpus_for_gres, memory_for_gres
-from flurm.core.select.gres_request import valid_gres_requests_of
+from flurm.core.select.gres_request import GresRequest, valid_gres_requests_of
 
 Amounts = dict[int, int]
 AmountsByName = dict[str, int]
@@ -103,14 +103,30 @@ def requested_tres(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[
     cpus = requested_cpus(spec)
     memory_mib = (spec.memory_per_cpu_mib or 0) * cpus or (spec.memory_per_node_mib or 0) * spec.min_nodes
     cpus, memory_mib = size or (cpus, memory_mib)
-    gres = []
+    gres: tuple[Grant, ...] = ()
     if requests := valid_gres_requests_of(spec):
-        shape = spec.min_nodes, spec.num_tasks or spec.min_nodes, spec.sockets_per_node or 1
-        counts = {request: request.total(*shape) for request in requests}
-        cpus = max(cpus, min(cpus_for_gres(counts), _MAX_AMOUNT))
-        memory_mib = min(memory_for_gres(counts), _MAX_AMOUNT) or memory_mib
-        gres = [Grant(request.name, type=request.type, count=count) for request, count in counts.items()]
-    return build_amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, _job_amounts_by_name(gres, spec))
+        gres_cpus, gres_memory_mib, gres = _gres_demand(requests, spec.min_nodes, spec.num_tasks, spec.sockets_per_node)
+        cpus, memory_mib = max(cpus, gres_cpus), gres_memory_mib or memory_mib
+    named = _job_amounts_by_name(gres, spec) if gres or spec.licenses or spec.buffer_bytes else {}
+    return build_amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, named)
+
+
+def requested_cpus_with_gres(spec: JobSpec) -> int:
+    """Return the CPU amount of `requested_tres` without computing the other TRES."""
+    cpus = requested_cpus(spec)
+    if spec.cpus_per_tres and (requests := valid_gres_requests_of(spec)):
+        return max(cpus, _gres_demand(requests, spec.min_nodes, spec.num_tasks, spec.sockets_per_node)[0])
+    return cpus
+
+
+@lru_cache(512)
+def _gres_demand(
+    requests: tuple[GresRequest, ...], nodes: int, tasks: int | None, sockets_per_node: int | None
+) -> tuple[int, int, tuple[Grant, ...]]:
+    """Return the CPUs, memory and devices that GRES requests imply for a job of this size."""
+    counts = {request: request.total(nodes, tasks or nodes, sockets_per_node or 1) for request in requests}
+    grants = tuple(Grant(request.name, type=request.type, count=count) for request, count in counts.items())
+    return min(cpus_for_gres(counts), _MAX_AMOUNT), min(memory_for_gres(counts), _MAX_AMOUNT), grants
 
 
 def allocated_tres(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> Amounts:

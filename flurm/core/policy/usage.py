@@ -5,6 +5,7 @@ supplies the decay factor. Controllers only multiply and add, in the same order,
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import TypeVar
 
 from immutables import Map
@@ -20,6 +21,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import BILLING, Association, Qos, Registry, Row
+from flurm.core.records.state_cache import StateCache
 
 TresSeconds = dict[int, float]
 _UsageRow = TypeVar("_UsageRow", Association, Qos)
@@ -38,24 +40,40 @@ def unbilled_s(cluster: Cluster, job: Job, now_s: int) -> int:
 
 def charge_job(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Return the cluster with a job's unbilled run time charged to its association and QOS."""
-    seconds = unbilled_s(cluster, job, now_s)
-    if not seconds or job.allocation is None:
+    return _charge_jobs(cluster, (job,), now_s)
+
+
+def _charge_jobs(cluster: Cluster, jobs: Iterable[Job], now_s: int) -> Cluster:
+    """Charge the unbilled run time of several jobs, in the given order."""
+    by_association: dict[int, TresSeconds] = {}
+    by_qos: dict[int, TresSeconds] = {}
+    for job in jobs:
+        if not (seconds := unbilled_s(cluster, job, now_s)) or job.allocation is None:
+            continue
+        limits = effective_limits_of(cluster, job.spec, job.partition)
+        amounts = charged_tres(cluster, job, job.allocation)
+        seconds *= limits.qos_value("usage_factor", 1)
+        if limits.lineage:
+            _add_usage(by_association, cluster.usage, limits.lineage[0].id, amounts, seconds)
+        for qos in limits.all_qos:
+            _add_usage(by_qos, cluster.qos_usage, qos.id, amounts, seconds)
+    if not (by_association or by_qos):
         return cluster
-    limits = effective_limits_of(cluster, job.spec, job.partition)
-    amounts = charged_tres(cluster, job, job.allocation)
-    seconds *= limits.qos_value("usage_factor", 1)
+    return cluster.with_(usage=cluster.usage.update(by_association), qos_usage=cluster.qos_usage.update(by_qos))
 
-    def add_usage(table: Map[int, TresSeconds], ids: Iterable[int]) -> Map[int, TresSeconds]:
-        """Return the usage table with the job's TRES-seconds added to each of these IDs."""
-        for row_id in ids:
-            used = table.get(row_id, {})
-            table = table.set(row_id, used | {key: used.get(key, 0.0) + n * seconds for key, n in amounts.items()})
-        return table
 
-    return cluster.with_(
-        usage=add_usage(cluster.usage, (item.id for item in limits.lineage[:1])),
-        qos_usage=add_usage(cluster.qos_usage, (item.id for item in limits.all_qos)),
-    )
+def _add_usage(
+    changed: dict[int, TresSeconds],
+    table: Map[int, TresSeconds],
+    row_id: int,
+    amounts: Mapping[int, float],
+    seconds: float,
+) -> None:
+    """Add TRES-seconds to a row of `changed`, which starts as a copy of that row of `table`."""
+    if (used := changed.get(row_id)) is None:
+        used = changed[row_id] = dict(table.get(row_id, {}))
+    for key, amount in amounts.items():
+        used[key] = used.get(key, 0.0) + amount * seconds
 
 
 @versioned
@@ -68,8 +86,7 @@ def charged_tres(cluster: Cluster, job: Job, allocation: Allocation) -> Mapping[
 
 def charge_and_decay(cluster: Cluster, now_s: int, factor: float = 1.0) -> Cluster:
     """Charge all running jobs, then multiply association and QOS usage by the decay `factor`."""
-    for job_id in sorted(cluster.active):
-        cluster = charge_job(cluster, cluster.jobs[job_id], now_s)
+    cluster = _charge_jobs(cluster, map(cluster.jobs.__getitem__, sorted(cluster.active)), now_s)
     no_decay_ids = {item.id for item in cluster.registry.qos.values() if item.flags & NO_DECAY}
 
     def decay(table: Map[int, TresSeconds], exempt: set[int]) -> Map[int, TresSeconds]:
@@ -133,16 +150,52 @@ def subtree_usage(cluster: Cluster) -> dict[int, TresSeconds]:
     """Return the usage of each association ID, including that of its descendants."""
     totals: dict[int, TresSeconds] = {}
     for assoc_id, ancestors in _lineages(cluster):
-        for used in (totals.setdefault(item, {}) for item in ancestors):
-            for key, seconds in cluster.usage[assoc_id].items():
+        own = cluster.usage[assoc_id].items()
+        for ancestor in ancestors:
+            used = totals.setdefault(ancestor, {})
+            for key, seconds in own:
                 used[key] = used.get(key, 0.0) + seconds
     return totals
 
 
-def _lineages(cluster: Cluster) -> Iterator[tuple[int, list[int]]]:
+def subtree_seconds(cluster: Cluster, assoc_id: int, tres_id: int) -> float:
+    """Return one value of `subtree_usage` without visiting the rest of the association tree."""
+    total = 0.0
+    for used in filter(None, map(cluster.usage.get, _tree_of(cluster).descendants.get(assoc_id, ()))):
+        total += used.get(tres_id, 0.0)
+    return total
+
+
+def _lineages(cluster: Cluster) -> Iterator[tuple[int, tuple[int, ...]]]:
     """Yield each association ID that has usage, with the IDs from it up to the root."""
-    registry, cluster_name = cluster.registry, ascii_lower(cluster.settings.cluster_name)
-    rows = {
-        row.id: row for row in registry.associations.values() if row.id in cluster.usage and row.cluster == cluster_name
-    }
-    return ((assoc_id, [item.id for item in registry.lineage(rows[assoc_id])]) for assoc_id in sorted(rows))
+    ancestors = _tree_of(cluster).ancestors
+    return ((assoc_id, ancestors[assoc_id]) for assoc_id in sorted(cluster.usage) if assoc_id in ancestors)
+
+
+class _AssociationTree:
+    """The ancestors and descendants of each association ID of one cluster. Both include the ID itself."""
+
+    def __init__(self, registry: Registry, cluster_name: str) -> None:
+        """List the ancestors of each association, nearest first."""
+        rows = (row for row in registry.associations.values() if row.cluster == cluster_name)
+        self.ancestors = {row.id: tuple([item.id for item in registry.lineage(row)]) for row in rows}
+
+    @cached_property
+    def descendants(self) -> dict[int, list[int]]:
+        """The descendants of each association in ascending order."""
+        descendants: dict[int, list[int]] = {}
+        for assoc_id in sorted(self.ancestors):
+            for ancestor in self.ancestors[assoc_id]:
+                descendants.setdefault(ancestor, []).append(assoc_id)
+        return descendants
+
+
+_TREES = StateCache[str, _AssociationTree]("registry.associations")
+
+
+def _tree_of(cluster: Cluster) -> _AssociationTree:
+    """Return the cluster's association tree, which is cached until an association changes."""
+    cache, name = _TREES.for_state(cluster), cluster.settings.cluster_name
+    if name not in cache:
+        cache[name] = _AssociationTree(cluster.registry, ascii_lower(name))
+    return cache[name]

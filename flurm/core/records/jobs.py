@@ -218,6 +218,15 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
         return self.time_limit_min is None or self.takes_max_time
 
     @property
+    def requested_qos(self) -> str | None:
+        """The value of --qos: one name, or a comma-separated list."""
+        return ",".join(self.qos_choices) if self.qos_choices else self.qos
+
+    def for_each_qos(self) -> "list[JobSpec]":
+        """Return a spec with a single QOS for each QOS that the job requests."""
+        return [self.with_(qos=name, qos_choices=()) for name in self.qos_choices] if self.qos_choices else [self]
+
+    @property
     def cpus(self) -> int:
         """The total number of CPUs requested."""
         return max(self.min_cpus, (self.num_tasks or 1) * (self.cpus_per_task or 1), self.min_nodes, 1)

@@ -1,7 +1,7 @@
 """The periodic priority update: decay usage, then recompute fair share and job priorities.
 
-The leader runs it every PriorityCalcPeriod, and immediately after accounts, partitions or nodes change. Jobs are
-updated in batches so that other commands are not delayed.
+The leader runs it every PriorityCalcPeriod, and immediately after a change of partitions, nodes or the accounting
+records that priorities depend on. Jobs are updated in batches so that other commands are not delayed.
 """
 
 from __future__ import annotations
@@ -15,18 +15,22 @@ from flurm.core.commands import DecayUsage, ExpireJobs, RecalculatePriorities
 from flurm.core.compat import capabilities
 from flurm.core.failover_grace import job_may_have_ended
 from flurm.core.policy import tres, usage
-from flurm.core.policy.assoc_qos_limits import Measure
+from flurm.core.policy.assoc_qos_limits import AppliedLimit, Measure
 from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.policy.limit_usage import LimitUsage
 from flurm.core.policy.priority import accrual_key, with_normalization
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job
 from flurm.core.records.scheduling import PriorityState
 from flurm.sched.local_time import calendar_period_index
 from flurm.sched.priority.fair_tree import ShareTree
+from flurm.sched.priority.registry_inputs import registry_inputs_of
 from flurm.sched.queue import is_ready
 
-BATCH_SIZE = 2000
+BATCH_SIZE = 500
+"""The number of jobs in one command, which takes a few milliseconds to apply."""
+MAX_IDS_TRIED = 20_000
 
 
 def due_priority_commands(
@@ -40,11 +44,11 @@ def due_priority_commands(
     """
     settings, last = cluster.scheduling.priorities, cluster.priority_state
     if last.calculated_through is not None:
-        batch = _next_batch(
+        batch, is_last = _next_batch(
             last.calculated_through, cluster.pending, cluster.active if "calculate_running" in settings.flags else ()
         )
-        return [RecalculatePriorities(tuple(batch), len(batch) < BATCH_SIZE, now_s=now_s)]
-    basis = f"{cluster.shape_version} {cluster.registry.version} {cluster.partitions_changed_s} {dampening}"
+        return [RecalculatePriorities(tuple(batch), is_last, now_s=now_s)]
+    basis = _basis_of(cluster, dampening)
     is_time = abs(now_s - (last.calculated_s or cluster.configured_s)) >= settings.period_s
     has_usage = cluster.accounting.backend != "nobody" and (cluster.usage or cluster.qos_usage or cluster.active)
     is_due = (is_time or basis != last.basis) if settings.weights else is_time and has_usage
@@ -60,14 +64,21 @@ def due_priority_commands(
     return [command, ExpireJobs(expired_ids, now_s=now_s)] if expired_ids else [command]
 
 
-def _next_batch(last_id: int, pending: Collection[int], running: Collection[int]) -> list[int]:
-    """Return the next BATCH_SIZE pending or running job IDs above `last_id`."""
-    # IDs are usually dense, which avoids a scan of all jobs.
-    nearby_ids = range(last_id + 1, last_id + 1 + len(pending) + len(running))
+def _basis_of(cluster: Cluster, dampening: int) -> str:
+    """Return a fingerprint of the definitions and rules that job priorities depend on."""
+    basis = f"{cluster.shape_version} {registry_inputs_of(cluster).checksum} {cluster.partitions_changed_s} {dampening}"
+    return f"{basis} per-partition" if capabilities.supports_partition_priorities(cluster) else basis
+
+
+def _next_batch(last_id: int, pending: Collection[int], running: Collection[int]) -> tuple[list[int], bool]:
+    """Return up to BATCH_SIZE pending or running job IDs that follow `last_id`, and whether no more remain."""
+    # Trying the next IDs avoids a scan of all jobs, except at a long gap and at the end.
+    nearby_ids = range(last_id + 1, last_id + 1 + min(len(pending) + len(running), MAX_IDS_TRIED))
     batch = [*islice((job_id for job_id in nearby_ids if job_id in pending or job_id in running), BATCH_SIZE)]
-    if len(batch) == BATCH_SIZE:
-        return batch
-    return nsmallest(BATCH_SIZE, (job_id for job_id in chain(pending, running) if job_id > last_id))
+    if len(batch) == BATCH_SIZE or (batch and batch[-1] > last_id + MAX_IDS_TRIED // 2):
+        return batch, False
+    batch = nsmallest(BATCH_SIZE, (job_id for job_id in chain(pending, running) if job_id > last_id))
+    return batch, len(batch) < BATCH_SIZE
 
 
 def _decay_factor(cluster: Cluster, now_s: int) -> float:
@@ -109,17 +120,32 @@ def _accrual_cutoffs(cluster: Cluster, now_s: int) -> dict[str, int]:
     """Return the first job ID that may not accrue age priority, per set of jobs with the same limits.
 
     The keys come from `accrual_key`. The oldest jobs accrue, as many as the accrual limits allow in all their
-    partitions.
+    partitions and QOS.
     """
-    accruing, cutoffs = Counter[object](), dict[str, int]()
-    for job in map(cluster.jobs.__getitem__, sorted(cluster.pending) if cluster.accounting.enforces_limits else ()):
-        all_limits = (effective_limits_of(cluster, job.spec, name) for name in job.possible_partitions)
-        bounds = [bound for limits in all_limits for bound in limits.bounds if bound.limit.measure is Measure.ACCRUING]
+    if not (cluster.accounting.enforces_limits and registry_inputs_of(cluster).has_accrual_limits):
+        return {}
+    accruing, cutoffs, bounds_by_key = Counter[object](), dict[str, int](), dict[str, list[AppliedLimit]]()
+    for job in map(cluster.jobs.__getitem__, sorted(cluster.pending)):
+        if (key := accrual_key(job)) in cutoffs:
+            continue
+        if (bounds := bounds_by_key.get(key)) is None:
+            bounds = bounds_by_key[key] = _accrual_limits(cluster, job)
         if any(accruing[bound.group] >= bound.amount for bound in bounds):
-            cutoffs.setdefault(accrual_key(job), job.id)
+            cutoffs[key] = job.id
         elif bounds and is_ready(job, now_s):
             accruing.update({bound.group for bound in bounds})
     return cutoffs
+
+
+def _accrual_limits(cluster: Cluster, job: Job) -> list[AppliedLimit]:
+    """Return the accrual limits of a pending job in all its partitions and QOS."""
+    return [
+        bound
+        for spec in job.spec.for_each_qos()
+        for name in job.possible_partitions
+        for bound in effective_limits_of(cluster, spec, name).bounds
+        if bound.limit.measure is Measure.ACCRUING
+    ]
 
 
 def _jobs_over_minutes_limit(cluster: Cluster, now_s: int) -> tuple[int, ...]:
@@ -128,6 +154,8 @@ def _jobs_over_minutes_limit(cluster: Cluster, now_s: int) -> tuple[int, ...]:
     This applies only without `safe` enforcement, where jobs start while any minutes remain.
     """
     if not cluster.accounting.enforces_limits or "safe" in cluster.accounting.enforced:
+        return ()
+    if not registry_inputs_of(cluster).has_usage_limits:
         return ()
     limit_usage = LimitUsage(cluster, now_s)
     return tuple(

@@ -55,6 +55,7 @@ class ShareTree:
         self.usage_by_id = usage.subtree_usage(cluster)
         self._roots = [row for row in self.rows if not (row.user or row.parent)]
         self.total = sum(map(self.raw_usage, self._roots)) or 1
+        self._parents: dict[str, Association] = {}
         self._children: dict[int, list[Association]] = defaultdict(list)
         for row in self.rows:
             if row.user or (row.parent and raw_shares(row) != SHARES_USE_PARENT):
@@ -78,11 +79,14 @@ class ShareTree:
 
     def _parent(self, row: Association) -> Association:
         """Return the nearest ancestor that does not have Fairshare=parent."""
-        ancestor = self._roots[0]
-        for ancestor in islice(self._registry.lineage(row), 1, None):
-            if raw_shares(ancestor) != SHARES_USE_PARENT:
-                break
-        return ancestor
+        account = row.account if row.user else row.parent
+        if account not in self._parents:
+            ancestor = self._roots[0]
+            for ancestor in islice(self._registry.lineage(row), 1, None):
+                if raw_shares(ancestor) != SHARES_USE_PARENT:
+                    break
+            self._parents[account] = ancestor
+        return self._parents[account]
 
     def level_shares(self, row: Association) -> int:
         """Return the total shares of an association and its siblings."""

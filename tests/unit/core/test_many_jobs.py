@@ -208,8 +208,11 @@ def test_next_priority_batch_is_found_without_full_scan(monkeypatch):
         __iter__ = None
 
     monkeypatch.setattr(decay, "BATCH_SIZE", 3)
-    assert decay._next_batch(10, NonIterableSet(range(0, 100, 2)), {13}) == [12, 13, 14]
-    assert decay._next_batch(10, {1, 11, 500, 70_000, 80_000}, ()) == [11, 500, 70_000]
+    assert decay._next_batch(10, NonIterableSet(range(0, 100, 2)), {13}) == ([12, 13, 14], False)
+    assert decay._next_batch(10, {1, 11, 500, 70_000, 80_000}, ()) == ([11, 500, 70_000], False)
+    assert decay._next_batch(500, {1, 11, 500, 70_000, 80_000}, ()) == ([70_000, 80_000], True)
+    monkeypatch.setattr(decay, "MAX_IDS_TRIED", 20)
+    assert decay._next_batch(10, NonIterableSet(range(0, 1000, 9)), ()) == ([18, 27], False)
 
 
 def test_singleton_index_handles_any_ids_in_any_order():

@@ -9,6 +9,7 @@ from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.policy import usage
+from flurm.core.policy.priority import priority_in
 from flurm.core.records.registry import BILLING, Association, Tres
 from flurm.sched.policies import Backfill
 from flurm.sched.priority import decay
@@ -230,7 +231,8 @@ def test_sprio_keeps_private_jobs_private():
 
 def test_partition_factor_does_not_carry_over_to_other_partition():
     site = full_site("PriorityWeightPartition=100", "PartitionName=best Nodes=n1 PriorityJobFactor=10 State=DOWN")
-    assert site.job(site.run(partitions=("best", "debug"))).priority == site.job(site.run()).priority
+    job = site.job(site.run(partitions=("best", "debug")))
+    assert priority_in(job, "debug", "normal") == site.job(site.run()).priority < job.priority
 
 
 @pytest.mark.parametrize("changed", [2, 3])
