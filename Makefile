@@ -20,7 +20,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
+.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference lint fmt types otp sim sim-raft bench bench-site slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -111,7 +111,10 @@ otp: $(READY) ## benchmark the actor runtime against pykka, and test 10,000 rand
 	$(PY) -m bench.otp
 	FLURM_MODEL_RUNS=10000 $(PY) -m pytest tests/simulation/otp/test_against_model.py
 
-bench: compiled slurm ## run the benchmarks, including the comparisons with Slurm and HyperQueue
+bench-site: compiled slurm ## run the headline benchmark, a busy site against slurmctld and FLURM (needs root; e.g. ARGS='--runs 3')
+	$(PY) -m bench.site_load --phases headline $(ARGS)
+
+bench: compiled slurm ## run the benchmarks of single operations, including comparisons with Slurm and HyperQueue
 	$(PY) -m bench
 	$(PY) -m bench --wire
 	$(PY) -m bench --members

@@ -1,0 +1,84 @@
+"""The statistics, verdicts and tables of the site benchmark."""
+
+import pytest
+
+from bench.site_load.__main__ import main
+from bench.site_load.processes import Outcome
+from bench.site_load.report import Target, format_report, verdict
+from bench.site_load.results import BACKLOG_ROW, Measurement, RunResults, percentiles
+
+ROW = "busy: sbatch, p99"
+
+
+def run_of(side, value, error="", settings="a site"):
+    return RunResults(side, settings, rows={ROW: Measurement(value, "ms", 100, error)})
+
+
+def test_percentiles_use_the_nearest_rank():
+    assert percentiles([Outcome(seconds) for seconds in range(200, 0, -1)]) == {
+        "p50": Measurement(100_500, "ms", 200),
+        "p99": Measurement(198_000, "ms", 200),
+    }
+
+
+def test_one_failed_sample_marks_both_percentiles():
+    rows = percentiles([Outcome(1), Outcome(1), Outcome(9, "timed out")])
+    assert {row.error for row in rows.values()} == {"1 of 3 failed: timed out"}
+
+
+@pytest.mark.parametrize(
+    ("target", "expected"),
+    [
+        (Target(ROW, 0.5), "yes"),
+        (Target(ROW, 0.4), "no"),
+        (Target(ROW, 0.5, is_minimum=True), "yes"),
+        (Target(ROW, 0.6, is_minimum=True), "no"),
+        (Target(ROW, 50, is_minimum=True, is_percentage=True), "yes"),
+        (Target(ROW, 51, is_minimum=True, is_percentage=True), "no"),
+    ],
+)
+def test_verdict_compares_with_the_target(target, expected):
+    assert verdict([run_of("slurmctld", 100), run_of("flurm", 50)], target) == expected
+
+
+def test_ratio_has_no_verdict_without_both_sides():
+    assert verdict([run_of("flurm", 1)], Target(ROW, 1)) == "-"
+
+
+@pytest.mark.parametrize(
+    "bad_run",
+    [
+        run_of("flurm", 1, "timed out"),
+        run_of("slurmctld", 100, "timed out"),
+        RunResults("flurm", "a site", unfinished={"busy": "not finished"}),
+        RunResults("flurm", "a site", rows={BACKLOG_ROW: Measurement(5, error="cut short")}),
+    ],
+)
+def test_failure_in_one_run_never_counts_as_met(bad_run):
+    runs = [run_of("slurmctld", 100), run_of("flurm", 1), run_of("flurm", 1), bad_run]
+    assert verdict(runs, Target(ROW, 1)) == "failed"
+
+
+def test_runs_with_different_settings_are_not_combined():
+    report = format_report([run_of("flurm", 1), run_of("flurm", 3, settings="a larger site")])
+    assert "| 1 ms (n=100) |" in report and "| 3 ms (n=100) |" in report
+
+
+def test_report_on_saved_directories_shows_medians(tmp_path, capsys):
+    for name, value in (("a", 10), ("b", 20), ("c", 900)):
+        for run in (run_of("slurmctld", 2000), run_of("flurm", value)):
+            (directory := tmp_path / name / "run1" / run.side).mkdir(parents=True)
+            run.save(directory)
+    assert main(["--report", *map(str, tmp_path.iterdir())]) == 0
+    assert "| `sbatch`, p99 | 2,000 ms (n=300) | 20 ms (n=300) | 0.01 | ≤ 0.1 | yes |" in capsys.readouterr().out
+
+
+def test_failure_is_listed_and_sets_the_exit_status(tmp_path, capsys):
+    run_of("flurm", 1, "timed out").save(tmp_path)
+    assert main(["--report", str(tmp_path)]) == 1
+    assert f"Failed: flurm, {ROW}: timed out" in capsys.readouterr().out
+
+
+def test_directory_without_results_is_an_error(tmp_path):
+    with pytest.raises(SystemExit, match=r"no results\.json"):
+        main(["--report", str(tmp_path)])
