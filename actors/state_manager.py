@@ -61,11 +61,12 @@ SNAPSHOT_COOLDOWN_FACTOR = 25
 JOBS_PER_INTERVAL_IN_COOLDOWN = 10_000
 """Replaces JOBS_PER_INTERVAL during a cooldown. At this spacing, snapshots cost one written job per log entry."""
 MAX_REPLAY_S = 1.0
-"""Outside a cooldown, a snapshot is also due once the entries since the last one have taken this long to apply.
+"""A snapshot is also due once the entries since the last one have taken this long to apply, per JOBS_PER_INTERVAL.
 
-A restart repeats that work, and one entry can cost a thousand times as much as another. The limit is scaled by
-JOBS_PER_INTERVAL too.
+A restart repeats that work, and one entry can cost a thousand times as much as another.
 """
+REPLAY_FACTOR_IN_COOLDOWN = 3
+"""During a cooldown, the entries must also have taken this multiple of the last snapshot's duration."""
 
 T = TypeVar("T")
 log = structlog.get_logger(__name__)
@@ -436,13 +437,12 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _maybe_snapshot(self, state: State) -> None:
         """Start a snapshot if the entries since the last one are numerous or slow to replay."""
-        config = self.system.env.config
-        jobs = JOBS_PER_INTERVAL_IN_COOLDOWN if state.cooldowns else JOBS_PER_INTERVAL
-        scale = max(1, len(state.cluster.jobs) // jobs)
-        if not state.cooldowns and state.replay_s >= MAX_REPLAY_S * scale:
+        if state.replay_s >= self._max_replay_s(state):
             self._start_snapshot(state)
             return
-        interval = config.raft_snapshot_interval * scale
+        config = self.system.env.config
+        jobs = JOBS_PER_INTERVAL_IN_COOLDOWN if state.cooldowns else JOBS_PER_INTERVAL
+        interval = config.raft_snapshot_interval * max(1, len(state.cluster.jobs) // jobs)
         if state.index - state.snapshot_index <= interval // 2:
             return
         # Stagger the members' snapshots, because a controller is slower while it writes a large state.
@@ -451,6 +451,13 @@ class StateManager(GenServer[ControllerEnvironment]):
         offset = interval * position // max(len(members), 1)
         if (state.index + offset) // interval > (state.snapshot_index + offset) // interval:
             self._start_snapshot(state)
+
+    def _max_replay_s(self, state: State) -> float:
+        """Return the time spent applying entries after which the next snapshot is due."""
+        limit_s = MAX_REPLAY_S * max(1, len(state.cluster.jobs) // JOBS_PER_INTERVAL)
+        if state.cooldowns:
+            return max(limit_s, REPLAY_FACTOR_IN_COOLDOWN * self.system.env.published.snapshots.took_s)
+        return limit_s
 
     def _start_snapshot(self, state: State) -> None:
         """Start writing a snapshot of the cluster state in the background.

@@ -42,7 +42,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import JobSpec, Script
 from flurm.core.records.nodes import NodeFacts
 from flurm.otp import GenServer, NoReply, Ok, Response
-from flurm.util.gc_tuning import tune_gc, untrack_map_nodes
+from flurm.util.gc_tuning import tune_controller_gc, tune_gc
 from protocol.chunked_body import Body, iter_blocks
 from protocol.messages import JobInfoRequest
 from protocol.versions import NEWEST
@@ -228,7 +228,7 @@ def measure(jobs: int, has_history: bool, parent_dir: str) -> None:
     `has_history` enables accounting storage. Call this in a fresh process. Raises `BenchError`.
     """
     tune_gc()
-    untrack_map_nodes()
+    tune_controller_gc()
     logs.start_logging("warning")
     with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=parent_dir) as directory:
         for result in ScaleBenchmark(Path(directory), jobs, has_history).run_phases():

@@ -19,7 +19,7 @@ from flurm.config import ConfigError, find_config_file, load
 from flurm.config.load import ConfigFile
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import startup_marker
-from flurm.util.gc_tuning import untrack_map_nodes
+from flurm.util.gc_tuning import tune_controller_gc
 from flurm.util.log_levels import LEVEL_NAMES
 
 log = structlog.get_logger(__name__)
@@ -61,7 +61,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     log_file = logs.StdioLogFile.from_stderr(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.start_logging(log_level or config.log_level, log_file)
     install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
-    untrack_map_nodes()
+    tune_controller_gc()
     path = config_path or find_config_file()
     if machine := machine_with_previous_name(config):
         log.info(

@@ -24,6 +24,7 @@ __all__ = [
     "required_address_space_limit",
     "set_process_file_limit",
     "trim_heap",
+    "tune_malloc",
 ]  # fmt: skip
 
 ADVISORY_MEMORY_RLIMIT = resource.RLIMIT_RSS if IS_LINUX else None
@@ -36,7 +37,8 @@ _KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
 _KEYCTL_DEFAULT = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
 _TIME_ERROR = 5
-_M_ARENA_MAX = -8
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+_MMAP_THRESHOLD_BYTES = 4 << 20
 _DEFAULT_STACK_BYTES = 8 << 20
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -73,6 +75,18 @@ def limit_malloc_arenas() -> None:
     """Use one malloc arena under `ulimit -v`. glibc reserves 64 MiB per thread, gigabytes in a controller."""
     if IS_LINUX and resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY and hasattr(_libc, "mallopt"):
         _libc.mallopt(_M_ARENA_MAX, 1)
+
+
+def tune_malloc() -> None:
+    """Make glibc reuse or release the memory that a controller frees. Call this before starting threads.
+
+    By default there are eight arenas per core, and each keeps freed buffers of up to 32 MiB for its own threads. Under
+    the GIL, threads rarely allocate at the same time, so one arena is enough. Large buffers get their own mappings.
+    """
+    if IS_LINUX and hasattr(_libc, "mallopt"):
+        _libc.mallopt(_M_ARENA_MAX, 1)
+        _libc.mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)
+        _libc.mallopt(_M_TRIM_THRESHOLD, 4 * _MMAP_THRESHOLD_BYTES)
 
 
 def trim_heap() -> None:

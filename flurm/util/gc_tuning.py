@@ -2,6 +2,7 @@
 
 import atexit
 import gc
+import sys
 import time
 from collections import deque
 from functools import cache
@@ -9,7 +10,14 @@ from itertools import chain, compress
 
 SLOW_COLLECTION_S = 0.05
 """The CPU time above which a full collection counts as slow. It blocks all other threads, and so heartbeats."""
+CONTROLLER_SLOW_COLLECTION_S = 0.01
+CONTROLLER_THRESHOLDS = 1000, 3, 2
+"""With these, a full collection meets about 15,000 new objects at most, and each takes up to a microsecond."""
+MIN_FREEZES_BEFORE_UNFREEZE = 200
 _OLDEST_GENERATION = 2
+_has_short_pauses = False
+_freezes = 0
+_blocks_at_first_freeze = 0
 _collection_start_s = 0.0
 
 
@@ -22,6 +30,14 @@ def tune_gc() -> None:
     if _freeze_if_slow not in gc.callbacks:
         gc.callbacks.append(_freeze_if_slow)
     atexit.register(gc.freeze)
+
+
+def tune_controller_gc() -> None:
+    """Keep every collection short, however large the heap is. Call this after `tune_gc`."""
+    global _has_short_pauses
+    _has_short_pauses = True
+    gc.set_threshold(*CONTROLLER_THRESHOLDS)
+    untrack_map_nodes()
 
 
 @cache
@@ -62,7 +78,25 @@ def _freeze_if_slow(phase: str, info: dict[str, int]) -> None:
     """
     global _collection_start_s
     if info["generation"] == _OLDEST_GENERATION:
+        limit_s = CONTROLLER_SLOW_COLLECTION_S if _has_short_pauses else SLOW_COLLECTION_S
         if phase == "start":
             _collection_start_s = time.thread_time()
-        elif time.thread_time() - _collection_start_s > SLOW_COLLECTION_S:
-            gc.freeze()
+        elif time.thread_time() - _collection_start_s > limit_s:
+            _freeze_unless_leaking()
+
+
+def _freeze_unless_leaking() -> None:
+    """Freeze all objects, or unfreeze them all if the heap has doubled over many freezes.
+
+    Code that keeps building large cycles, such as a site's plugin, would otherwise leak without limit. The price is one
+    long collection.
+    """
+    global _freezes, _blocks_at_first_freeze
+    if not _freezes:
+        _blocks_at_first_freeze = sys.getallocatedblocks()
+    _freezes += 1
+    if _freezes > MIN_FREEZES_BEFORE_UNFREEZE and sys.getallocatedblocks() > 2 * _blocks_at_first_freeze:
+        _freezes = 0
+        gc.unfreeze()
+    else:
+        gc.freeze()

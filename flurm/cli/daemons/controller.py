@@ -40,7 +40,7 @@ from flurm.otp import StartError
 from flurm.storage.clear import check_single_controller, clear
 from flurm.storage.errors import StorageError
 from flurm.tls.files import CertificateError
-from flurm.util.gc_tuning import untrack_map_nodes
+from flurm.util.gc_tuning import tune_controller_gc
 
 __all__ = ["CODE_PATHS", "check_munge_key_readable", "run"]
 
@@ -159,7 +159,7 @@ def _serve(
     notify_ready: Callable[[], None],
 ) -> int:
     """Start the controller, report readiness, wait until it stops, and return the exit status."""
-    untrack_map_nodes()
+    tune_controller_gc()
     application = Application(config, read_config=read_config, user=user)
     try:
         serving.start_controller(application, log_file)

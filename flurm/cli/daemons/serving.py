@@ -13,7 +13,7 @@ import structlog
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import install_signal_handlers
 from flurm.config.records import bracket_ipv6
-from flurm.portable.kernel import limit_malloc_arenas, required_address_space_limit
+from flurm.portable.kernel import limit_malloc_arenas, required_address_space_limit, tune_malloc
 
 if TYPE_CHECKING:  # Neither daemon imports the other's code.
     from flurm.app.application import Application
@@ -71,7 +71,7 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
         raise StartupError(
             f"the virtual memory limit is too low for this daemon: raise `ulimit -v` to {needed >> 10} or more"
         )
-    limit_malloc_arenas()
+    tune_malloc()
     started = threading.Event()
 
     def reconfigure() -> None:

@@ -80,6 +80,7 @@ def test_sighup_and_sigusr2_reopen_log(tmp_path, monkeypatch, daemon, name):
     log, actions = LogFile(tmp_path / "log"), {}
     monkeypatch.setattr(serving, "install_signal_handlers", actions.update)
     monkeypatch.setattr(serving, "limit_malloc_arenas", lambda: None)
+    monkeypatch.setattr(serving, "tune_malloc", lambda: None)
     if daemon == "slurmd":
         serving.serve_node(mock.Mock(), log, lambda: None)
     else:
@@ -94,7 +95,7 @@ def test_sighup_and_sigusr2_reopen_log(tmp_path, monkeypatch, daemon, name):
 def test_controller_reopens_log_on_reconfigure(tmp_path, monkeypatch):
     log, path = LogFile(tmp_path / "daemon.log"), write_config(tmp_path)
     monkeypatch.setattr(serving, "install_signal_handlers", lambda _: None)
-    monkeypatch.setattr(serving, "limit_malloc_arenas", lambda: None)
+    monkeypatch.setattr(serving, "tune_malloc", lambda: None)
     application = Application(load(path), path)
     serving.start_controller(application, log)
     try:

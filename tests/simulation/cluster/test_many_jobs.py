@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from types import SimpleNamespace
 
 import pytest
@@ -31,11 +32,11 @@ class SnapshotHarness:
             def handle_call(self, request, sender, messages):
                 return Reply(Recovered(dump(world.cluster), 0), messages)
 
-        def fake_snapshot(manager, state):
-            self.snapshot_indexes.append(state.index)
-            manager.info(manager.pid, SnapshotFinished(state.index, state.term, None, 1.0))
+        def fake_snapshot(manager, applied):
+            self.snapshot_indexes.append(applied.index)
+            manager.system.info(manager.pid, SnapshotFinished(applied.index, applied.term, None, 1.0))
 
-        monkeypatch.setattr(state_manager.StateManager, "_start_snapshot", fake_snapshot)
+        monkeypatch.setattr(state_manager.StateManager, "_take_snapshot", fake_snapshot)
         config = SimpleNamespace(raft_snapshot_interval=10, member_name="c1")
         self.system = Simulation(make_controller_env({"members": Configuration(voters=("c1",))}, config=config))
         self.system.spawn(Consensus, name="flurm_consensus")
@@ -65,6 +66,21 @@ def test_snapshots_are_deferred_during_burst_and_caught_up_afterwards(monkeypatc
     assert manager.snapshot_indexes == [10, 40, 80]
     manager.system.sleep(2)
     assert manager.snapshot_indexes == [10, 40, 80, 95]
+
+
+def test_slow_entries_bring_snapshot_forward_but_less_so_during_cooldown(monkeypatch):
+    clock = itertools.count(step=state_manager.MAX_REPLAY_S / 2)
+    manager = SnapshotHarness(1, monkeypatch)
+    monkeypatch.setattr(state_manager.StateManager, "monotonic_s", lambda _: next(clock))
+    assert manager.commit(10) == [2, 8]
+    manager.system.sleep(state_manager.SNAPSHOT_COOLDOWN_FACTOR + 1)
+    assert manager.snapshot_indexes == [2, 8, 10]
+
+
+def test_slow_replay_at_startup_is_followed_by_snapshot(monkeypatch):
+    readings = iter([0.0])
+    monkeypatch.setattr(state_manager.StateManager, "monotonic_s", lambda _: next(readings, state_manager.MAX_REPLAY_S))
+    assert SnapshotHarness(1, monkeypatch).commit(3) == [1]
 
 
 def test_health_counts_running_jobs_and_pending_array_tasks():

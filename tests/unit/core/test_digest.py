@@ -65,3 +65,16 @@ def test_unchanged_rows_are_not_hashed_again(monkeypatch):
     world.submit()
     digester.digest(world.cluster)
     assert len(hashed) < 10
+
+
+def test_scan_of_unchanged_rows_pauses_and_misses_no_change(monkeypatch):
+    world, pauses = World(), []
+    digester = Digester(lambda: pauses.append(1))
+    job_ids = [world.submit() for _ in range(100)]
+    digester.digest(world.cluster)
+    world.kill(job_ids[50])
+    expected = digest.digest_of(world.cluster)
+    pauses.clear()
+    monkeypatch.setattr(digest, "SCANNED_ROWS_BETWEEN_PAUSES", 7)
+    assert digester.digest(world.cluster) == expected
+    assert len(pauses) >= 100 // 7

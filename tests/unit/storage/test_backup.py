@@ -463,3 +463,28 @@ def test_doubly_compressed_file_gets_unwrap_hint(tmp_path):
 def test_backup_path_with_trailing_slash_is_rejected(tmp_path, capsys):
     assert flurm(["backup", "create", f"{tmp_path}/nightly/"]) == 2
     assert "specify a file" in capsys.readouterr().err
+
+
+def test_backup_reads_each_intact_blob_once(tmp_path, source, monkeypatch):
+    reads, get = [], BlobStore.get
+    monkeypatch.setattr(BlobStore, "get", lambda store, digest: reads.append(digest) or get(store, digest))
+    backup.create_offline(source, tmp_path / "b.tar.gz", "linux")
+    assert len(reads) == len(SCRIPTS)
+
+
+def test_history_is_complete_although_a_corrupt_blob_restarts_the_archive(tmp_path, source):
+    pack = next((source / "blobs" / "packs").glob("pack-*"))
+    pack.write_bytes(pack.read_bytes().replace(b"echo 3", b"echo 8"))
+    backup.create_offline(source, tmp_path / "b.tar.gz", "linux", iter([b"first", b"second"]))
+    with tarfile.open(tmp_path / "b.tar.gz") as tar:
+        assert [tar.extractfile(f"history/{number}").read() for number in (0, 1)] == [b"first", b"second"]
+
+
+def test_log_index_is_read_without_decoding_the_manifest(file, world, monkeypatch):
+    monkeypatch.delattr(backup, "_parse_manifest")
+    assert backup.read_log_index(file) == len(world.log)
+
+
+def test_log_index_is_read_from_decompressed_backup(file, world):
+    file.write_bytes(gzip.decompress(file.read_bytes()))
+    assert backup.read_log_index(file) == len(world.log)

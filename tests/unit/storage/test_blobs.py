@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from flurm.storage import packs as packs_module
 from flurm.storage.blobs import BlobMissingError, BlobStore
 from flurm.storage.errors import BlobsLostError, CorruptBlobError, StorageError, StorageFullError
 from flurm.storage.files import Device
@@ -312,3 +313,35 @@ def test_unsynced_blob_can_be_collected(tmp_path, content):
     assert store.collect(set()) == {digest_of(content)}
     store.sync()
     assert store.digests() == set() and store.missing({digest_of(content)}) == {digest_of(content)}
+
+
+def one_blob_per_pack(directory, count):
+    """Return open pack files with `count` packs, of which all but the last are marked as synced."""
+    packs = PackFiles(directory, pack_bytes=1)
+    for content in (b"%d" % number for number in range(count)):
+        packs.stage({digest_of(content): content})
+    packs.sync()
+    return packs
+
+
+def test_compaction_visits_each_blob_once(tmp_path, monkeypatch):
+    packs, visits, decode = one_blob_per_pack(tmp_path, 10), [], packs_module._decode_location
+    monkeypatch.setattr(packs_module, "_decode_location", lambda location: visits.append(1) or decode(location))
+    assert (packs.compact(), len(visits)) == (0, 10)
+    packs.close()
+
+
+def test_closed_packs_are_not_compacted(tmp_path):
+    packs = one_blob_per_pack(tmp_path, 3)
+    packs.remove(packs.iter_digests())
+    packs.close()
+    assert (packs.compact(), len(list(tmp_path.glob("pack-*")))) == (0, 3)
+
+
+def test_opening_bypasses_the_page_cache_from_the_synced_position_onward(tmp_path, monkeypatch):
+    packs, dropped = one_blob_per_pack(tmp_path, 4), []
+    packs.stage({digest_of(SMALL): SMALL})
+    packs.close()
+    monkeypatch.setattr(packs_module, "drop_page_cache", lambda fd: dropped.append(os.fstat(fd).st_ino))
+    PackFiles(tmp_path).close()
+    assert dropped == [path.stat().st_ino for path in sorted(tmp_path.glob("pack-*"))[3:]]

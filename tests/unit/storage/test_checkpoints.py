@@ -9,10 +9,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from flurm.controller.checkpoints import CheckpointedState, CheckpointSchedule, CheckpointWriter
+from flurm.controller.failure_tracker import STALL_THRESHOLD_S, FailureTracker
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
 from flurm.storage import backup
 from flurm.storage.layout import Store
+from flurm.util import throttle
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import World
 
@@ -160,3 +162,21 @@ def test_a_checkpoint_of_a_later_state_is_kept_under_another_name(controller):
     controller.pass_interval()
     file = controller.checkpoints.file
     assert [backup.check(path).jobs for path in (file, file.with_name(f"ctl1-{later}.tar.gz"))] == [1, 2]
+
+
+def test_slow_checkpoint_is_stalled_only_while_it_makes_no_progress(tmp_path, monkeypatch):
+    harness, stalled = CheckpointHarness(tmp_path), []
+    failures = harness.env.failures = FailureTracker(lambda: harness.now_s)
+
+    def write_slowly(writer, file):
+        harness.now_s += STALL_THRESHOLD_S
+        stalled.append(list(failures.stalled_tasks()))
+        throttle.yield_cpu()
+        stalled.append(list(failures.stalled_tasks()))
+
+    monkeypatch.setattr(throttle, "SLICE_S", 0)
+    monkeypatch.setattr(CheckpointWriter, "_write", write_slowly)
+    harness.submit()
+    harness.pass_interval()
+    harness.store.close()
+    assert stalled == [["checkpoints"], []]
