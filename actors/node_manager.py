@@ -19,6 +19,7 @@ resumes it (`flurm.core.recovery`). A failed task is retried until the state no 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from math import ceil
 from typing import Any
 
@@ -33,6 +34,7 @@ from flurm.controller.agent import node_probes, node_rpcs
 from flurm.controller.agent.pool import AgentPool
 from flurm.controller.agent.signal_queues import SignalQueues
 from flurm.controller.agent.tasks import backdate_for_recent_launches
+from flurm.controller.agent.tree_forwarding import forwardable_tasks
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.ha.blob_sync import repair_blobs
@@ -418,13 +420,24 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     STEP_DEBOUNCE_S, StepDebounce(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS))
                 )
             with self._failures.guard("sending requests to nodes"):
-                for task in node_rpcs.tasks_for_effect(
+                tasks = node_rpcs.tasks_for_effect(
                     effect, self._cluster(), prologs=launches_prologs(self.system.env.config)
-                ):
+                )
+                self._start_forwarded(tasks, state)
+                for task in tasks:
                     if task.kind is node_rpcs.TaskKind.SIGNAL:
                         self._enqueue_signal(task, state)
                     else:
                         self._start_task(task, state)
+
+    def _start_forwarded(self, tasks: list[node_rpcs.AgentTask], state: State) -> None:
+        """Start those of an effect's tasks that go through the forwarding tree, and mark them as in flight."""
+        env, cluster = self.system.env, self._cluster()
+        unsent = [task for task in tasks if task not in state.in_flight and task not in state.retrying]
+        if env.published.is_active_leader and (forwarded := forwardable_tasks(unsent, cluster, env.config.tree_width)):
+            state.agents.start_forwarded(forwarded, cluster, partial(self.system.info, self.pid))
+            state.in_flight.update(forwarded)
+            state.requests += len(forwarded)
 
     def _enqueue_signal(self, task: node_rpcs.AgentTask, state: State) -> None:
         """Queue a job signal for in-order delivery to a node, and send it if it is first in its queue."""

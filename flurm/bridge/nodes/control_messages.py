@@ -139,5 +139,5 @@ def _wire_state(job: Job) -> int:
     """
     if job.state is JobState.PENDING and job.reason is Reason.NODE_DOWN:
         return int(JobState.NODE_FAIL) | JobStateFlag.COMPLETING
-    state = int(job.state) | JobStateFlag.COMPLETING
+    state = int(job.state) | int(JobStateFlag.COMPLETING)
     return state | JobStateFlag.REQUEUE if job.state is JobState.PENDING else state

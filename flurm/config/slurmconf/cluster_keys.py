@@ -5,7 +5,7 @@ has the rest. Unknown keys are rejected, because silently ignoring a misspelled 
 docs/reference/slurm-conf.md is generated from these tables.
 """
 
-from flurm.config.slurmconf.keys import ExportPolicy, Key, Support, key_group, old_default
+from flurm.config.slurmconf.keys import ExportPolicy, Key, Since, Support, key_group, old_default
 from flurm.config.slurmconf.other_keys import OTHER_KEYS
 from flurm.config.slurmconf.value_types import (
     AUTH_PLUGIN,
@@ -105,6 +105,7 @@ SUPPORTED_KEYS = (
         Key("SlurmUser", TEXT, "slurm_user_name", "root", setting="slurm_user", export=ALWAYS),
         Key("StateSaveLocation", TEXT, setting="state_save_location", export=NEVER, restart=True),
         Key("TCPTimeout", U16, "tcp_timeout", setting="tcp_timeout", export=ALWAYS),
+        Key("TreeWidth", U16, default=Since(50, "23.11", 16), setting="tree_width", export=ALWAYS),
     ),
     *key_group(
         Support.SUPPORTED, "applies to compute nodes; see docs/administration/compute-nodes.md",

@@ -204,7 +204,6 @@ OTHER_KEYS = (
         Key("EioTimeout", U16, "eio_timeout", 60),
         Key("LaunchType", TEXT, "launch_type", "launch/slurm"),
         Key("SallocDefaultCommand", TEXT),
-        Key("TreeWidth", U16, default=Since(50, "23.11", 16), setting="tree_width", export=ALWAYS),
     ),
     *key_group(
         Support.NO_EFFECT, "not needed: FLURM has built-in behavior for this setting",

@@ -13,10 +13,12 @@ import contextlib
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Literal
 
 from flurm.bridge import name_service
+from flurm.controller.agent import tree_forwarding
 from flurm.controller.agent.node_rpcs import AgentRpc, AgentTask, TaskKind, TaskResult, TaskRun, is_task_needed
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha.staleness import STALL_THRESHOLD_S
@@ -25,6 +27,7 @@ from flurm.net import rpc
 from flurm.net.fanout import InFlightRequest, RpcFanout, RpcOutcome, try_inline_rpc
 from flurm.util.threads import background_thread, create_thread_pool
 from protocol.exchange import make_request
+from protocol.frame import Forward
 
 AGENT_THREADS, ROUTINE_THREADS = 16, 2
 """Thread pool sizes. The main pool also checks users' files and reads scripts from disk, which can be slow."""
@@ -45,7 +48,7 @@ ResultCallback = Callable[[TaskResult], None]
 class AgentPool:
     """A concurrent runner of the controller's RPC tasks for nodes and sruns, like slurmctld's agent.
 
-    The simulator's replacement has the same two public methods.
+    The simulator's replacement has the same public methods.
     """
 
     def __init__(self, env: BaseEnvironment) -> None:
@@ -71,6 +74,48 @@ class AgentPool:
             if uid not in self._queued_by_uid:
                 background_thread("looks up a job's user", lambda: self._resolve_user(uid)).start()
             self._queued_by_uid.setdefault(uid, []).append((task, attempt, on_done))
+
+    def start_forwarded(self, tasks: Sequence[AgentTask], cluster: Cluster, on_done: ResultCallback) -> None:
+        """Start one job's termination on many nodes through the forwarding tree. `on_done` gets each result."""
+        uid = cluster.jobs[tasks[0].job_id].spec.user_id
+        background_thread("terminates a job on many nodes", lambda: self._send_to_tree(tasks, uid, on_done)).start()
+
+    def _send_to_tree(self, tasks: Sequence[AgentTask], uid: int, on_done: ResultCallback) -> None:
+        """Look up the job's user, then send one request for each branch of the nodes that still need it."""
+        with contextlib.suppress(Exception):  # Each task hits the same error and reports it.
+            name_service.identity_of(uid, uid)
+        runs: dict[str, TaskRun] = {}
+        requests: dict[str, AgentRpc] = {}
+        for task in tasks:
+            if (cluster := self._revalidate(task, 0, on_done)) is not None:
+                runs[task.node] = TaskRun(task, 0, cluster, self._env, on_done)
+                if (request := runs[task.node].advance()) is not None:
+                    requests[task.node] = request
+        for names in tree_forwarding.branches_of(requests, self._env.config.tree_width):
+            self._send_to_branch([runs[name] for name in names], requests[names[0]], on_done)
+
+    def _send_to_branch(self, runs: list[TaskRun], agent_rpc: AgentRpc, on_done: ResultCallback) -> None:
+        """Send a request to the first task's node, which forwards it to the other tasks' nodes."""
+
+        def finish(head: TaskRun, outcome: RpcOutcome) -> None:
+            """Finish the tasks whose nodes confirmed the request, and start the others again without the tree."""
+            responses = tree_forwarding.confirmed_responses(outcome, head.task.node, agent_rpc.address)
+            for run in runs:
+                if run.task.node in responses:
+                    self._advance(run, responses[run.task.node])
+                elif (cluster := self._revalidate(run.task, 0, on_done)) is not None:
+                    self.start(run.task, 0, cluster, on_done)
+
+        try:
+            header = tree_forwarding.forward_header([run.task.node for run in runs[1:]], self._env.config.tree_width)
+            request = self._encode(agent_rpc, header)
+        except Exception as error:
+            for run in runs:
+                self._submit(self._advance, run, error)
+            return
+        self._multiplexer.send(
+            agent_rpc.address, request, partial(self._submit, finish, runs[0]), timeout_s=tree_forwarding.TIMEOUT_S
+        )
 
     def _resolve_user(self, uid: int) -> None:
         """Look up a user, then start the tasks that waited for the lookup and are still needed."""
@@ -186,10 +231,7 @@ class AgentPool:
         Otherwise return "pending". The task resumes when the outcome arrives.
         """
         config, address, is_routine = self._env.config, agent_rpc.address, task_run.task.kind in ROUTINE_KINDS
-        request = make_request(
-            agent_rpc.msg_type, agent_rpc.record, agent_rpc.version, self._env.authority.signer, time.time(),
-            restrict_uid=agent_rpc.uid,
-        )  # fmt: skip
+        request = self._encode(agent_rpc)
         outcome = "unsent" if is_routine else try_inline_rpc(address, request)
         if outcome != "unsent" and not isinstance(outcome, InFlightRequest):
             return outcome
@@ -199,6 +241,13 @@ class AgentPool:
             in_flight=outcome if isinstance(outcome, InFlightRequest) else None,
         )  # fmt: skip
         return "pending"
+
+    def _encode(self, agent_rpc: AgentRpc, forward: Forward | None = None) -> bytes:
+        """Return an RPC as a signed frame."""
+        return make_request(
+            agent_rpc.msg_type, agent_rpc.record, agent_rpc.version, self._env.authority.signer, time.time(),
+            restrict_uid=agent_rpc.uid, forward=forward,
+        )  # fmt: skip
 
     def _on_response(self, task_run: TaskRun, outcome: RpcOutcome, address: tuple[str, int]) -> None:
         """Resume a task with the response or error of its pending RPC."""

@@ -331,5 +331,12 @@ class SimAgentPool:
         if system is not None:
             system.beside(lambda: node_rpcs.run_task(task, attempt, cluster, system.env, on_done))
 
+    def start_forwarded(
+        self, tasks: list[node_rpcs.AgentTask], cluster: Any, on_done: Callable[[node_rpcs.TaskResult], None]
+    ) -> None:
+        """Send each RPC directly, because simulated nodes do not forward requests."""
+        for task in tasks:
+            self.start(task, 0, cluster, on_done)
+
     def close(self) -> None:
         """Do nothing, because the pool holds no resources."""

@@ -1,0 +1,79 @@
+"""Decides how the termination of a wide job is sent through Slurm's forwarding tree (TreeWidth).
+
+The controller contacts only the first node of each branch, which forwards the request and collects the replies. The
+tree is only a shortcut: every node that does not confirm the request in time then gets it directly, and a failure in
+the tree never counts against a node.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+from flurm.controller.agent.tasks import AgentRpc, AgentTask, TaskKind
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag
+from flurm.net.fanout import RpcOutcome
+from flurm.net.rpc import RpcResponse, decode_response
+from protocol.errno import Errno
+from protocol.errors import ProtocolError
+from protocol.forward import compute_tree_depth, split_branches
+from protocol.frame import Forward
+from protocol.hostlist import fold
+from protocol.messages import ReturnCode
+
+__all__ = ["TIMEOUT_S", "branches_of", "confirmed_responses", "forward_header", "forwardable_tasks"]
+
+MIN_NODES = 64
+"""With fewer nodes, direct requests are fast enough."""
+TIMEOUT_S = 3.0
+"""How long the controller waits for a branch, and so the longest that a dead node delays the nodes behind it."""
+_RELAY_TIMEOUT_MS = 2000
+_DIRECT_ONLY = NodeFlag.NO_RESPOND | NodeFlag.CLOUD | NodeFlag.DYNAMIC_NORM | NodeFlag.DYNAMIC_FUTURE
+"""Such a node would stall its branch, or other nodes may not know its address."""
+_CONFIRMING_CODES = (0, Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE)
+
+
+def forwardable_tasks(tasks: Sequence[AgentTask], cluster: Cluster, tree_width: int) -> list[AgentTask]:
+    """Return those of one effect's tasks that should go through the forwarding tree."""
+    if len(tasks) < max(MIN_NODES, tree_width + 1) or tasks[0].kind is not TaskKind.TERMINATE:
+        return []
+    job = cluster.jobs.get(tasks[0].job_id)
+    # The controller cannot withdraw a request that is delayed in the tree, which could then kill the job's next run.
+    if job is None or not job.state.is_finished or job.is_recurring:
+        return []
+    names = {node.name for node in cluster.nodes_in(job.completing) if node.facts and not node.flags & _DIRECT_ONLY}
+    return [task for task in tasks if task.node in names]
+
+
+def branches_of(requests: Mapping[str, AgentRpc], tree_width: int) -> Iterator[Sequence[str]]:
+    """Split the node names into branches whose daemons have the same protocol version and user."""
+    groups = defaultdict(list)
+    for name, request in requests.items():
+        groups[request.version, request.uid].append(name)
+    for (version, _), names in groups.items():
+        yield from split_branches(names, tree_width, version)
+
+
+def forward_header(names: Sequence[str], tree_width: int) -> Forward | None:
+    """Return the header that asks a node to forward a request to the named nodes, if there are any."""
+    if not names:
+        return None
+    depth = compute_tree_depth(len(names), tree_width) + 1
+    return Forward(fold(names), _RELAY_TIMEOUT_MS, tree_width, tree_depth=depth, count=len(names))
+
+
+def confirmed_responses(outcome: RpcOutcome, head: str, address: tuple[str, int]) -> dict[str | None, RpcResponse]:
+    """Return the responses of the nodes that accepted the request which was sent to `head`, by node name."""
+    if not isinstance(outcome, bytes):
+        return {}
+    try:
+        own = decode_response(outcome, address)
+    except ProtocolError:
+        return {}  # The direct request reports the error if it persists.
+    responses = {item.node_name: RpcResponse(own.frame, item.msg_type, item.body) for item in own.frame.ret_list}
+    return {
+        name: response
+        for name, response in (*responses.items(), (head, own))
+        if isinstance(response.body, ReturnCode) and response.body.return_code in _CONFIRMING_CODES
+    }
