@@ -32,6 +32,7 @@ __all__ = ["EventWriter"]
 _PRIMARY_KEYS = {table: table.primary_key.columns.keys() for table in t.HISTORY_TABLES}
 _RESIZING = int(JobStateFlag.RESIZING)
 _PENDING_AND_COMPLETING = JobState.PENDING | int(JobStateFlag.COMPLETING)
+_BASE_AND_COMPLETING = JOB_STATE_BASE | int(JobStateFlag.COMPLETING)
 _HAS_RUN = (t.jobs.c.start > 0) & (t.jobs.c.db_index != 0)
 """Matches job rows that have started and were described by a start event."""
 _NOT_ENDED = {"end": NEVER, "end_state": 0, "exitcode": 0, "requid": INFINITE}
@@ -142,7 +143,7 @@ class EventWriter:
         """Buffer the row for a DBD_JOB_START record, correcting its submit time after a resize."""
         # slurmctld keeps a requeued job's old submit time until its nodes are cleaned up. Until then its pending events
         # name the row of the finished run. They are sent again under the new time.
-        if record.job_state & (JOB_STATE_BASE | JobStateFlag.COMPLETING) == _PENDING_AND_COMPLETING:
+        if record.job_state & _BASE_AND_COMPLETING == _PENDING_AND_COMPLETING:
             if self._select(t.jobs, columns_equal(t.jobs, jobid=record.job_id, submit=record.submit_time) & _HAS_RUN):
                 return
             record = msgspec.structs.replace(record, eligible_time=record.submit_time)

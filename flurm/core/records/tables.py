@@ -33,6 +33,8 @@ _PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_T
 """Enum member lookups would take as long as all other per-job work here."""
 INDEXES = ("pending", "active", "ended", "timed", "dependent", "planned")
 _ID = attrgetter("id")
+_COUNTED = attrgetter("state", "spec", "array", "possible_partitions")
+"""Everything that determines how a job counts against submit limits."""
 _INDEXED = attrgetter(
     "state", "flags", "spec", "script", "array", "dependencies", "submit_s", "end_s", "completing"
 )  # fmt: skip
@@ -64,7 +66,7 @@ def put_job(cluster: Cluster, job: Job) -> Cluster:
         changed_targets=dirty_targets,
         touched=cluster.touched_with(job.id),
     )
-    if cluster.accounting.enforced:
+    if cluster.accounting.enforced and (before is None or _COUNTED(before) != _COUNTED(job)):
         cluster = _update_submitted(cluster, ((before, -1), (job, 1)))
     if job.het_components and before is not None and before.state is not job.state:
         cluster = cluster.with_(changed_components=(*cluster.changed_components, job.id))
