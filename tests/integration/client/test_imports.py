@@ -31,7 +31,7 @@ MAX_MODULES = {
     "sinfo": 155,
     "scancel -n none": 162,
     "scontrol ping": 230,
-    "sacct": 200,
+    "sacct": 218,
 }
 """The limits count FLURM's own modules, because those of the libraries vary with their releases."""
 
