@@ -420,7 +420,7 @@ MOVED = {
     "flurm.core.nodes.power.rounds": "flurm.core.nodes.power.power_save",
     "flurm.core.nodes.redeclared": "flurm.core.nodes.config_changes",
     "flurm.core.places": "flurm.core.select",
-    "flurm.core.places.all_cores": "flurm.core.select.core_bitmap",
+    "flurm.core.places.all_cores": "flurm.core.select.free_resources",
     "flurm.core.places.asks": "flurm.core.select.gres_request",
     "flurm.core.places.caps": "flurm.core.select.per_node_limits",
     "flurm.core.places.dealing": "flurm.core.select.distribute",

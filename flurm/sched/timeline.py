@@ -21,11 +21,11 @@ from flurm.core.select.placement import Demand, FreeResources
 from flurm.sched.availability.earliest_start import ClosedAt, Start, StartSearch, need_of
 from flurm.sched.availability.immediate_fit import ImmediateFit
 from flurm.sched.availability.node_profile import NEVER_S, BackfillReservation
-from flurm.sched.availability.profiles import Profiles, RunWindow
+from flurm.sched.availability.profiles import Profiles
 from flurm.sched.expected_ends import is_waiting_to_resume, release_of
 from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
 
-__all__ = ["YEAR_S", "BackfillReservation", "ClosedAt", "Timeline", "has_unlimited_time"]
+__all__ = ["YEAR_S", "BackfillReservation", "ClosedAt", "Start", "Timeline", "has_unlimited_time"]
 
 YEAR_S = 365 * 24 * 3600
 """The assumed duration of a job without a time limit."""
@@ -90,6 +90,7 @@ class Timeline:
             self.taken[share.node] = self.taken.get(share.node, 0) | share.cores
         for view in self._tracking_copies:
             view.take(allocation)
+        self._immediate.take(allocation)
         self._profiles.add_start(allocation, self.now_s + duration_s)
 
     def reserve(
@@ -184,13 +185,7 @@ class Timeline:
 
         The result is right only on the nodes in the mask `nodes`, and must not be modified.
         """
-        nodes &= self.nodes_reserved_before(self.now_s + duration_s)
-        if not self.free.shared:
-            nodes &= self.free.nodes_with_cores(1)
-        if not nodes:
-            return self.free
-        self._profiles.prepare()
-        return RunWindow(self.free, self._profiles.get, duration_s).at(self.now_s, nodes)
+        return self._immediate.free_for(duration_s, nodes)
 
     def earliest_start(
         self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None,

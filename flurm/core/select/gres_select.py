@@ -106,6 +106,13 @@ def select_devices(
 
     `sockets` lists core masks in order of preference. With `spread`, use as many sockets as possible.
     """
+    return _select_devices(available, request, count, tuple(sockets), spread)
+
+
+@lru_cache(1024)
+def _select_devices(
+    available: Devices, request: GresRequest, count: int, sockets: tuple[int, ...], spread: bool
+) -> Devices | None:
     socket_of = {
         item: next((n for n, cores in enumerate(sockets) if cores & (item.cores or -1)), len(sockets))
         for item in available

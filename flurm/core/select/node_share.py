@@ -183,7 +183,9 @@ def _select_cores(demand: Demand, node: Node, free: int, cpus: int, near: list[i
 
 def _cores_across_sockets(free: int, sockets: list[int], count: int) -> int:
     """Return the mask of up to `count` free cores, taken from the sockets in turn."""
-    rows = zip_longest(*(bit_indexes(socket & free) for socket in sockets))
+    if count >= (cores := free & sum(sockets)).bit_count():
+        return cores
+    rows = zip_longest(*(bit_indexes(lowest_bits(socket & free, count)) for socket in sockets))
     return sum([1 << core for row in rows for core in row if core is not None][:count])
 
 

@@ -26,7 +26,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.select import features
 from flurm.core.select.demand import Demand
 from flurm.core.select.distribute import NodeCapacities
-from flurm.core.select.eligible import feature_masks
+from flurm.core.select.eligible import feature_masks, idle_capacities
 from flurm.core.select.exponential_search import first_sufficient
 from flurm.core.select.free_resources import FreeResources, NodeLayout, mask_of
 from flurm.core.select.node_share import idle_capacity
@@ -203,7 +203,8 @@ def has_enough_capacity(demand: Demand, layout: NodeLayout, candidates: int) -> 
     """Return whether these nodes, if idle, meet a demand's CPU and node counts, ignoring topology."""
     slots, cpus, nodes = demand.max_nodes, demand.cpus, demand.min_nodes
     by_type = ((node, type_mask & candidates) for node, type_mask in layout.node_types)
-    sizes = [(idle_capacity(demand, node), mask.bit_count()) for node, mask in by_type if mask]
+    capacity_of = idle_capacities(layout, demand)
+    sizes = [(capacity_of(node), mask.bit_count()) for node, mask in by_type if mask]
     for size, count in sorted(sizes, reverse=True):
         if size < demand.min_node_cpus or slots <= 0:
             break

@@ -124,7 +124,9 @@ def infeasibility_of(
         return Infeasibility(reason=Reason.TOO_MUCH_MEMORY)
     max_cpus = partition.max_cpus_per_node
     if demand.cpus > sum(
-        (type_mask & node_mask).bit_count() * min(node.job_cpus, max_cpus) for node, type_mask in layout.node_types
+        (type_mask & node_mask).bit_count() * min(node.job_cpus, max_cpus)
+        for node, type_mask in layout.node_types
+        if type_mask & node_mask
     ):
         return Infeasibility(reason=Reason.PARTITION_CONFIG)
     if request.min_nodes > min(node_mask.bit_count(), partition.max_nodes):

@@ -68,7 +68,7 @@ class StartSearch:
     @cached_property
     def window(self) -> RunWindow:
         """The resources that are free throughout the job's run."""
-        return RunWindow(self._profiles.free, self._profiles.get, self._duration_s)
+        return RunWindow(self._profiles.free.copy(), self._profiles.get, self._duration_s)
 
     def find(self, from_s: int, stop_s: int) -> Start | None:
         """Return the earliest start from `from_s` and before `stop_s`, or None."""
@@ -209,7 +209,7 @@ class StartSearch:
 
     def _first_unreserved_fit_s(self, from_s: int, stop_s: int) -> int:
         """Return the first time at which the job would fit if there were no reservations, or NEVER_S."""
-        window = RunWindow(self._profiles.free, self._profiles.unreserved, self._duration_s)
+        window = RunWindow(self._profiles.free.copy(), self._profiles.unreserved, self._duration_s)
 
         def attempt(time_s: int) -> int | None:
             """Return the time if the job fits then."""

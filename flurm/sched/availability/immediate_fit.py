@@ -9,14 +9,18 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
+from functools import reduce
 from itertools import accumulate
 from operator import itemgetter, or_
 
 from flurm.core.records.bits import bit_indexes
-from flurm.core.select.placement import Demand
+from flurm.core.records.jobs import Allocation
+from flurm.core.select.placement import Demand, FreeResources
 from flurm.sched.availability.node_profile import GresNeed, Need, Sharing, sharing_of
-from flurm.sched.availability.profiles import Profiles
+from flurm.sched.availability.profiles import Profiles, RunWindow
 
+MAX_VIEWS = 12
+"""The number of durations for which the result of `free_for` is kept."""
 MAX_INSERTIONS = 4
 """With more additions than this, rebuilding a `_GrowingMask` is faster than inserting each."""
 
@@ -62,6 +66,31 @@ class ImmediateFit:
         self._short_of_cores: dict[tuple[int, Sharing], _GrowingMask] = defaultdict(_GrowingMask)
         self._short_of_memory: dict[int, _GrowingMask] = defaultdict(_GrowingMask)
         self._short_of_gres: dict[GresNeed, _GrowingMask] = defaultdict(_GrowingMask)
+        self._views: dict[int, tuple[FreeResources, int]] = {}
+        """By duration: the resources free for that long, and the mask of the nodes whose reservations it reflects."""
+
+    def take(self, allocation: Allocation) -> None:
+        """Deduct the allocation of a job that starts now."""
+        for view, _ in self._views.values():
+            view.take(allocation)
+        self._invalidate_views(allocation.node_mask)
+
+    def _invalidate_views(self, nodes: int) -> None:
+        self._views = {duration_s: (view, loaded & ~nodes) for duration_s, (view, loaded) in self._views.items()}
+
+    def free_for(self, duration_s: int, nodes: int) -> FreeResources:
+        """Return the resources that are free from now for a duration. They are right only on the mask `nodes`."""
+        nodes &= self.reserved_before(self._now_s + duration_s)
+        if not self._free.shared:
+            nodes &= self._free.nodes_with_cores(1)
+        if not nodes:
+            return self._free
+        view, loaded = self._views.pop(duration_s, None) or (self._free.copy(), 0)
+        self._views[duration_s] = view, loaded | nodes
+        if len(self._views) > MAX_VIEWS:
+            del self._views[next(iter(self._views))]
+        self._profiles.prepare()
+        return RunWindow(view, self._profiles.get, duration_s).at(self._now_s, nodes & ~loaded)
 
     def reserved_before(self, end_s: int) -> int:
         """Return the mask of nodes with a reservation that starts before `end_s`."""
@@ -73,6 +102,8 @@ class ImmediateFit:
         added, self._count = self._reservations[self._count :], len(self._reservations)
         self._reserved.added += [(item.start_s, item.nodes) for item in added]
         self._fully_reserved.added += [(item.start_s, item.full_nodes) for item in added if item.full_nodes]
+        if self._views:
+            self._invalidate_views(reduce(or_, [item.nodes for item in added]))
 
     def viable_nodes(self, demand: Demand, candidates: int, duration_s: int) -> int:
         """Return the mask of the candidates that meet a demand's per-node minimums, or 0 if they are too few."""

@@ -34,6 +34,8 @@ from flurm.sched.availability.node_profile import (
 )
 from flurm.sched.expected_ends import Release, release_of, running_releases, suspended_releases
 
+MAX_UNINDEXED_NODES = 16
+"""A search among this few nodes visits them all, which is faster than skipping the slots of the other nodes."""
 MAX_SLOT_INDEXES = 32
 """The number of classes of needs whose free slots are kept. The least recently used one is dropped."""
 
@@ -186,6 +188,8 @@ class Profiles:
 
         The list may also have slots of other nodes.
         """
+        if nodes.bit_count() <= MAX_UNINDEXED_NODES:
+            return [(-NEVER_S, NEVER_S, node) for node in bit_indexes(nodes)]
         self._index_reservations()
         indexes, need = self._cache.slot_indexes, _class_of(need)
         index = indexes[need, sharing] = indexes.pop((need, sharing), None) or _SlotIndex(len(self.free.cores))
@@ -228,8 +232,8 @@ class RunWindow:
     """The resources that are free throughout a run of a given length, in the form that node selection takes."""
 
     def __init__(self, free: FreeResources, profile_of: Callable[[int], NodeProfile], duration_s: int) -> None:
-        """Start from a copy of the resources that are free now."""
-        self._free, self._profile_of, self._duration_s = free.copy(), profile_of, duration_s
+        """Start from `free`, a copy of the resources that are free now, which is modified in place."""
+        self._free, self._profile_of, self._duration_s = free, profile_of, duration_s
         self._valid_for: dict[int, range] = {}
 
     def at(self, start_s: int, nodes: int) -> FreeResources:

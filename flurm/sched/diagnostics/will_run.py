@@ -6,6 +6,9 @@ running jobs and backfill reservations or preempts jobs. Partition states and ti
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections.abc import Callable
+from functools import partial
 from itertools import product
 from operator import attrgetter, itemgetter
 from typing import NamedTuple
@@ -39,7 +42,7 @@ from flurm.sched.mcs import NodeLabels
 from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import partitions_to_try
 from flurm.sched.reservations import ReservationCalendar, ReservationConstraints
-from flurm.sched.timeline import Timeline
+from flurm.sched.timeline import Start, Timeline
 
 _PLANNED_DEMANDS = StateCache[tuple[ResourceRequest, str], Demand](
     "node_order shape_version machine_version partitions settings", 64
@@ -163,7 +166,6 @@ def _forecast_in_partition(
     # For a future time, assume that all jobs due by then have ended.
     timeline = Timeline(cluster, now_s, FreeResources.from_cluster(cluster, layout), soon_s=None if is_now else now_s)
     eligible = eligible_for(layout, demand, partition)
-    _reserve_planned_jobs(cluster, timeline, eligible)
     # As in slurmctld, consider only the nodes that a request names, even if it wants more nodes.
     if demand.required:
         eligible &= demand.required
@@ -172,24 +174,21 @@ def _forecast_in_partition(
         preemptor.ignorable_suspended_jobs(job, shape),
         needs_user_exclusive(request, partition),
     )
-    by_user = NodeUsers(cluster, timeline.soon_s).closed_to(job.spec.user_id, exclusive=is_user_exclusive)
+    by_user = None
+    if is_user_exclusive or any(node.owner is not None for node in layout.nodes):
+        by_user = NodeUsers(cluster, timeline.soon_s).closed_to(job.spec.user_id, exclusive=is_user_exclusive)
     label = label_for_nodes(cluster.settings.mcs, job.spec)
-    closed_at = NodeLabels(cluster, timeline).closed_to(label, by_user) or by_user
-    result = timeline.earliest_start(
-        demand,
-        eligible & constraints.allowed_nodes,
-        max_duration_s(request, partition),
-        closed_at,
-        constraints,
-        ignored,
-    )
+    closed_at = NodeLabels(cluster, timeline).closed_to(label, by_user)
+    candidates, duration_s = eligible & constraints.allowed_nodes, max_duration_s(request, partition)
+    search = partial(timeline.earliest_start, demand, candidates, duration_s, closed_at, constraints, ignored)
+    result = _start_around_planned_jobs(cluster, timeline, search, duration_s, candidates | shape.eligible)
     if result is None:
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     start_s, allocation, _ = result
     by_waiting = Forecast(start_s, allocation.node_mask, name, allocation.held.cpus)
     if start_s <= now_s or cluster.scheduling.preemption.by == "none":
         return by_waiting
-    by_preemption = _forecast_with_preemption(preemptor, timeline, job, shape, closed_at(now_s))
+    by_preemption = _forecast_with_preemption(preemptor, timeline, job, shape, closed_at(now_s) if closed_at else 0)
     if by_preemption is None or by_preemption.start_s >= start_s:
         return by_waiting
     return by_preemption._replace(
@@ -197,12 +196,31 @@ def _forecast_in_partition(
     )
 
 
-def _reserve_planned_jobs(cluster: Cluster, timeline: Timeline, nodes: int) -> None:
+def _start_around_planned_jobs(
+    cluster: Cluster, timeline: Timeline, search: Callable[[], Start | None], duration_s: int, nodes: int
+) -> Start | None:
+    """Return the result of a search once the timeline has the planned jobs that matter on the nodes in a mask.
+
+    Jobs that are planned for after the end of the run cannot affect it, and are left out.
+    """
+    planned = [
+        job for job in map(cluster.jobs.__getitem__, cluster.planned) if job.start_s and job.planned_nodes & nodes
+    ]
+    planned.sort(key=attrgetter("start_s", "id"))
+    starts_s, added = [job.start_s for job in planned], 0
+    needed = bisect_left(starts_s, timeline.now_s + duration_s)
+    while True:
+        count = max(needed, 2 * added)  # Doubling bounds the number of searches.
+        _reserve_planned_jobs(cluster, timeline, planned[added:count], nodes)
+        start, added = search(), count
+        if start is None or (needed := bisect_left(starts_s, start[0] + duration_s)) <= added:
+            return start
+
+
+def _reserve_planned_jobs(cluster: Cluster, timeline: Timeline, jobs: list[Job], nodes: int) -> None:
     """Reserve the resources that the scheduler has planned for pending jobs on the nodes in a mask."""
     demands = _PLANNED_DEMANDS.for_state(cluster, len(cluster.planned))
-    for job in sorted(map(cluster.jobs.__getitem__, cluster.planned), key=attrgetter("start_s", "id")):
-        if not (job.start_s and job.planned_nodes & nodes):
-            continue
+    for job in jobs:
         request, partition = resource_request_of(job.spec), cluster.partitions[job.partition]
         if (demand := demands.get((request, job.partition))) is None:
             try:

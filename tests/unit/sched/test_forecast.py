@@ -72,3 +72,11 @@ def test_explanation_reports_immediate_start():
     job = cluster.submit()
     assert explain_job(cluster.state, job, 0).starts_now
     assert format_node_mask(cluster, 0b11) == "n[1-2]"
+
+
+def test_forecast_uses_the_cores_that_a_planned_job_leaves():
+    cluster = cluster_of(nodes=1, cpus=4)
+    cluster.run("n1", cores=4, minutes=10)
+    cluster.change_job(cluster.submit(tasks=3, minutes=10, memory_per_cpu_mib=100), start_s=600, planned_nodes=1)
+    specs = [make_spec(tasks=tasks, minutes=10, memory_per_cpu_mib=100) for tasks in (1, 2)]
+    assert [will_run(cluster.state, spec, 0).start_s for spec in specs] == [600, 1200]
