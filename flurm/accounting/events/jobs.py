@@ -214,7 +214,7 @@ def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
         partition=",".join(spec.partitions),
         priority=job.priority,
         qos_id=qos.id if qos else NORMAL_QOS_ID,
-        qos_req=None if spec.bit_flags & JobFlag.USE_DEFAULT_QOS else spec.qos,
+        qos_req=None if spec.bit_flags & JobFlag.USE_DEFAULT_QOS else spec.requested_qos,
         req_cpus=cpus,
         req_mem=requested.requested_memory(spec),
         restart_cnt=min(job.restarts, 0xFFFF),

@@ -69,6 +69,8 @@ def build_partial_description(job: Job, names: Collection[str], version: int) ->
             setattr(record, field.desc_name, value or "")
     if "node_counts" in names:
         record.job_size_str = ",".join(map(str, spec.node_counts)) or None
+    if "qos" in names and spec.qos_choices:
+        record.qos = spec.requested_qos
     if "partitions" in names:
         record.partition = ",".join(spec.partitions)
     if any(name in names and getattr(spec, name) is not None for name in _MEMORY_FIELDS):

@@ -14,10 +14,12 @@ import msgspec
 from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.fields import Changes, fields_from_desc
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.records.bits import bit_indexes
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.dependency_index import SINGLETON
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
@@ -78,10 +80,20 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
         refusal = _validate_requirements(record, fields, context)
     if refusal is not None:
         return refusal
+    if "," in (record.qos or "") and (refusal := _check_qos_list(context.cluster)):
+        return refusal
     if record.begin_time > _MAX_BEGIN_S:
         fields["begin_s"] = _MAX_BEGIN_S
     cap_switch_wait(fields, context.config.max_switch_wait)
     return fields
+
+
+def _check_qos_list(cluster: Cluster) -> Rejected | None:
+    """Reject a list of QOS while the active state machine version would take it for one name."""
+    if capabilities.supports_qos_lists(cluster) or not cluster.accounting.is_configured:
+        return None
+    text = "a list of QOS needs state machine version 4; specify a single QOS until all controllers are upgraded"
+    return Rejected(Refusal.INVALID_QOS, text)
 
 
 def _validate_requirements(record: JobDescription, fields: Changes, context: Context) -> Rejected | None:

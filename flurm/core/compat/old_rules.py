@@ -30,6 +30,7 @@ from flurm.core.jobs import (
     interactive,
     lifecycle,
     plans,
+    qos_lists,
     requeues,
     resize,
     submission,
@@ -198,6 +199,8 @@ VERSION_2 = rule_table(
 VERSION_3 = rule_table(
     replace(priority.rank_alternatives, v3.rank_alternatives),
     replace(priority.rank_requeued, v3.rank_requeued),
+    replace(qos_lists.split_list, v3.split_list),
+    replace(qos_lists.has_invalid_list, v3.has_invalid_list),
 )
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}

@@ -2,7 +2,7 @@
 
 from flurm.core.policy import priority
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
 
 
 def rank_alternatives(cluster: Cluster, job: Job) -> Job:
@@ -15,3 +15,13 @@ def rank_alternatives(cluster: Cluster, job: Job) -> Job:
 def rank_requeued(cluster: Cluster, job: Job) -> Job:
     """Return the job unchanged: a requeued job keeps its priority until the next recalculation."""
     return job
+
+
+def split_list(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Return the spec unchanged: `--qos=a,b` is the name of one QOS."""
+    return spec
+
+
+def has_invalid_list(cluster: Cluster, spec: JobSpec) -> bool:
+    """Return False: like any unknown name, a list of QOS is rejected only under AccountingStorageEnforce=qos."""
+    return False

@@ -9,7 +9,7 @@ from collections.abc import Container, Iterable
 from flurm.core import rejection_texts
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected
-from flurm.core.jobs import accounts, implicit_time_limit
+from flurm.core.jobs import accounts, implicit_time_limit, qos_lists
 from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
 from flurm.core.policy import admin_overrides, limit_usage, mcs
 from flurm.core.policy.assoc_qos_limits import AppliedLimit
@@ -18,6 +18,7 @@ from flurm.core.records import text_budget
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.scheduling import submit_key_of
 from flurm.core.records.state_cache import StateCache
 from flurm.core.reservations import access
 from flurm.core.select import licenses
@@ -54,15 +55,25 @@ def check_access(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | No
     """Return a rejection if a job fails an account, QOS, reservation or submit limit check, else None.
 
     `spec` must have its defaults filled in, and `tasks` is the number of jobs that it stands for. For an update,
-    `previous` is the job before the change.
+    `previous` is the job before the change. A job with several QOS must pass in every one.
     """
-    before = previous.spec if previous and _has_same_access(previous, spec) else None
+    for choice in spec.for_each_qos():
+        if refusal := _check_access_in_qos(cluster, choice, tasks, previous):
+            return refusal
+    return None
+
+
+def _check_access_in_qos(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | None) -> Rejected | None:
+    """Run the checks of `check_access` for a spec with a single QOS."""
+    before = previous.spec.with_(qos=spec.qos) if previous and _has_same_access(previous, spec) else None
+    if before is None and qos_lists.has_invalid_list(cluster, spec):
+        return Rejected(Refusal.INVALID_QOS)
     if code := _check_changed_access(cluster, before, spec) if before else _check_all_access(cluster, spec):
         is_list = code is Refusal.INVALID_QOS and "," in (spec.qos or "")
         return Rejected(code, rejection_texts.SEVERAL_QOS.render(cluster) if is_list else None)
     if previous is None and not mcs.has_valid_label(cluster.settings.mcs, spec):
         return Rejected(Refusal.INVALID_MCS_LABEL)
-    counted = usage_groups_in(cluster, previous.spec, previous.possible_partitions) if previous else ()
+    counted = usage_groups_in(cluster, submit_key_of(previous), previous.possible_partitions) if previous else ()
     for name in spec.partitions if cluster.accounting.enforces_limits else ():
         limits = effective_limits_of(cluster, spec, name)
         limit = limit_usage.exceeded_submit_limit(cluster, limits, tasks, counted)
@@ -103,12 +114,9 @@ def check_hetjob(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
 
 
 def _has_same_access(previous: Job, spec: JobSpec) -> bool:
-    """Return whether an update keeps the job's account, QOS, QOS override and partitions."""
-    old, new = (
-        (version.account, version.qos, admin_overrides.QOS in version.limit_overrides)
-        for version in (previous.spec, spec)
-    )
-    return old == new and previous.possible_partitions == spec.partitions
+    """Return whether an update keeps the job's account, QOS override and partitions, and one of its QOS."""
+    old, new = ((version.account, admin_overrides.QOS in version.limit_overrides) for version in (previous.spec, spec))
+    return old == new and spec.qos in previous.possible_qos and previous.possible_partitions == spec.partitions
 
 
 def _check_all_access(cluster: Cluster, spec: JobSpec) -> Refusal | None:

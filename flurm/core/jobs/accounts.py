@@ -5,6 +5,7 @@ from functools import cache, partial
 from flurm.core.commands import AccountingAcked, ChangeRegistry
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import ScheduleSoon
+from flurm.core.jobs import qos_lists
 from flurm.core.jobs.implicit_time_limit import refresh_pending_jobs
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.policy import usage
@@ -15,7 +16,7 @@ from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
-from flurm.core.records.registry import NORMAL_QOS_ID, Association, WcKey
+from flurm.core.records.registry import NORMAL_QOS_ID, Association, Qos, WcKey
 from flurm.core.records.tables import put_changed_jobs
 from flurm.core.select.licenses import with_deficits
 
@@ -57,11 +58,12 @@ def with_account_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
             association.account,
             registry.users[association.user].default_wckeys.get(association.cluster, ""),
         )
-    return spec.with_(
+    spec = spec.with_(
         account=account,
         qos=ascii_lower(spec.qos or "") or next((qos.name for qos in registry.qos.values() if qos.id == qos_id), None),
         wckey=ascii_lower(spec.wckey or "") or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
     )
+    return qos_lists.split_list(cluster, spec) if "," in (spec.qos or "") else spec
 
 
 def fill_missing_defaults(cluster: Cluster, now_s: int) -> Cluster:
@@ -183,6 +185,8 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
     cluster = usage.drop_removed_usage(cluster.with_(**{field: registry}), cluster.registry, command.rows)
     if any(isinstance(row, Association) for row in command.rows):
         cluster = fill_missing_defaults(cluster, command.now_s)
+    if modifies_rows and any(isinstance(row, Qos) for row in command.rows):
+        cluster = qos_lists.refresh_pending_jobs(cluster, command.now_s)
     cluster = with_deficits(cluster, command.rows)
     if cluster.accounting.enforces_limits and (
         modifies_rows or any(getattr(row, "limits", None) for row in command.rows)

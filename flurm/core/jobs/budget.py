@@ -80,7 +80,7 @@ def excess_work(cluster: Cluster, spec: JobSpec) -> int:
     cached, key = _ESTIMATES.for_state(cluster), (spec.partitions, expressions)
     if (work := cached.get(key)) is None:
         work = cached[key] = _estimate_excess_work(cluster, spec)
-    return work
+    return work * (1 + (spec.requested_qos or "").count(","))
 
 
 def _estimate_excess_work(cluster: Cluster, spec: JobSpec) -> int:

@@ -24,7 +24,7 @@ from flurm.core.commands import (
 )
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, PingNodes, ScheduleSoon, SrunEvent, TerminateJob
-from flurm.core.jobs import accounts, implicit_time_limit, interactive
+from flurm.core.jobs import accounts, implicit_time_limit, interactive, qos_lists
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
@@ -382,9 +382,8 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
     job = prune_partitions_for_next_run(cluster, job)
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
     reservation = reservation_after_requeue(cluster, job)
-    spec = accounts.with_late_defaults(
-        cluster, implicit_time_limit.refresh_on_requeue(cluster, licenses.without_choice(job.spec))
-    )
+    spec = qos_lists.refresh(cluster, licenses.without_choice(job.spec))
+    spec = accounts.with_late_defaults(cluster, implicit_time_limit.refresh_on_requeue(cluster, spec))
     requeued = accounts.with_new_queue_time(job, now_s).with_(
         state=next_state(job.state, "requeue"),
         spec=spec.with_(begin_s=begin_s, reservation=None if job.is_magnetic else reservation),

@@ -158,6 +158,8 @@ def _get_startable_job(cluster: Cluster, start: StartDecision, now_s: int) -> Jo
     job = cluster.jobs.get(start.job_id)
     if job is None or not job.is_pending or job.priority == 0 or job.dependencies:
         return None
+    if start.qos is not None and start.qos not in job.possible_qos:
+        return None
     if job.spec.deadline_s and is_too_late_to_start(cluster, job, now_s):
         return None  # the next timer tick ends it
     if start.revision not in (None, job.revision) or job.buffer_stage not in (None, BufferStage.STAGED_IN):
@@ -184,6 +186,8 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
     limit = min(limit, start.time_limit_min or UNLIMITED)
     if start.reservation not in (None, job.spec.reservation):
         job = job.with_(spec=job.spec.with_(reservation=start.reservation), is_magnetic=not job.spec.reservation)
+    if start.qos not in (None, job.spec.qos):
+        job = intern_job(job.with_(spec=job.spec.with_(qos=start.qos)))
     if start.licenses:
         job = intern_job(job.with_(spec=licenses.with_choice(job.spec, start.licenses)))
     if (spec := spec_at_start(cluster, job.spec, partition)) is not job.spec:

@@ -15,7 +15,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.tables import put_job
 
 MAX_NICE = 0x7FFFFFFD
-_QUEUE_KEY = attrgetter("spec.user_id", "spec.partitions", "spec.account", "spec.qos")
+_QUEUE_KEY = attrgetter("spec.user_id", "spec.partitions", "spec.account", "spec.qos", "spec.qos_choices")
 
 
 def move_to_top(cluster: Cluster, command: TopJobs) -> Outcome:

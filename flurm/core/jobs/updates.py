@@ -221,6 +221,8 @@ def validate_updated_job(cluster: Cluster, previous: Job, job: Job, command: Upd
             return Rejected(error.refusal)
     spec = job.spec if job.spec.partitions else job.spec.with_(partitions=(job.partition,))
     spec = spec if accounts.ACCOUNTING_FIELDS.isdisjoint(changes) else accounts.with_account_defaults(cluster, spec)
+    if "qos" in changes and spec.qos_choices and job.state is not JobState.PENDING:
+        return Rejected(Refusal.JOB_NOT_PENDING)
     if job.state is JobState.PENDING and not mcs.DECIDING_FIELDS.isdisjoint(changes):
         apply_label = mcs.with_default_label if "mcs_label" in changes else mcs.with_derived_label
         spec = apply_label(cluster.settings.mcs, spec)
@@ -240,6 +242,8 @@ def _recheck_access(
     checked_spec = spec if job.is_pending else spec.with_(partitions=(job.partition,))
     if changes.keys().isdisjoint(checked_fields):
         return None
+    if job.state is not JobState.PENDING:
+        checked_spec = checked_spec.with_(qos_choices=())
     return access_checks.check_access(cluster, checked_spec, tasks, previous)
 
 
@@ -381,6 +385,8 @@ def with_spec_changes(cluster: Cluster, job: Job, changes: dict[str, Any], end_s
     before, spec = job.spec, job.spec.with_(**changes)
     if "account" in changes and spec.partitions:
         spec = accounts.drop_invalid_account(cluster, spec)
+    if "qos" in changes:
+        spec = spec.with_(qos_choices=())
     if "licenses" in changes:
         spec = spec.with_(license_choice=None)
     if job.state is JobState.PENDING:

@@ -219,7 +219,7 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         return Rejected(Refusal.INVALID_NODE_NAME)
     if cluster.settings.takes_any_constraint:  # matching nodes may be added later
         spec = spec.with_(features=None, batch_features=None)
-    return _check_fits_a_partition(cluster, command, spec)
+    return next(filter(None, (_check_fits_a_partition(cluster, command, item) for item in spec.for_each_qos())), None)
 
 
 def _check_fits_a_partition(cluster: Cluster, command: SubmitJob, spec: JobSpec) -> Rejected | None:
@@ -270,7 +270,12 @@ def check_partition_change(cluster: Cluster, spec: JobSpec) -> Rejected | None:
     enforced = cluster.settings.enforce_part_limits
     if enforced == "NO" or any(name not in cluster.partitions for name in spec.partitions):
         return None
-    spec = access_checks.resolve_spec(cluster, spec)
+    choices = access_checks.resolve_spec(cluster, spec).for_each_qos()
+    return next(filter(None, (_check_limits_of_partitions(cluster, choice) for choice in choices)), None)
+
+
+def _check_limits_of_partitions(cluster: Cluster, spec: JobSpec) -> Rejected | None:
+    """Apply EnforcePartLimits to a spec that has its defaults filled in and a single QOS."""
     request, partitions = (
         placement.resource_request_of(spec),
         [_effective_partition(cluster, spec, name) for name in spec.partitions],

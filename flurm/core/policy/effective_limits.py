@@ -118,9 +118,10 @@ def _new_cache(cluster: Cluster) -> dict[tuple[Any, ...], EffectiveLimits]:
     return entries
 
 
-def usage_groups_in(cluster: Cluster, job: JobSpec | LimitKey, partitions: Iterable[str]) -> set[UsageGroup]:
-    """Return the associations and QOS scopes whose limits count a job in any of these partitions."""
-    return {group for name in partitions for group in effective_limits_of(cluster, job, name).groups}
+def usage_groups_in(cluster: Cluster, key: LimitKey, partitions: Iterable[str]) -> set[UsageGroup]:
+    """Return the associations and QOS scopes whose limits count a job in any of its QOS and these partitions."""
+    keys = [key._replace(qos=name) for name in key.qos_choices] or [key]
+    return {group for name in partitions for item in keys for group in effective_limits_of(cluster, item, name).groups}
 
 
 def find_qos(cluster: Cluster, name: str | None) -> Qos | None:

@@ -6,7 +6,8 @@ import msgspec
 
 from flurm.aliases import install_aliases
 from flurm.aliases.records import AcceptsOldFields
-from flurm.core.records.jobs import JobSpec
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import Record
 
 WEEK_S = 7 * 24 * 3600
@@ -106,6 +107,8 @@ class LimitKey(NamedTuple):
     account: str | None
     qos: str | None
     partition: str
+    qos_choices: tuple[str, ...] = ()
+    """All QOS of a pending job that has several. Only `submit_key_of` sets this."""
 
 
 class SubmittedCount(Record, frozen=True):
@@ -118,6 +121,13 @@ class SubmittedCount(Record, frozen=True):
 def limit_key_of(spec: JobSpec, partition: str) -> LimitKey:
     """Return the user, account, QOS and partition that determine a job's association and limits."""
     return LimitKey(spec.user_id, spec.user_name, spec.account, spec.qos, partition)
+
+
+def submit_key_of(job: Job) -> LimitKey:
+    """Return the key under which submit limits count a job, with all partitions and QOS that it may still use."""
+    spec = job.spec
+    choices = spec.qos_choices if spec.qos_choices and job.state is JobState.PENDING else ()
+    return LimitKey(spec.user_id, spec.user_name, spec.account, spec.qos, ",".join(job.possible_partitions), choices)
 
 
 class PriorityState(Record, frozen=True):

@@ -21,7 +21,7 @@ from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.federation import ID_BITS
 from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.records.nodes import Node
-from flurm.core.records.scheduling import SubmittedCount, limit_key_of
+from flurm.core.records.scheduling import SubmittedCount, submit_key_of
 from flurm.core.records.text_budget import budgeted_text_size
 from flurm.core.scripts.trigger_events import record_node_change
 
@@ -165,7 +165,7 @@ def _update_submitted(cluster: Cluster, jobs: Iterable[tuple[Job | None, int]]) 
     index = cluster.submitted
     for job, sign in jobs if cluster.accounting.enforces_limits else ():
         if job is not None and not job.state.is_finished:
-            key = limit_key_of(job.spec, ",".join(job.possible_partitions))
+            key = submit_key_of(job)
             count = (index[key].count if key in index else 0) + sign * (1 + _tasks_without_record(job))
             index = index.set(key, SubmittedCount(key, count)) if count else index.delete(key)
     return cluster.with_(submitted=index)

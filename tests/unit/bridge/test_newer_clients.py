@@ -121,9 +121,10 @@ def test_reservation_gpu_count_accepts_colon_or_equals(text):
     assert site.cluster.reservations["r"].gres == f"{text[:-2]}=1"
 
 
-def test_qos_list_is_rejected_with_advice():
+def test_qos_list_is_rejected_with_advice_before_version_4():
     site = SchedulingSite("AccountingStorageEnforce=qos")
     site.add_qos("high")
+    site.cluster = site.cluster.with_(machine_version=3)
     reply = site.send_rpc(M.REQUEST_SUBMIT_BATCH_JOB, make_job_description(qos="normal,high"))
     assert reply.code is Refusal.INVALID_QOS and "specify a single QOS" in reply.text
 
