@@ -15,6 +15,7 @@ from typing import NamedTuple
 from flurm.core.commands import Preemption
 from flurm.core.policy import preempt_rules
 from flurm.core.policy.preempt_rules import CANCEL, OFF, SUSPEND
+from flurm.core.policy.priority import priority_in
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
@@ -158,7 +159,7 @@ class Preemptor:
         candidates = (
             victim for victim in (preemptable if shape.demand.shared_in else self._useful_victims(preemptable))
             if victim.job.id not in self.decided and victim.nodes & shape.eligible
-            and (job.priority > victim.job.priority or victim.has_borrowed
+            and (priority_in(job, shape.partition.name, job.spec.qos) > victim.job.priority or victim.has_borrowed
                  or not preempt_rules.requires_higher_priority(cluster, job, victim.job))
         )  # fmt: skip
         option = self._add_victims_until_fit(candidates, probe)

@@ -103,6 +103,8 @@ def _patch_priority(record: bytes, old: Job, new: Job) -> bytes | None:
         return record
     if new.suspension.is_manual or _UNENCODABLE in record:  # The record does not contain the job's priority.
         return None
+    if new.priorities:  # The record may also contain a priority for each partition.
+        return None
     # The field's offset depends on the strings before it. If its value occurs only once, that must be the field.
     value = old.priority.to_bytes(_PRIORITY_BYTES)
     offset = record.find(value)

@@ -139,6 +139,7 @@ class JobEncoder:
                 job.queued_s and job.resized_s,
                 job.completing and info_jobs.remaining_nodes(job).bit_count(),
                 job.het_components and job_id,
+                job.priorities and (job.priority, job.has_fixed_priority),
                 job.federation and (job.federation.viable, job.federation.active, origin_of(job_id)),
             )  # fmt: skip
             template = get_template(key) or self._add_template(cluster, job, key, user_name)

@@ -21,6 +21,7 @@ from flurm.bridge.slurm_versions import default_output
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.dependencies import format_dependencies as describe_dependencies
 from flurm.core.policy import preempt_rules, tres
+from flurm.core.policy.priority import priority_in
 from flurm.core.records.burst_buffer import PLUGIN
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag as StateFlag
@@ -116,6 +117,8 @@ def shared_job_info(
     info.bitflags = _bitflags(job)
     info.mail_user = spec.mail_user or spec.user_name or user_name(spec.user_id)
     info.priority = 0 if job.suspension.is_manual else job.priority
+    if (spec.qos_choices or job.priorities) and job.state is JobState.PENDING:
+        _fill_alternatives(info, job)
     info.restart_cnt = min(job.restarts, 0xFFFF)
     info.batch_flag = 1 + job.launch_failures if _is_batch(cluster, job) else 0
     _fill_state(info, job, version)
@@ -270,6 +273,14 @@ def wire_job_state(job: Job) -> int:
     """Return a job's state and flags as one wire value."""
     state = int(job.state) | int(job.flags)
     return state | int(JobStateFlag.STOPPED) if job.is_stopped else state
+
+
+def _fill_alternatives(info: JobInfo, job: Job) -> None:
+    """Set a pending job's list of QOS and, if its priorities differ, its highest one in each partition."""
+    info.qos, names = job.spec.requested_qos, job.spec.partitions
+    if job.priorities and len(names) > 1:
+        info.priority_array = [max(priority_in(job, name, qos) for qos in job.possible_qos) for name in names]
+        info.priority_array_names = info.priority_array_parts = ",".join(names)
 
 
 def _fill_state(info: JobInfo, job: Job, version: int) -> None:

@@ -33,7 +33,7 @@ _MAX_SIMILAR_JOBS = 256
 
 
 def priority_factors(request: wire.PriorityFactorsRequest, context: Context) -> RpcResponse:
-    """Handle REQUEST_PRIORITY_FACTORS: return one record per job and partition.
+    """Handle REQUEST_PRIORITY_FACTORS: return one record per job, partition and QOS.
 
     Clients after 22.05 filter the records themselves.
     """
@@ -94,20 +94,21 @@ class _FactorsEncoder:
         return tuple(encoded)
 
     def _build_records(self, job: Job) -> list[PriorityFactorsObject]:
-        """Build a job's record for each of its requested partitions."""
+        """Build a job's record for each of its requested partitions and QOS."""
         return [
-            _build_factors_record(self._cluster, job, self._cluster.partitions[name])
+            _build_factors_record(self._cluster, job, self._cluster.partitions[name], qos)
             for name in (job.spec.partitions if job.is_pending else (job.partition,))
             if name in self._partitions
+            for qos in job.possible_qos
         ]
 
 
-def _build_factors_record(cluster: Cluster, job: Job, partition: Partition) -> PriorityFactorsObject:
-    """Build sprio's record of a job in one partition: its priority factors, or its direct priority."""
+def _build_factors_record(cluster: Cluster, job: Job, partition: Partition, qos: str | None) -> PriorityFactorsObject:
+    """Build sprio's record of a job in one partition and QOS: its priority factors, or its direct priority."""
     spec, weights = job.spec, cluster.scheduling.priorities.weights
     direct, factors = job.priority, PriorityFactors(priority_site=NICE_OFFSET, nice=NICE_OFFSET)
     if weights is not None and not job.has_fixed_priority:
-        values, tres_weights = factors_of(cluster, job, partition), parse_weights(weights.tres or "")
+        values, tres_weights = factors_of(cluster, job, partition, qos), parse_weights(weights.tres or "")
         direct, factors = 0, PriorityFactors(
             *values[:-1], NICE_OFFSET + spec.site_factor, [*values.tres.values()], [*values.tres],
             [tres_weights[name] for name in values.tres], NICE_OFFSET + spec.nice,
@@ -115,5 +116,5 @@ def _build_factors_record(cluster: Cluster, job: Job, partition: Partition) -> P
     *leading, names, name_weights, nice = astuple(factors)  # 22.05 has the same fields inline, with a TRES count.
     return PriorityFactorsObject(
         spec.account, job.id, wire.StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL), partition.name, direct,
-        factors, spec.qos, spec.user_id, *leading, len(names), names, name_weights, nice,
+        factors, qos, spec.user_id, *leading, len(names), names, name_weights, nice,
     )  # fmt: skip

@@ -353,7 +353,11 @@ def _with_expanded_paths(job: JobInfo) -> JobInfo:
 def _split_by_partition(job: JobInfo) -> list[JobInfo]:
     """Return one record per partition in which a pending job may start."""
     partitions = (job.partition or "").split(",") if is_pending(job) else []
-    return [replace(job, partition=name) for name in partitions] if len(partitions) > 1 else [job]
+    if len(partitions) < 2:
+        return [job]
+    names = job.priority_array_names or job.priority_array_parts or ""
+    priorities = dict(zip(names.split(","), job.priority_array, strict=False))
+    return [replace(job, partition=name, priority=priorities.get(name, job.priority)) for name in partitions]
 
 
 def build_step_table(

@@ -92,9 +92,8 @@ def import_job(
     except LookupError:
         builder.skipped.append(ImportNote(subject, f"runs on nodes that are not defined in slurm.conf: {info.nodes}"))
         return
-    job = _reduce_to_one_qos(
-        builder, snapshot, job if record is None else _with_saved_state(job, record, builder.cluster)
-    )
+    job = job if record is None else _with_saved_state(job, record, builder.cluster)
+    job = limits.with_qos_choices(job, (snapshot.usage and snapshot.usage.qos_list) or ())
     job = _with_ntasks_per_core(_with_default_memory(job, builder.cluster), info, builder.cluster)
     job = _with_blobs(builder, snapshot, job, info)
     if info.state_reason == JobReason.PROLOG and job.launch == "sent":
@@ -157,20 +156,6 @@ def _note_running_prolog(builder: ImportBuilder, snapshot: SlurmSnapshot, job: J
         job, text = job.with_(launch="wanted"), f"{text}; its script will not wait for the Prolog on other nodes"
     builder.differences.append(ImportNote(f"job {job.id}", text))
     return job
-
-
-def _reduce_to_one_qos(builder: ImportBuilder, snapshot: SlurmSnapshot, job: Job) -> Job:
-    """Return the job with only the highest-priority QOS of its list, and note the change."""
-    if "," not in (job.spec.qos or ""):
-        return job
-    chosen = limits.with_one_qos(job, (snapshot.usage and snapshot.usage.qos_list) or ())
-    if not job.state.is_finished:
-        builder.differences.append(
-            ImportNote(
-                f"job {job.id}", f"FLURM supports one QOS per job; using {chosen.spec.qos} out of {job.spec.qos}"
-            )
-        )
-    return chosen
 
 
 def _with_default_memory(job: Job, cluster: Cluster) -> Job:

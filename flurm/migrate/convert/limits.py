@@ -9,12 +9,13 @@ from collections.abc import Iterable
 
 from flurm.core.policy import admin_overrides
 from flurm.core.records.jobs import Job
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
 from protocol.constants import NO_VAL
 from protocol.messages import DbQosWithUsage
 from protocol.messages.stepmgr import JobRecord
 
-__all__ = ["with_implicit_time_limit", "with_limit_overrides", "with_one_qos"]
+__all__ = ["with_implicit_time_limit", "with_limit_overrides", "with_qos_choices"]
 
 _SET_BY_LIMIT, _SET_BY_OPERATOR = 1, 0xFFFF
 
@@ -44,8 +45,10 @@ def with_implicit_time_limit(job: Job, record: JobRecord, partition: Partition |
     return job.with_(spec=job.spec.with_(time_limit_min=allowed, takes_max_time=True))
 
 
-def with_one_qos(job: Job, qos_records: Iterable[DbQosWithUsage]) -> Job:
-    """Reduce `--qos=a,b` to the QOS with the highest priority, which slurmctld tries first."""
+def with_qos_choices(job: Job, qos_records: Iterable[DbQosWithUsage]) -> Job:
+    """Split `--qos=a,b` into its QOS, highest priority first. A job with a single QOS is returned unchanged."""
+    if len(names := (job.spec.qos or "").split(",")) < 2:
+        return job
     priorities = {record.qos.name: record.qos.priority for record in qos_records}
-    best = max((job.spec.qos or "").split(","), key=lambda name: priorities.get(name, 0))
-    return job.with_(spec=job.spec.with_(qos=best))
+    choices = tuple(sorted(map(ascii_lower, names), key=lambda name: -priorities.get(name, 0)))
+    return job.with_(spec=job.spec.with_(qos=choices[0], qos_choices=choices))

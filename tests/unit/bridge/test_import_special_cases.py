@@ -22,7 +22,7 @@ from flurm.core.records.registry import BILLING, CPU
 from flurm.core.select.request import tasks_scale_with_nodes
 from flurm.migrate.convert import nodes_partitions
 from flurm.migrate.convert.cluster import convert_cluster
-from flurm.migrate.convert.limits import with_one_qos
+from flurm.migrate.convert.limits import with_qos_choices
 from flurm.migrate.convert.snapshot import SlurmSnapshot
 from protocol import messages as wire
 from protocol.constants import NO_VAL, WARN_SENT, JobFlag, JobReason, JobStateFlag, PartitionFlag
@@ -295,12 +295,10 @@ def test_job_with_qos_list_gets_highest_priority_qos():
         return SimpleNamespace(qos=SimpleNamespace(name=name, priority=priority))
 
     job = Job(1, JobSpec(qos="low,high,gone"))
-    assert (
-        with_one_qos(job, [make_qos_row("low", 1), make_qos_row("high", 5), make_qos_row("other", 9)]).spec.qos
-        == "high"
-    )
+    spec = with_qos_choices(job, [make_qos_row("low", 1), make_qos_row("high", 5), make_qos_row("other", 9)]).spec
+    assert (spec.qos, spec.qos_choices) == ("high", ("high", "low", "gone"))
     imported = run_import([pending_job_info(70000, qos="low,high")])
-    assert (imported.cluster.jobs[70000].spec.qos, len(imported.differences)) == ("low", 1)
+    assert (imported.cluster.jobs[70000].spec.qos_choices, len(imported.differences)) == (("low", "high"), 0)
 
 
 @pytest.mark.parametrize(("fields", "tasks"), [
