@@ -39,6 +39,7 @@ __all__ = [
     "FrameReader",
     "RetItem",
     "decode_frame",
+    "decode_frame_parts",
     "encode_frame",
     "encode_frame_head",
 ]
@@ -208,6 +209,21 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
         reason = f"declared length is {body_length} bytes, but only {len(data) - offset} remain"
         raise DecodeError("frame", "body_length", offset, reason)
     frame.body = data[offset:]
+    return frame
+
+
+def decode_frame_parts(head: bytes, body: bytes) -> Frame:
+    """Decode the frame `head + body`, given without its length prefix. Raises DecodeError.
+
+    If the frame has no credential and is split as by `encode_frame_parts`, its body is not copied.
+    """
+    try:
+        frame, offset, body_length = _read_header(head, 0xFFFF)
+    except (StructError, DecodeError):  # The split is inside the header, or else the error is raised again.
+        return decode_frame(head + body)
+    if not frame.flags & _NO_AUTH or (offset, body_length) != (len(head), len(body)):
+        return decode_frame(head + body)
+    frame.body = body
     return frame
 
 

@@ -255,20 +255,27 @@ class PersistClient(_Connection):
         """Return the next event from the server, or None if no message is complete. Raises DecodeError."""
         if self.state not in (PersistState.OPENING, PersistState.OPEN):
             return None
-        message = self._next_message()
-        if message is None:
+        if self.state is PersistState.OPENING:
+            message = self._next_message()
+            return None if message is None else self._handle_init_reply(*message)
+        if (reply := self.next_packed_reply()) is None:
+            return None
+        assert self.version is not None
+        request, msg_type, body = reply
+        return ReplyReceived(request, msg_type, decode_body(msg_type, body, self.version))
+
+    def next_packed_reply(self) -> tuple[int, int, bytes] | None:
+        """Return the next (request type, reply type, undecoded body), or None if incomplete. Raises DecodeError."""
+        self._require_state(PersistState.OPEN)
+        if (message := self._next_message()) is None:
             return None
         msg_type, body = message
-        if self.state is PersistState.OPENING:
-            return self._handle_init_reply(msg_type, body)
         if not self.pending_requests:
             with self._fail_on_decode_error():
                 raise DecodeError(
                     "persist", "number", 0, f"unexpected reply {message_name(msg_type)}: no request is outstanding"
                 )
-        assert self.version is not None
-        request = self.pending_requests.popleft()
-        return ReplyReceived(request, msg_type, decode_body(msg_type, body, self.version))
+        return self.pending_requests.popleft(), msg_type, body
 
     def _handle_init_reply(self, msg_type: int, body: bytes) -> InitAccepted | InitRefused:
         """Open or close the connection according to the server's reply to the init message."""

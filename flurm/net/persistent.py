@@ -6,8 +6,8 @@ import contextlib
 import selectors
 import socket
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
 
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError
@@ -18,13 +18,14 @@ from protocol.dbd_constants import PersistType
 from protocol.errno import Errno, errno_text
 from protocol.errors import DecodeError
 from protocol.messages.replies import PersistInit, PersistReply
-from protocol.persist import InitAccepted, InitRefused, PersistClient, PersistState, PersistTarget, ReplyReceived
+from protocol.persist import InitRefused, PersistClient, PersistState, PersistTarget, ReplyReceived
 from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST, Version
 
 __all__ = ["PersistentConnection", "PersistentRpcError", "connect_to_accounting"]
 
 RESPONSE_TIMEOUT_S = 900.0
+_Event = TypeVar("_Event")
 _FATAL_ERRORS = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.ESLURM_NOT_SUPPORTED, Errno.ESLURM_ACCESS_DENIED)
 
 
@@ -69,7 +70,7 @@ class PersistentConnection:
             enable_keepalive(self._socket)
         except OSError as error:
             raise UnreachableError(f"{self._peer}: {error}") from error
-        opened = self._exchange(self._client.initiate(init, signer, time.time()))
+        opened = self._exchange(self._client.initiate(init, signer, time.time()), self._client.next_event)
         if isinstance(opened, InitRefused):
             self._socket.close()
             raise PersistentRpcError(opened.reply.rc, opened.reply.comment)
@@ -78,11 +79,15 @@ class PersistentConnection:
 
     def ask(self, msg_type: int, record: Record | None = None) -> Any:
         """Send a request and return the body of its response."""
-        response = self._exchange(self._client.send(msg_type, record))
+        response = self._exchange(self._client.send(msg_type, record), self._client.next_event)
         assert isinstance(response, ReplyReceived)
         if isinstance(response.record, PersistReply) and response.record.rc:
             raise PersistentRpcError(response.record.rc, response.record.comment)
         return response.record
+
+    def ask_packed(self, msg_type: int, record: Record | None = None) -> tuple[int, bytes]:
+        """Send a request and return the type and undecoded body of its response, even if that reports an error."""
+        return self._exchange(self._client.send(msg_type, record), self._client.next_packed_reply)[1:]
 
     @property
     def is_closed_by_peer(self) -> bool:
@@ -105,11 +110,11 @@ class PersistentConnection:
         """Close the connection, discarding uncommitted accounting changes."""
         self.close()
 
-    def _exchange(self, request: bytes) -> InitAccepted | InitRefused | ReplyReceived:
-        """Send encoded bytes and return the next protocol event."""
+    def _exchange(self, request: bytes, next_event: Callable[[], _Event | None]) -> _Event:
+        """Send encoded bytes and receive data until `next_event` returns an event."""
         try:
             self._socket.sendall(request, NO_SIGNAL)
-            while (event := self._client.next_event()) is None:
+            while (event := next_event()) is None:
                 if not (data := self._socket.recv(1 << 20)):
                     raise ConnectionResetError("connection closed without an answer")
                 self._client.receive_data(data)

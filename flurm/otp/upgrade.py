@@ -114,6 +114,9 @@ class Upgrader:
     Only one operation runs at a time. A concurrent one is refused immediately.
     """
 
+    reload_count = 0
+    """How often a single module was reloaded. With `current`, it identifies the running code."""
+
     def __init__(
         self,
         system: Any,
@@ -285,6 +288,7 @@ class Upgrader:
         self._apply_steps(
             (Instruction(UPDATE if has_processes else LOAD, module),), {module: (Path(path), source)}, downgrade=False
         )
+        self.reload_count += 1
         return f"{module} was loaded from {path}"
 
     def _run_exclusively(self, work: Callable[[], Any]) -> Any:

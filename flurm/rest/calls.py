@@ -12,13 +12,14 @@ from flurm.net.hosts import ServerCheck
 from flurm.net.persistent import PersistentConnection, connect_to_accounting
 from flurm.rest import versions
 from flurm.rest.codecs import Codec
+from flurm.rest.packed import PackedReply, Rpc, decode_accounting_reply, decode_controller_reply
 from flurm.rest.record_codec import RecordCodec, Row
 from flurm.rest.request_context import ApiError, RequestContext
 from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["NO_QUERY", "OMITTED", "ApiCall", "ControllerRpc", "Operation", "Result"]
+__all__ = ["NO_QUERY", "OMITTED", "ApiCall", "ControllerRpc", "Operation", "PackedCall", "Result"]
 
 ControllerRpc = Callable[[int, Record | None, int], Record]
 """Sends (message type, request, release) to the controller and returns the response, whose `jobs` may be an iterator.
@@ -72,11 +73,15 @@ class ApiCall:
 
         All requests of one call share a transaction. Raises PersistentRpcError or UnreachableError on failure.
         """
+        return self.accounting_connection().ask(msg_type, record)
+
+    def accounting_connection(self) -> PersistentConnection:
+        """Return the call's connection to the accounting service, opening it on first use."""
         if self._accounting is None:
             self._accounting = connect_to_accounting(
                 self.accounting_servers(), self.config.cluster_name, self.signer, check=self.check_server
             )
-        return self._accounting.ask(msg_type, record)
+        return self._accounting
 
     def fetch_records(self, msg_type: int, cond: Any) -> list[Any]:
         """Query the accounting service and return the records that match `cond`."""
@@ -87,6 +92,19 @@ class ApiCall:
         if self._accounting is not None:
             self._accounting.close()
             self._accounting = None
+
+
+class PackedCall(ApiCall):
+    """A GET request that obtains all of its replies undecoded from one function, and decodes jobs lazily."""
+
+    def __init__(self, version: int, config: Config, fetch: Callable[[Rpc], PackedReply], signer: FrameSigner) -> None:
+        """Set up a request whose RPCs to the controller and the accounting service go through `fetch`."""
+        super().__init__(version, config, lambda *rpc: decode_controller_reply(fetch(Rpc(*rpc)), lazily=True), signer)
+        self._fetch = fetch
+
+    def accounting_rpc(self, msg_type: int, record: Record | None = None) -> Any:
+        """Send a request to the accounting service and return its response."""
+        return decode_accounting_reply(self._fetch(Rpc(msg_type, record)))
 
 
 class Operation(NamedTuple):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
-from operator import attrgetter
+from itertools import compress
+from operator import attrgetter, ne
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -72,6 +73,11 @@ class RecordCodec:
             self._plans[context.version] = _compile_plan(self._key_tree(context.version))
         return _write_object(self._plans[context.version], record, context)
 
+    def listing_writer(self, context: RequestContext) -> Callable[[Any], Any]:
+        """Return a faster `write` for the records of one listing. Its results share data and must not be modified."""
+        writer = _ListingWriter(self._key_tree(context.version), context)
+        return lambda record: self.write(None, context) if record is None else writer.write(record)
+
     def read(self, data: Any, context: RequestContext) -> Any:
         """Build a record from a JSON object, warning about unknown keys.
 
@@ -119,6 +125,38 @@ def _compile_node(node: Row | _Tree) -> tuple[Callable[[Any], Any], Callable[[An
 def _write_object(plan: _WritePlan, record: Any, context: RequestContext) -> dict[str, Any]:
     """Convert a protocol record to a JSON object by applying each (key, getter, converter) in `plan`."""
     return {key: write(get(record), context) for key, get, write in plan}
+
+
+class _ListingWriter:
+    """A converter of successive records that converts only the values that differ from the previous record's.
+
+    Most of a job's 130 values are defaults, and neighbors in a listing share many of the others.
+    """
+
+    def __init__(self, tree: _Tree, context: RequestContext) -> None:
+        """Prepare to write the fields in `tree`. Plain attributes come first, to be read in a single call."""
+        rows = {key: node for key, node in tree.items() if isinstance(node, Row)}
+        names = {key: row.source or row.key for key, row in rows.items() if isinstance(row.source, str)}
+        if len(names) == 1:  # For one name, attrgetter does not return a tuple.
+            names = {}
+        getters = {key: _compile_node(row)[0] for key, row in rows.items() if key not in names}
+        self._get_attributes: Callable[[Any], Any] = attrgetter(*names.values()) if names else lambda record: ()
+        self._getters, self._context = list(getters.values()), context
+        self._fields = [(index, key, rows[key].codec.write) for index, key in enumerate((*names, *getters))]
+        self._nested = [(key, _ListingWriter(node, context)) for key, node in tree.items() if not isinstance(node, Row)]
+        self._values = [object()] * len(self._fields)
+        self._object: dict[str, Any] = dict.fromkeys(tree)
+
+    def write(self, record: Any) -> dict[str, Any]:
+        """Convert the next record to a JSON object."""
+        values = [*self._get_attributes(record), *[get(record) for get in self._getters]]
+        result, context = self._object.copy(), self._context
+        for index, key, write in compress(self._fields, map(ne, values, self._values)):
+            result[key] = write(values[index], context)
+        for key, writer in self._nested:
+            result[key] = writer.write(record)
+        self._values, self._object = values, result
+        return result
 
 
 def _object_schema(tree: _Tree, version: int, schemas: Schemas) -> dict[str, Any]:

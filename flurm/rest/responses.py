@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from itertools import islice
 from operator import attrgetter
 from types import SimpleNamespace
@@ -15,7 +14,7 @@ import msgspec
 from flurm.config.accounting import accounting_backend
 from flurm.rest import versions
 from flurm.rest.calls import OMITTED, ApiCall, Result
-from flurm.rest.codecs import GROUP, TEXT, TEXTS, TIMESTAMP, U32, USER, Codec
+from flurm.rest.codecs import GROUP, TEXT, TEXTS, TIMESTAMP, U32, USER
 from flurm.rest.record_codec import ListOf, RecordCodec, Row
 from flurm.rest.request_context import RequestContext
 from protocol.errno import errno_text
@@ -25,6 +24,8 @@ __all__ = ["ResponseMeta", "response_codec", "response_entries", "round_trip_cod
 
 CHUNK_RECORDS = 200
 """The number of list items that are encoded in one chunk."""
+_MIN_LISTING_RECORDS = 8
+"""For fewer records, setting up a listing writer takes longer than it saves."""
 _MICRO_VERSION = "5"
 
 
@@ -115,13 +116,17 @@ def response_entries(rows: Iterable[Row], result: Result | None, meta: ResponseM
             continue
         if value is OMITTED:
             continue
-        write = partial(_write_value, row.codec, context)
-        yield row.key, map(write, _chunk_records(value)) if isinstance(row.codec, ListOf) else write(value)
+        codec = row.codec
+        yield row.key, _write_list(codec, value, context) if isinstance(codec, ListOf) else codec.write(value, context)
 
 
-def _write_value(codec: Codec, context: RequestContext, value: Any) -> Any:
-    """Convert a value to JSON data with `codec`. The argument order suits `functools.partial`."""
-    return codec.write(value, context)
+def _write_list(codec: ListOf, records: Iterable[Any] | None, context: RequestContext) -> Iterator[list[Any]]:
+    """Yield the JSON data of a list in chunks."""
+    for chunk in _chunk_records(records):
+        if isinstance(codec.item, RecordCodec) and len(chunk) >= _MIN_LISTING_RECORDS:
+            yield list(map(codec.item.listing_writer(context), chunk))
+        else:
+            yield codec.write(chunk, context)
 
 
 def _chunk_records(records: Iterable[Any] | None) -> Iterator[list[Any]]:

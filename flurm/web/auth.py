@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import errno
 import queue
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
@@ -33,13 +33,14 @@ from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, RATE_LIMITED
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.server.http_servers import PEER
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
+from flurm.rest.packed import PackedReply, decode_controller_reply
 from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
-from protocol.codec import decode_body, decode_body_at, encode_body, unpack_at
+from protocol.codec import encode_body
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
-from protocol.frame import Frame, decode_frame, encode_frame
+from protocol.frame import Frame, decode_frame_parts, encode_frame
 from protocol.logout import LogoutRequest
-from protocol.messages import ForwardData, JobInfo, Reroute, ReturnCode, ReturnCodeText
+from protocol.messages import ForwardData
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
@@ -50,8 +51,7 @@ MAX_CONCURRENT_PER_USER = 4
 MAX_QUEUED_PER_USER = 64
 BACKOFF_S = 1.0
 THIS_HOST = ("127.0.0.1", 0)
-_LENGTH_BYTES, _HEAD_BYTES = 4, 64
-_RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
+_LENGTH_BYTES = 4
 
 _R = TypeVar("_R", bound=Record)
 _T = TypeVar("_T")
@@ -157,24 +157,14 @@ class HttpUser:
         With `lazily`, the `jobs` of a job listing are an iterator, which needs a fifth of the memory. Raises
         `PersistentRpcError` for an error code or timeout, and EncodeError if `record` cannot be encoded in `version`.
         """
+        return decode_controller_reply(self.ask_packed(msg_type, record, version), lazily=lazily)
+
+    def ask_packed(self, msg_type: int, record: Record | None, version: int) -> PackedReply:
+        """Send an RPC as `ask` does, but return the reply undecoded, even if it reports an error."""
         frame = Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, encode_body(msg_type, record, version))
-        response = self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
-        if lazily and response.msg_type == MessageType.RESPONSE_JOB_INFO:
-            return _decode_jobs_lazily(bytes(response.body), response.version)
-        body = decode_body(response.msg_type, response.body, response.version, trailing=True)
-        if (
-            response.msg_type in _RETURN_CODE_TYPES
-            and isinstance(body, ReturnCode | ReturnCodeText)
-            and body.return_code
-        ):
-            code = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
-            raise PersistentRpcError(code, getattr(body, "err_msg", None))
-        if isinstance(body, Reroute):
-            cluster_name = body.working_cluster_rec.name
-            raise PersistentRpcError(Errno.ESLURM_NOT_SUPPORTED, f"This request must be sent to cluster {cluster_name}")
-        if body is None:
-            raise PersistentRpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        return body
+        head, body = self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
+        response = decode_frame_parts(head[_LENGTH_BYTES:], body)
+        return PackedReply(response.msg_type, response.version, response.body)
 
     def fetch(self, expected: type[_R], msg_type: int, record: Record | None = None, version: int = NEWEST) -> _R:
         """Send an RPC as this user and return the response, which must be of the class `expected`."""
@@ -187,8 +177,8 @@ class HttpUser:
         """Revoke one of this user's tokens on all controllers. Raises `PersistentRpcError` or CredentialError."""
         self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_logout_request(self.system, token).address))
 
-    def _dispatch(self, data: bytes) -> Frame:
-        """Pass an encoded request to the controller's RPC handlers and return the response frame."""
+    def _dispatch(self, data: bytes) -> tuple[bytes, bytes]:
+        """Pass an encoded request to the controller's RPC handlers and return the two parts of the response frame."""
         env = self.system.env
         if not env.listener.is_open:
             raise PersistentRpcError(Errno.ESLURM_IN_STANDBY_MODE)
@@ -198,37 +188,20 @@ class HttpUser:
         request = forwarding.ForwardedRequest(
             request_id, data, self.uid, self.gid, self.peer, may_forward=True, is_local=True
         )
-        responses: queue.SimpleQueue[bytes] = queue.SimpleQueue()
-        env.listener.enqueue_forwarded(forwarding.ForwardedConnection(request, responses.put, env.published))
+        connection = forwarding.LocalConnection(request, env.published)
+        env.listener.enqueue_forwarded(connection)
         try:
-            response = forwarding.decode_response(responses.get(timeout=CALL_TIMEOUT_S + env.config.message_timeout))
+            response = connection.responses.get(timeout=CALL_TIMEOUT_S + env.config.message_timeout)
         except queue.Empty:
             raise PersistentRpcError(Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT) from None
         if response.parts is None:
             raise PersistentRpcError(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
-        return decode_frame(b"".join(response.parts)[_LENGTH_BYTES:])
+        return response.parts
 
 
 def _logout_request(system: ControllerSystem, token: str) -> LogoutRequest:
     """Verify a token and build the request that revokes it."""
     return LogoutRequest.from_claims(system.env.authority.verify_claims(token, system.env.clock.time()))
-
-
-def _decode_jobs_lazily(data: bytes, version: int) -> Record:
-    """Decode a RESPONSE_JOB_INFO body so that its `jobs` are decoded during iteration."""
-    # The body starts with the job count and ends with the jobs. A zero count decodes only the header.
-    head, first = decode_body_at(
-        MessageType.RESPONSE_JOB_INFO, bytes(_LENGTH_BYTES) + data[_LENGTH_BYTES:_HEAD_BYTES], 0, version
-    )
-
-    def iter_jobs(offset: int) -> Iterator[JobInfo]:
-        """Decode the jobs of a RESPONSE_JOB_INFO body one by one, starting at byte `offset`."""
-        for _ in range(int.from_bytes(data[:_LENGTH_BYTES])):
-            job, offset = unpack_at(JobInfo, data, offset, version)
-            yield job
-
-    assert head is not None
-    return msgspec.structs.replace(head, jobs=iter_jobs(first))
 
 
 def _requested_user_name(request: HTTPConnection) -> str | None:

@@ -6,33 +6,40 @@ sends a credential automatically.
 A request holds one of its user's slots until the response is sent, but holds a thread only while computing or making an
 RPC. A stalled client is disconnected after `CLIENT_TIMEOUT_S`. Each API area has its own threads, separate from the web
 UI and metrics, so a hung accounting database blocks nothing else. Work that waits for the name service, a job_submit
-script or the disk does not use the few threads that build listings.
+script or the disk does not use the few threads that build listings. Large listings are converted and sent by a
+separate process (`flurm.rest.worker`).
 """
 
 from __future__ import annotations
 
+import asyncio
 import errno
-import re
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import parse_qs, unquote_plus
 
 import anyio
 import anyio.to_thread
-import msgspec
+import structlog
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
+from flurm.config import Config
 from flurm.controller.environment import ControllerSystem
+from flurm.net.rpc import UnreachableError
+from flurm.net.server.http_servers import TRANSPORT
+from flurm.rest.packed import Rpc
+from flurm.rest.worker import messages
 from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.rest_exchange import JSON, RestExchange
+from flurm.web.rest_worker import WorkerChannel, WorkerError, WorkerManager
 from protocol.auth import CredentialError
 from protocol.errno import Errno, errno_text
 
 if TYPE_CHECKING:
-    from flurm.rest.calls import ApiCall
+    from flurm.rest.execution import ApiResponse
 
 __all__ = ["routes"]
 
@@ -40,9 +47,6 @@ CLIENT_TIMEOUT_S = 30.0
 MAX_BODY_BYTES = 8 << 20
 CHUNK_BYTES = 1 << 20
 THREADS, BLOCKING_THREADS = 8, 64
-JSON, YAML = "application/json", "application/yaml"
-_FORM, _FIRST_FIELD = "application/x-www-form-urlencoded", re.compile(rb"[\w%+]+=")
-_MAX_FIELDS = 10_000
 _OPENAPI_PATHS = ("/openapi/v3", "/openapi", "/openapi.json")
 _ERRORS_BY_STATUS = {
     304: (Errno.SLURM_NO_CHANGE_IN_DATA,),
@@ -71,12 +75,16 @@ _NOT_FOUND_ERRORS = (
     Errno.ESLURM_RESERVATION_INVALID,
 )
 """Errors that give 404 for a GET request."""
+_FLUSH_POLL_S = 0.05
+
+log = structlog.get_logger(__name__)
 
 
 def routes(system: ControllerSystem) -> list[Route]:
     """Return the slurmrestd-compatible API's routes, served over TCP and on a Unix socket."""
     methods = ["GET", "POST", "DELETE"]
-    areas = {area: RestApp(system, is_rate_limited=area == "slurm") for area in ("slurm", "slurmdb", "util")}
+    workers = WorkerManager(system.env)
+    areas = {area: RestApp(system, workers, is_rate_limited=area == "slurm") for area in ("slurm", "slurmdb", "util")}
     roots = "/", "//"  # Clients may join a base URL that ends with a slash to a path that starts with one.
     return [
         *(Route(f"{root}{area}/{{rest:path}}", areas[area], methods=methods) for root in roots for area in areas),
@@ -89,15 +97,6 @@ def _serve_openapi(request: Request) -> Response:
     from flurm.rest.openapi import openapi_document
 
     return Response(openapi_document(), media_type=JSON)
-
-
-def _parse_query(request: Request) -> dict[str, Any]:
-    """Parse the query string. A repeated key gives a list, and a key without `=` gives True."""
-    bare = {
-        unquote_plus(field) for field in request.scope["query_string"].decode("latin-1").split("&") if "=" not in field
-    }
-    values = {key: request.query_params.getlist(key) for key in request.query_params}
-    return {key: items if len(items) > 1 else items[0] or key in bare or "" for key, items in values.items()}
 
 
 def _http_status(error_code: int, method: str) -> int:
@@ -121,12 +120,12 @@ def _error_response(refusal: PersistentRpcError) -> Response:
 class RestApp:
     """The ASGI application for one area of the REST API: /slurm, /slurmdb or /util."""
 
-    def __init__(self, system: ControllerSystem, *, is_rate_limited: bool = False) -> None:
+    def __init__(self, system: ControllerSystem, workers: WorkerManager, *, is_rate_limited: bool = False) -> None:
         """Set up separate thread limits for the REST API's authentication, updates and other work.
 
         With `is_rate_limited`, requests count against the user's RPC rate limit.
         """
-        self._system = system
+        self._system, self._workers = system, workers
         self._is_rate_limited = is_rate_limited
         self._threads = anyio.CapacityLimiter(THREADS)
         self._auth_threads = anyio.CapacityLimiter(BLOCKING_THREADS)
@@ -140,9 +139,12 @@ class RestApp:
             async with user.request_slot():
                 if self._is_rate_limited:
                     await user.throttle(f"REST {request.method}")
-                exchange = _RestExchange(user, request, await _read_body(request))
+                exchange = RestExchange(user, request, body := await _read_body(request))
+                # A small change mostly waits and needs little memory.
+                is_small_change = request.method != "GET" and len(body) <= CHUNK_BYTES
+                responder = _Responder(exchange, request, send, self._threads)
                 try:
-                    await self._respond(exchange, receive, send)
+                    await self._respond(responder, self._update_threads if is_small_change else self._threads)
                 finally:
                     exchange.close()
         except PersistentRpcError as refusal:
@@ -160,19 +162,120 @@ class RestApp:
         except CredentialError as error:
             raise PersistentRpcError(Errno.ESLURM_REST_AUTH_FAIL, str(error)) from error
 
-    async def _respond(self, exchange: _RestExchange, receive: Receive, send: Send) -> None:
-        """Execute the request in a worker thread and stream the response in chunks."""
-        threads = self._update_threads if exchange.is_small_change else self._threads
-        chunk = await anyio.to_thread.run_sync(exchange.execute, limiter=threads)
-        headers = [(b"content-type", exchange.media_type.encode())]
-        if exchange.is_finished:
-            headers.append((b"content-length", str(len(chunk)).encode()))
-        await send({"type": "http.response.start", "status": exchange.status, "headers": headers})
+    async def _respond(self, responder: _Responder, threads: anyio.CapacityLimiter) -> None:
+        """Answer a request in this process, or through the REST worker if it turns out to be a large listing."""
+        if await responder.respond_in_process(threads, may_hand_over=TRANSPORT in responder.connection_state):
+            return
+        for _ in range(2):  # The first worker may have been dying when it got the request.
+            try:
+                await responder.respond_through_worker(self._workers, self._system.env.config)
+            except WorkerError as error:
+                log.error("REST worker process failed", reason=str(error))
+                if responder.has_worker_answered:
+                    raise PersistentRpcError(Errno.SLURM_ERROR, f"the REST worker process {error}; try again") from None
+            else:
+                return
+        log.warning("REST worker process is unavailable; converting a large listing in the controller")
+        await responder.respond_in_process(threads, may_hand_over=False)
+
+
+class _Responder:
+    """The sender of one HTTP response. The server closes a connection whose response is left incomplete."""
+
+    def __init__(self, exchange: RestExchange, request: Request, send: Send, threads: anyio.CapacityLimiter) -> None:
+        """Prepare to answer `request`. `threads` do the blocking work that follows its execution."""
+        self._exchange, self._request, self._send, self._threads = exchange, request, send, threads
+        self.connection_state = request.scope.get("state", {})
+        self.has_worker_answered = False
+
+    async def respond_in_process(self, threads: anyio.CapacityLimiter, *, may_hand_over: bool) -> bool:
+        """Execute the request in one of `threads` and send the response. Return False if the REST worker should."""
+
+        def execute() -> tuple[ApiResponse | None, bytes]:
+            """Return the response and its first chunk."""
+            response = self._exchange.execute(may_hand_over=may_hand_over)
+            return response, response.next_chunk(CHUNK_BYTES) if response else b""
+
+        response, chunk = await anyio.to_thread.run_sync(execute, limiter=threads)
+        if response is None:
+            return False
+        await self._send_header(response.error, len(chunk) if response.is_finished else None)
+        await self._until_disconnect(partial(self._stream, response, chunk))
+        return True
+
+    async def respond_through_worker(self, workers: WorkerManager, config: Config) -> None:
+        """Have the REST worker execute the request and send the body. Raises WorkerError until the header is sent."""
+        settings = config.cluster_name, config.accounting_storage_type
+        is_chunked = self._request.scope["http_version"] >= "1.1"
+        task = messages.Task(self._exchange.api_request, *settings, is_chunked, CHUNK_BYTES, CLIENT_TIMEOUT_S)
+        with workers.open_channel(self._exchange.reply_bytes) as channel:
+            await channel.send(task)
+            started, body = await self._serve_worker(channel)
+            await self._send_header(started.error, len(body) if started.is_complete else None)
+            if started.is_complete:
+                await _send_chunk(self._send, body, more=False)
+            else:
+                await self._until_disconnect(partial(self._lend_socket, channel))
+
+    async def _send_header(self, error: int | None, length: int | None) -> None:
+        """Send the status for a response's first error, and the headers for a body of known or unknown length."""
+        headers = [(b"content-type", self._exchange.media_type.encode())]
+        if length is not None:
+            headers.append((b"content-length", str(length).encode()))
+        status = 200 if error is None else _http_status(error, self._request.method)
+        await self._send({"type": "http.response.start", "status": status, "headers": headers})
+
+    async def _until_disconnect(self, send_body: Callable[[], Awaitable[None]]) -> None:
+        """Send the body unless the client disconnects. Errors are logged, because the status has been sent."""
         async with anyio.create_task_group() as group:
-            group.start_soon(_cancel_on_disconnect, receive, group.cancel_scope)
-            while await _send_chunk(send, chunk, more=not exchange.is_finished) and not exchange.is_finished:
-                chunk = await anyio.to_thread.run_sync(exchange.next_chunk, limiter=self._threads)
+            group.start_soon(_cancel_on_disconnect, self._request.receive, group.cancel_scope)
+            try:
+                await send_body()
+            except WorkerError as error:
+                log.error("REST worker process failed; the response is incomplete", reason=str(error))
+            except PersistentRpcError as error:
+                log.error("REST response is incomplete", reason=str(error))
             group.cancel_scope.cancel()
+
+    async def _stream(self, response: ApiResponse, chunk: bytes) -> None:
+        """Send `chunk` and the rest of the response."""
+        while await _send_chunk(self._send, chunk, more=not response.is_finished) and not response.is_finished:
+            chunk = await anyio.to_thread.run_sync(response.next_chunk, CHUNK_BYTES, limiter=self._threads)
+
+    async def _lend_socket(self, channel: WorkerChannel) -> None:
+        """Let the REST worker write the body to the client's socket, and then end the response."""
+        transport: asyncio.Transport = self.connection_state[TRANSPORT]
+        # The header may be queued behind an earlier response, and a transport has no event for an empty buffer.
+        with anyio.move_on_after(CLIENT_TIMEOUT_S):
+            while transport.get_write_buffer_size():
+                await anyio.sleep(_FLUSH_POLL_S)
+        if transport.is_closing() or transport.get_write_buffer_size():
+            return
+        await channel.send_socket(transport.get_extra_info("socket").fileno())
+        finished, _ = await self._serve_worker(channel)
+        if finished.is_complete:
+            await _send_chunk(self._send, b"", more=False)
+
+    async def _serve_worker(self, channel: WorkerChannel) -> tuple[Any, bytes]:
+        """Answer the REST worker's RPCs, and return the Started or Finished that follows them, with its payload."""
+        while True:
+            message, payload = await channel.receive()
+            self.has_worker_answered = True
+            if isinstance(message, Rpc):
+                await self._answer_rpc(channel, message)
+            elif not isinstance(message, messages.Progress):
+                return message, payload
+
+    async def _answer_rpc(self, channel: WorkerChannel, rpc: Rpc) -> None:
+        """Make an RPC as the requesting user and pass the outcome to the REST worker."""
+        try:
+            reply = await anyio.to_thread.run_sync(self._exchange.fetch, rpc, limiter=self._threads)
+        except PersistentRpcError as error:
+            await channel.send(messages.RpcFailure(error.code, str(error)))
+        except UnreachableError as error:
+            await channel.send(messages.RpcFailure(None, str(error)))
+        else:
+            await channel.send(messages.Reply(reply.msg_type, reply.version), reply.body)
 
 
 async def _read_body(request: Request) -> bytes:
@@ -204,94 +307,3 @@ async def _cancel_on_disconnect(receive: Receive, scope: anyio.CancelScope) -> N
     while (await receive())["type"] != "http.disconnect":
         pass
     scope.cancel()
-
-
-class _RestExchange:
-    """The blocking work of one REST request: executing it and encoding the response."""
-
-    def __init__(self, user: HttpUser, request: Request, body: bytes) -> None:
-        """Hold a REST request for later execution, and choose JSON or YAML from its Accept header."""
-        self._user, self._request, self._body = user, request, body
-        self._call: ApiCall | None = None
-        self._chunks: Iterator[bytes] = iter(())
-        accepted = request.headers.get("Accept", "")
-        self.media_type = YAML if "yaml" in accepted and "json" not in accepted else JSON
-        self.status = 200
-        self.is_finished = False
-        self.is_small_change = request.method != "GET" and len(body) <= CHUNK_BYTES
-        """Whether the request mostly waits and needs little memory."""
-
-    def execute(self) -> bytes:
-        """Execute the request and return the first chunk of its response. Raises `PersistentRpcError`."""
-        from flurm.net.rpc import UnreachableError
-        from flurm.rest import operations, responses
-        from flurm.rest.calls import ApiCall
-        from flurm.rest.request_context import ApiError
-
-        user, request = self._user, self._request
-        try:
-            area, version, operation, name = operations.resolve_route(request.method, request.scope["path"])
-        except ApiError as failure:
-            raise PersistentRpcError(failure.diagnostic.number, str(failure)) from None
-        call = self._call = ApiCall(version, user.system.env.config, partial(user.ask, lazily=True), user.signer)
-        call.name = name
-        result = operations.execute(operation, call, _parse_query(request), self._decode_body())
-        if call.context.errors:
-            self.status = _http_status(call.context.errors[0].number, request.method)
-        if self.status != 304:
-            meta = responses.ResponseMeta(call, area, "{}:{}".format(*user.peer), user.uid, user.gid)
-            write = responses.stream_yaml if self.media_type == YAML else responses.stream_json
-            self._chunks = write(responses.response_entries(operation.response, result, meta))
-        try:
-            return self.next_chunk()
-        except UnreachableError as error:
-            raise PersistentRpcError(
-                Errno.ESLURM_DB_CONNECTION, f"accounting storage is not responding: {error}"
-            ) from error
-
-    def _decode_body(self) -> Any:
-        """Decode the body as YAML or a form if Content-Type says so, or else as JSON. Return None if empty."""
-        from flurm.rest import yaml_bodies
-
-        content_type = self._request.headers.get("Content-Type", "")
-        decode: Callable[[str], Any]
-        if "yaml" in content_type:
-            format_name, decode = "YAML", yaml_bodies.parse_yaml_body
-        # Also check the content, because curl labels every body as a form by default.
-        elif content_type.startswith(_FORM) and _FIRST_FIELD.match(self._body):
-            format_name, decode = "form", _parse_form
-        else:
-            format_name, decode = "JSON", msgspec.json.decode
-        try:
-            return decode(_decode_text(self._body)) if self._body.strip() else None
-        except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            raise PersistentRpcError(
-                Errno.ESLURM_REST_FAIL_PARSING, f"cannot parse the request body as {format_name}: {error}"
-            ) from error
-
-    def next_chunk(self) -> bytes:
-        """Return about `CHUNK_BYTES` of the response, and set `is_finished` at its end."""
-        chunk = bytearray()
-        for fragment in self._chunks:
-            chunk += fragment
-            if len(chunk) >= CHUNK_BYTES:
-                return bytes(chunk)
-        self.is_finished = True
-        return bytes(chunk)
-
-    def close(self) -> None:
-        """Release the response data and the accounting connection."""
-        self._chunks = iter(())
-        if self._call is not None:
-            self._call.close()
-
-
-def _parse_form(form: str) -> dict[str, Any]:
-    """Parse a URL-encoded form. A repeated key gives a list. Raises ValueError."""
-    fields = parse_qs(form.rstrip("\r\n"), keep_blank_values=True, errors="strict", max_num_fields=_MAX_FIELDS)
-    return {key: values if len(values) > 1 else values[0] for key, values in fields.items()}
-
-
-def _decode_text(body: bytes) -> str:
-    """Decode UTF-8 or UTF-16 text, removing the byte order mark that Windows editors add."""
-    return body.decode("utf-16" if body[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")

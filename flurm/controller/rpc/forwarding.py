@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import queue
 import random
 import threading
 import time
@@ -254,7 +255,24 @@ class ForwardedConnection:
             if self._responded:
                 return
             self._responded = True
+        self._deliver(response)
+
+    def _deliver(self, response: ForwardedResponse) -> None:
+        """Encode the response and pass it to the forwarding controller."""
         self._respond(_encoder.encode(response))
+
+
+class LocalConnection(ForwardedConnection):
+    """A stand-in for the client's socket for a request from this process, whose reply is not encoded or copied."""
+
+    def __init__(self, request: ForwardedRequest, published: Published) -> None:
+        """Stand in for the client socket of `request`. The response will be put into `responses`."""
+        super().__init__(request, lambda _: None, published)
+        self.responses: queue.SimpleQueue[ForwardedResponse] = queue.SimpleQueue()
+
+    def _deliver(self, response: ForwardedResponse) -> None:
+        """Pass the response to the waiting thread."""
+        self.responses.put(response)
 
 
 def liveness_response(published: Published) -> bytes:
@@ -265,8 +283,3 @@ def liveness_response(published: Published) -> bytes:
 def decode_request(payload: bytes) -> ForwardedRequest:
     """Decode a request forwarded by another controller. Raises msgspec.DecodeError."""
     return _request_decoder.decode(payload)
-
-
-def decode_response(payload: bytes) -> ForwardedResponse:
-    """Decode a controller's msgpack response to a forwarded client request."""
-    return _response_decoder.decode(payload)

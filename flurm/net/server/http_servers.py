@@ -23,6 +23,7 @@ from flurm.util.threads import adopt_library_threads, background_thread
 
 __all__ = [
     "PEER",
+    "TRANSPORT",
     "ControlSocketConnection",
     "HttpServer",
     "HttpServerGroup",
@@ -39,6 +40,8 @@ STOP_TIMEOUT_S = 3.0
 ROOT_UID = 0
 PEER = "peer"
 """The request state key for the peer credentials of a request on the users' socket."""
+TRANSPORT = "transport"
+"""The request state key for the connection's asyncio transport."""
 
 
 class LimitedHttpConnection(H11Protocol):
@@ -49,6 +52,7 @@ class LimitedHttpConnection(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Register a new HTTP connection, and abort the oldest one if there are now too many."""
         self.connected_s = self.loop.time()
+        self.app_state = {**self.app_state, TRANSPORT: transport}
         super().connection_made(transport)
         if len(self.connections) > MAX_CONNECTIONS:
             oldest: Any = min(self.connections, key=lambda connection: connection.connected_s)  # type: ignore[union-attr]

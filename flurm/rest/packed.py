@@ -1,0 +1,89 @@
+"""RPC replies that are still in Slurm's wire format, so that they can be measured and passed on before decoding."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flurm.net.persistent import PersistentRpcError
+from flurm.net.rpc import UnreachableError
+from protocol.codec import decode_body, decode_body_at, unpack_at
+from protocol.constants import NO_VAL, DbdMessageType, MessageType
+from protocol.errno import Errno
+from protocol.errors import DecodeError
+from protocol.messages import DbdJobs, DbJob, JobInfo, PersistReply, Reroute, ReturnCode, ReturnCodeText
+from protocol.schema import Record
+
+__all__ = ["PackedReply", "Rpc", "decode_accounting_reply", "decode_controller_reply"]
+
+_COUNT_BYTES, _HEAD_BYTES = 4, 64
+_RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
+
+
+class Rpc(NamedTuple):
+    """A request to the controller in protocol `version`, or to the accounting service if that is None."""
+
+    msg_type: int
+    record: Record | None
+    version: int | None = None
+
+
+class PackedReply(NamedTuple):
+    """The message type, protocol version and undecoded body of a reply."""
+
+    msg_type: int
+    version: int
+    body: bytes
+
+
+def decode_controller_reply(reply: PackedReply, *, lazily: bool = False) -> Record:
+    """Decode a reply of the controller. Raises PersistentRpcError if it reports an error.
+
+    With `lazily`, the `jobs` of a job listing are an iterator, which needs a fifth of the memory.
+    """
+    msg_type, version, data = reply
+    if lazily and msg_type == MessageType.RESPONSE_JOB_INFO:
+        # The body starts with the job count and ends with the jobs. A zero count decodes only the header.
+        head, first = decode_body_at(msg_type, bytes(_COUNT_BYTES) + data[_COUNT_BYTES:_HEAD_BYTES], 0, version)
+        assert head is not None
+        return msgspec.structs.replace(head, jobs=_iter_records(JobInfo, reply, first))
+    body = decode_body(msg_type, data, version, trailing=True)
+    if msg_type in _RETURN_CODE_TYPES and isinstance(body, ReturnCode | ReturnCodeText) and body.return_code:
+        code = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
+        raise PersistentRpcError(code, getattr(body, "err_msg", None))
+    if isinstance(body, Reroute):
+        cluster_name = body.working_cluster_rec.name
+        raise PersistentRpcError(Errno.ESLURM_NOT_SUPPORTED, f"This request must be sent to cluster {cluster_name}")
+    if body is None:
+        raise PersistentRpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+    return body
+
+
+def decode_accounting_reply(reply: PackedReply) -> Any:
+    """Decode a reply of the accounting service. The `items` of a job history are an iterator, unless it is empty.
+
+    Raises PersistentRpcError if it reports an error, and UnreachableError if it is malformed.
+    """
+    if reply.msg_type == DbdMessageType.DBD_GOT_JOBS and 0 < _record_count(reply) < NO_VAL:
+        return msgspec.structs.replace(DbdJobs(), items=_iter_records(DbJob, reply, _COUNT_BYTES))
+    try:
+        body = decode_body(reply.msg_type, reply.body, reply.version)
+    except DecodeError as error:
+        raise UnreachableError(str(error)) from error
+    if isinstance(body, PersistReply) and body.rc:
+        raise PersistentRpcError(body.rc, body.comment)
+    return body
+
+
+def _record_count(reply: PackedReply) -> int:
+    """Return the number of records in a listing, with which its body starts."""
+    return int.from_bytes(reply.body[:_COUNT_BYTES])
+
+
+def _iter_records(record_type: type[Record], reply: PackedReply, offset: int) -> Iterator[Record]:
+    """Decode the records of a listing one by one, starting at byte `offset`."""
+    for _ in range(_record_count(reply)):
+        record, offset = unpack_at(record_type, reply.body, offset, reply.version)
+        yield record

@@ -1,0 +1,11 @@
+"""The REST worker, a low-priority child process of the controller that converts large listings to JSON or YAML.
+
+Converting 20,000 jobs takes seconds, which the process that schedules cannot spare. When the RPC replies for a GET
+request turn out to be large, the controller hands the request over (`flurm.web.rest_worker`). The worker runs the same
+operation again, but has no keys: it asks the controller for each reply, so permissions and PrivateData apply unchanged.
+It then writes the body directly to the client's socket, and the document never passes through the controller.
+
+Start with `messages`, which describes the conversation. `boot` starts the process and `server` answers the requests.
+
+The import rules of `flurm.rest` apply here too.
+"""

@@ -1,0 +1,206 @@
+"""The controller's side of the REST worker (`flurm.rest.worker`): the life of the process, and channels to it.
+
+An HTTP server starts a worker on demand and stops it when it is idle. After a hot upgrade or a reconfiguration, new
+requests get a new worker, with the new code and no cached user names, while the old one finishes its responses.
+Everything here runs on the server's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import structlog
+
+from flurm import nesting
+from flurm.controller.environment import ControllerEnvironment
+from flurm.net.persistent import PersistentRpcError
+from flurm.rest.worker import boot, messages
+from flurm.util.threads import background_thread
+
+__all__ = ["WorkerChannel", "WorkerError", "WorkerManager"]
+
+IDLE_TIMEOUT_S = 120.0
+SILENCE_TIMEOUT_S = 300.0
+"""A worker that makes no progress on a request for this long is killed."""
+MAX_REQUESTS = 64
+MAX_REPLY_BYTES = 2 << 30
+"""No further request is accepted while the RPC replies under conversion add up to this size."""
+
+log = structlog.get_logger(__name__)
+
+
+class WorkerError(Exception):
+    """The REST worker could not be started, has exited or has stopped responding."""
+
+
+class WorkerManager:
+    """The owner of one HTTP server's REST worker."""
+
+    def __init__(self, env: ControllerEnvironment) -> None:
+        """Start without a worker."""
+        self._env = env
+        self._worker: _Worker | None = None
+        self._reply_sizes: list[int] = []
+
+    @contextlib.contextmanager
+    def open_channel(self, reply_bytes: int) -> Iterator[WorkerChannel]:
+        """Open a channel for one request whose RPC replies have this size. Leaving the block cancels the request.
+
+        Raises PersistentRpcError if the worker is fully loaded, and WorkerError if it is unavailable.
+        """
+        if len(self._reply_sizes) >= MAX_REQUESTS or sum(self._reply_sizes) >= MAX_REPLY_BYTES:
+            raise PersistentRpcError(errno.EAGAIN, "too many large responses are being sent; try again shortly")
+        with contextlib.ExitStack() as stack:
+            try:
+                channel = stack.enter_context(self._current_worker().open_channel())
+            except OSError as error:
+                raise WorkerError(f"could not be started: {error}") from error
+            self._reply_sizes.append(reply_bytes)
+            stack.callback(self._reply_sizes.remove, reply_bytes)
+            yield channel
+
+    def _current_worker(self) -> _Worker:
+        """Return a running worker with the current code and configuration. Raises OSError."""
+        upgrader, worker = self._env.upgrader, self._worker
+        code = (upgrader.current, upgrader.reload_count) if upgrader else None
+        if worker is None or worker.code != code or worker.config is not self._env.config or not worker.is_running:
+            if worker is not None:
+                worker.retire()
+            worker = self._worker = _Worker(code, self._env.config)
+        return worker
+
+
+class _Worker:
+    """A REST worker process. `code` and `config` identify what the controller ran when it was started."""
+
+    def __init__(self, code: object, config: object) -> None:
+        """Start the process, and a task that stops it when it is no longer needed. Raises OSError."""
+        self.code, self.config = code, config
+        self._control, stdin = socket.socketpair()
+        with stdin, contextlib.ExitStack() as on_failure:
+            on_failure.enter_context(self._control)
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", f"-Xutf8={sys.flags.utf8_mode}", boot.__file__],
+                stdin=stdin,
+                env=os.environ | _package_variables(),
+                process_group=0,
+            )
+            on_failure.pop_all()
+        self._control.setblocking(False)
+        self._channel_count, self._idle_timeout_s = 0, IDLE_TIMEOUT_S
+        self._changed = asyncio.Event()
+        self._task = asyncio.create_task(self._wait_until_idle())
+        self._task.add_done_callback(lambda _: self.stop())  # The task is cancelled when the HTTP server stops.
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process has not exited and is not being stopped."""
+        return self._control.fileno() >= 0 and not self._task.done() and self._process.poll() is None
+
+    @contextlib.contextmanager
+    def open_channel(self) -> Iterator[WorkerChannel]:
+        """Pass the process a new channel, and keep it running while that is open. Raises OSError."""
+        local, remote = socket.socketpair()
+        with local:
+            with remote:
+                socket.send_fds(self._control, [b"\0"], [remote.fileno()])
+            local.setblocking(False)
+            self._channel_count += 1
+            try:
+                yield WorkerChannel(local, self)
+            finally:
+                self._channel_count -= 1
+                self._changed.set()
+
+    def retire(self) -> None:
+        """Stop the process as soon as it has no requests."""
+        self._idle_timeout_s = 0
+        self._changed.set()
+
+    def stop(self) -> None:
+        """Kill the process, which has nothing to save."""
+        self._control.close()
+        self._process.kill()
+        background_thread("waits for the REST worker process to exit", self._process.wait).start()
+
+    async def _wait_until_idle(self) -> None:
+        """Return once the process has had no request for the idle timeout."""
+        while True:
+            self._changed.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None if self._channel_count else self._idle_timeout_s):
+                    await self._changed.wait()
+            if not self._channel_count and not self._changed.is_set():
+                return
+
+
+def _package_variables() -> dict[str, str]:
+    """Return the environment variables that tell a worker where the controller finds FLURM's packages."""
+    roots = nesting.packages(nesting.IS_NESTED)
+    packages = (
+        [name, *module.__path__]
+        for name, module in sys.modules.copy().items()
+        if name.partition(".")[0] in roots and "__path__" in vars(module) and module.__name__ == name
+    )
+    return {f"{boot.PACKAGE_VARIABLE}{number}": json.dumps(package) for number, package in enumerate(packages)}
+
+
+class WorkerChannel:
+    """The controller's end of the channel for one request. Its methods raise WorkerError."""
+
+    def __init__(self, sock: socket.socket, worker: _Worker) -> None:
+        """Wrap a non-blocking socket whose other end `worker` has."""
+        self._socket, self._worker, self._loop = sock, worker, asyncio.get_running_loop()
+
+    async def send(self, message: object, payload: bytes = b"") -> None:
+        """Send a message, without copying its payload."""
+        async with self._watch_worker():
+            await self._loop.sock_sendall(self._socket, messages.encode(message, payload))
+            if payload:
+                await self._loop.sock_sendall(self._socket, payload)
+
+    async def send_socket(self, descriptor: int) -> None:
+        """Give the worker a duplicate of a socket. This never suspends, so the descriptor stays valid."""
+        async with self._watch_worker():
+            socket.send_fds(self._socket, [b"\0"], [descriptor])
+
+    async def receive(self) -> tuple[Any, bytes]:
+        """Return the next message and its payload. Raises PersistentRpcError if the request has failed."""
+        async with self._watch_worker():
+            sizes = messages.HEADER.unpack(await self._read(messages.HEADER.size))
+            data, payload = [await self._read(size) for size in sizes]
+        if isinstance(message := messages.decode(data), messages.Failed):
+            if message.traceback:
+                log.error("REST worker process failed to convert a response", traceback=message.traceback)
+            raise PersistentRpcError(message.code, message.text)
+        return message, payload
+
+    async def _read(self, size: int) -> bytes:
+        """Read exactly `size` bytes. Raises OSError."""
+        data = bytearray()
+        while len(data) < size:
+            if not (part := await self._loop.sock_recv(self._socket, size - len(data))):
+                raise ConnectionResetError
+            data += part
+        return bytes(data)
+
+    @contextlib.asynccontextmanager
+    async def _watch_worker(self) -> AsyncIterator[None]:
+        """Raise WorkerError if the worker exits or hangs during the block, and make sure that it is not used again."""
+        try:
+            async with asyncio.timeout(SILENCE_TIMEOUT_S):
+                yield
+        except OSError as error:
+            self._worker.stop()
+            if isinstance(error, TimeoutError):
+                raise WorkerError(f"was killed after {SILENCE_TIMEOUT_S:g} s without progress") from None
+            raise WorkerError("exited unexpectedly") from error
