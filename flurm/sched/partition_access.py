@@ -23,12 +23,16 @@ from flurm.sched.queue import partitions_to_try
 
 __all__ = [
     "AdmittedQueue",
+    "access_key",
     "admit_queue",
+    "allowed_partitions",
     "check_partition_access",
     "completing_partitions",
     "expand_reservation_groups",
     "has_allowed_group",
     "has_reservation_group_access",
+    "restricted_partitions",
+    "without_completing",
 ]
 
 
@@ -41,7 +45,8 @@ class UserGroups(Protocol):
 
 GroupLookup = Callable[[int], UserGroups]
 """Returns the groups of a uid."""
-_ACCESS_KEY = attrgetter("spec.user_id", "spec.user_name", "spec.account", "spec.partitions", "partition")
+access_key = attrgetter("spec.user_id", "spec.user_name", "spec.account", "spec.partitions", "partition")
+"""Returns the fields of a job that determine which partitions it may use."""
 
 
 def check_partition_access(
@@ -71,14 +76,16 @@ class AdmittedQueue(NamedTuple):
     """Pending reason updates for the jobs that were left out."""
 
 
-def completing_partitions(cluster: Cluster, now_s: int, wait_s: int) -> frozenset[str]:
+def completing_partitions(
+    cluster: Cluster, now_s: int, wait_s: int, job_ids: Iterable[int] | None = None
+) -> frozenset[str]:
     """Return the partitions with a job that ended within the last `wait_s` and is still completing.
 
     They start no jobs until all nodes of that job are free, which reduces fragmentation for large jobs (slurm.conf(5),
-    CompleteWait).
+    CompleteWait). `job_ids` are the jobs to examine, by default all active ones.
     """
     mask = 0
-    for job in (cluster.jobs[job_id] for job_id in cluster.active) if wait_s else ():
+    for job in map(cluster.jobs.__getitem__, cluster.active if job_ids is None else job_ids) if wait_s else ():
         if job.is_completing and job.end_s + wait_s > now_s:
             mask |= job.completing
     return frozenset(name for name, partition in cluster.partitions.items() if partition.node_mask & mask)
@@ -117,20 +124,20 @@ def _filter_by_partition_access(
     `completing` names the partitions in which CompleteWait delays all starts.
     """
     cluster = expand_reservation_groups(cluster, (cluster.jobs[job_id].spec.user_id for job_id in order), groups_of)
-    restricted = _restricted_partitions(cluster)
+    restricted = restricted_partitions(cluster)
     if not restricted and not completing:
         return AdmittedQueue(cluster, order)
     pending = [*map(cluster.jobs.__getitem__, order)]
-    keys = [*map(_ACCESS_KEY, pending)]
+    keys = [*map(access_key, pending)]
     job_by_key = dict(zip(keys, pending, strict=True))
-    access_by_key = {key: _allowed_partitions(cluster, job, restricted, groups_of) for key, job in job_by_key.items()}
+    access_by_key = {key: allowed_partitions(cluster, job, restricted, groups_of) for key, job in job_by_key.items()}
     if not completing and all(access_by_key[key][0] == _requested_partitions(job) for key, job in job_by_key.items()):
         return AdmittedQueue(cluster, order)
     jobs, admitted_ids, updates = cluster.jobs.mutate(), [], []
     for job, (allowed, reason) in zip(pending, map(access_by_key.__getitem__, keys), strict=True):
         job_id, requested = job.id, _requested_partitions(job)
         if allowed and completing:
-            allowed = tuple(name for name in _candidate_partitions(cluster, job, allowed) if name not in completing)
+            allowed = without_completing(cluster, job, allowed, completing)
         elif not allowed and job.reason is not reason:
             updates.append(PendingUpdate(job_id, reason))
         if not allowed:
@@ -141,7 +148,7 @@ def _filter_by_partition_access(
     return AdmittedQueue(cluster.with_(jobs=jobs.finish()), tuple(admitted_ids), tuple(updates))
 
 
-def _restricted_partitions(cluster: Cluster) -> set[str]:
+def restricted_partitions(cluster: Cluster) -> set[str]:
     """Return the names of the partitions that exclude some users, groups or accounts."""
     return {
         name for name, partition in cluster.partitions.items()
@@ -150,17 +157,18 @@ def _restricted_partitions(cluster: Cluster) -> set[str]:
     }  # fmt: skip
 
 
-def _candidate_partitions(cluster: Cluster, job: Job, allowed: tuple[str, ...]) -> Iterable[str]:
-    """Return the allowed partitions that the scheduler would try for a job.
+def without_completing(
+    cluster: Cluster, job: Job, allowed: tuple[str, ...], completing: frozenset[str]
+) -> tuple[str, ...]:
+    """Return the allowed partitions that the scheduler would try for a job, except the `completing` ones."""
+    if len(allowed) == 1:
+        return () if allowed[0] in completing else allowed
+    # Completing partitions are excluded last, because a job left with one partition would be widened to its MinNodes.
+    candidates = partitions_to_try(cluster, job.with_(spec=job.spec.with_(partitions=allowed)))
+    return tuple(filterfalse(completing.__contains__, candidates))
 
-    Call this before excluding completing partitions: a job left with one partition would be widened to its MinNodes.
-    """
-    return (
-        partitions_to_try(cluster, job.with_(spec=job.spec.with_(partitions=allowed))) if len(allowed) > 1 else allowed
-    )
 
-
-def _allowed_partitions(
+def allowed_partitions(
     cluster: Cluster, job: Job, restricted: set[str], groups_of: GroupLookup
 ) -> tuple[tuple[str, ...], Reason]:
     """Return the requested partitions that a job may use, and the pending reason if there are none.

@@ -24,6 +24,7 @@ from flurm.core.records.registry import ClusterRecord, Federation
 from flurm.sched.partition_access import admit_queue
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
+from flurm.sched.queue_admission import QueueAdmission
 from protocol.messages import BufferItem
 from protocol.siblings import pack_item, unpack_item
 from protocol.versions import Version
@@ -45,7 +46,7 @@ class MemberCluster(World):
     """A federation member with one node of `cpus` CPUs and a cluster feature named after itself."""
 
     def __init__(self, name: str, number: int, cpus: int = 2, **settings) -> None:
-        self.name, self.number = name, number
+        self.name, self.number, self.admission = name, number, QueueAdmission()
         self.config, self.plugins = Config(), lambda record, job, context: PluginResult()
         merged = {"default_memory_per_cpu_mib": 100 * number, "requeue_delay_s": 0} | settings
         super().__init__(nodes=1, cpus=cpus, settings=Settings(cluster_name=name, **merged))
@@ -64,7 +65,9 @@ class MemberCluster(World):
     def schedule(self) -> list[int]:
         """Run a scheduling cycle and return the IDs of the jobs that started."""
         before = set(self.cluster.active)
-        eligible = admit_queue(self.cluster, queue_order(self.cluster, self.now_s), lambda uid: frozenset())
+        inputs = self.cluster, queue_order(self.cluster, self.now_s), lambda uid: frozenset()
+        eligible = self.admission.admit(*inputs)
+        assert eligible == admit_queue(*inputs)
         decision = plan(eligible.cluster, eligible.order, self.now_s).command(self.cluster, self.now_s)
         self.do(decision.with_(pending_updates=(*decision.pending_updates, *eligible.updates)))
         return sorted(set(self.cluster.active) - before)
