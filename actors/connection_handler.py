@@ -316,7 +316,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         """Send a reply to the client, or to the controller that forwarded the request. Raises OSError."""
         head, body = reply
         if isinstance(connection, ForwardedConnection):
-            connection.send((head, bytes(body)))
+            connection.send(reply)
         elif isinstance(body, ChunkedBody):
             send_blocks(connection, chain((head,), body.blocks()), self._send_timeout_s())
         else:

@@ -39,7 +39,7 @@ __all__ = [
     "FrameReader",
     "RetItem",
     "decode_frame",
-    "decode_frame_parts",
+    "decode_frame_head",
     "encode_frame",
     "encode_frame_head",
 ]
@@ -212,19 +212,9 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
     return frame
 
 
-def decode_frame_parts(head: bytes, body: bytes) -> Frame:
-    """Decode the frame `head + body`, given without its length prefix. Raises DecodeError.
-
-    If the frame has no credential and is split as by `encode_frame_parts`, its body is not copied.
-    """
-    try:
-        frame, offset, body_length = _read_header(head, 0xFFFF)
-    except (StructError, DecodeError):  # The split is inside the header, or else the error is raised again.
-        return decode_frame(head + body)
-    if not frame.flags & _NO_AUTH or (offset, body_length) != (len(head), len(body)):
-        return decode_frame(head + body)
-    frame.body = body
-    return frame
+def decode_frame_head(head: bytes) -> Frame:
+    """Decode the header that `encode_frame_head` produced into a frame without credential or body."""
+    return _read_header(head[_LENGTH.size :], 0xFFFF)[0]
 
 
 def _decode_frame_fast(data: bytes) -> Frame | None:

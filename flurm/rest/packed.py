@@ -9,6 +9,7 @@ import msgspec
 
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
+from protocol.chunked_body import Body
 from protocol.codec import decode_body, decode_body_at, unpack_at
 from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.errno import Errno
@@ -35,7 +36,7 @@ class PackedReply(NamedTuple):
 
     msg_type: int
     version: int
-    body: bytes
+    body: Body
 
 
 def decode_controller_reply(reply: PackedReply, *, lazily: bool = False) -> Record:
@@ -43,12 +44,12 @@ def decode_controller_reply(reply: PackedReply, *, lazily: bool = False) -> Reco
 
     With `lazily`, the `jobs` of a job listing are an iterator, which needs a fifth of the memory.
     """
-    msg_type, version, data = reply
+    msg_type, version, data = reply.msg_type, reply.version, bytes(reply.body)
     if lazily and msg_type == MessageType.RESPONSE_JOB_INFO:
         # The body starts with the job count and ends with the jobs. A zero count decodes only the header.
         head, first = decode_body_at(msg_type, bytes(_COUNT_BYTES) + data[_COUNT_BYTES:_HEAD_BYTES], 0, version)
         assert head is not None
-        return msgspec.structs.replace(head, jobs=_iter_records(JobInfo, reply, first))
+        return msgspec.structs.replace(head, jobs=_iter_records(JobInfo, data, first, version))
     body = decode_body(msg_type, data, version, trailing=True)
     if msg_type in _RETURN_CODE_TYPES and isinstance(body, ReturnCode | ReturnCodeText) and body.return_code:
         code = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
@@ -66,10 +67,11 @@ def decode_accounting_reply(reply: PackedReply) -> Any:
 
     Raises PersistentRpcError if it reports an error, and UnreachableError if it is malformed.
     """
-    if reply.msg_type == DbdMessageType.DBD_GOT_JOBS and 0 < _record_count(reply) < NO_VAL:
-        return msgspec.structs.replace(DbdJobs(), items=_iter_records(DbJob, reply, _COUNT_BYTES))
+    data = bytes(reply.body)
+    if reply.msg_type == DbdMessageType.DBD_GOT_JOBS and 0 < _record_count(data) < NO_VAL:
+        return msgspec.structs.replace(DbdJobs(), items=_iter_records(DbJob, data, _COUNT_BYTES, reply.version))
     try:
-        body = decode_body(reply.msg_type, reply.body, reply.version)
+        body = decode_body(reply.msg_type, data, reply.version)
     except DecodeError as error:
         raise UnreachableError(str(error)) from error
     if isinstance(body, PersistReply) and body.rc:
@@ -77,13 +79,13 @@ def decode_accounting_reply(reply: PackedReply) -> Any:
     return body
 
 
-def _record_count(reply: PackedReply) -> int:
+def _record_count(data: bytes) -> int:
     """Return the number of records in a listing, with which its body starts."""
-    return int.from_bytes(reply.body[:_COUNT_BYTES])
+    return int.from_bytes(data[:_COUNT_BYTES])
 
 
-def _iter_records(record_type: type[Record], reply: PackedReply, offset: int) -> Iterator[Record]:
+def _iter_records(record_type: type[Record], data: bytes, offset: int, version: int) -> Iterator[Record]:
     """Decode the records of a listing one by one, starting at byte `offset`."""
-    for _ in range(_record_count(reply)):
-        record, offset = unpack_at(record_type, reply.body, offset, reply.version)
+    for _ in range(_record_count(data)):
+        record, offset = unpack_at(record_type, data, offset, version)
         yield record

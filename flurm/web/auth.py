@@ -38,7 +38,7 @@ from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
 from protocol.codec import encode_body
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
-from protocol.frame import Frame, decode_frame_parts, encode_frame
+from protocol.frame import Frame, decode_frame_head, encode_frame
 from protocol.logout import LogoutRequest
 from protocol.messages import ForwardData
 from protocol.schema import Record
@@ -162,9 +162,7 @@ class HttpUser:
     def ask_packed(self, msg_type: int, record: Record | None, version: int) -> PackedReply:
         """Send an RPC as `ask` does, but return the reply undecoded, even if it reports an error."""
         frame = Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, encode_body(msg_type, record, version))
-        head, body = self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
-        response = decode_frame_parts(head[_LENGTH_BYTES:], body)
-        return PackedReply(response.msg_type, response.version, response.body)
+        return self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
 
     def fetch(self, expected: type[_R], msg_type: int, record: Record | None = None, version: int = NEWEST) -> _R:
         """Send an RPC as this user and return the response, which must be of the class `expected`."""
@@ -177,8 +175,8 @@ class HttpUser:
         """Revoke one of this user's tokens on all controllers. Raises `PersistentRpcError` or CredentialError."""
         self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_logout_request(self.system, token).address))
 
-    def _dispatch(self, data: bytes) -> tuple[bytes, bytes]:
-        """Pass an encoded request to the controller's RPC handlers and return the two parts of the response frame."""
+    def _dispatch(self, data: bytes) -> PackedReply:
+        """Pass an encoded request to the controller's RPC handlers and return the reply."""
         env = self.system.env
         if not env.listener.is_open:
             raise PersistentRpcError(Errno.ESLURM_IN_STANDBY_MODE)
@@ -191,12 +189,13 @@ class HttpUser:
         connection = forwarding.LocalConnection(request, env.published)
         env.listener.enqueue_forwarded(connection)
         try:
-            response = connection.responses.get(timeout=CALL_TIMEOUT_S + env.config.message_timeout)
+            reply = connection.replies.get(timeout=CALL_TIMEOUT_S + env.config.message_timeout)
         except queue.Empty:
             raise PersistentRpcError(Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT) from None
-        if response.parts is None:
+        if reply is None:
             raise PersistentRpcError(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
-        return response.parts
+        header = decode_frame_head(reply[0])
+        return PackedReply(header.msg_type, header.version, reply[1])
 
 
 def _logout_request(system: ControllerSystem, token: str) -> LogoutRequest:

@@ -25,6 +25,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.net.persistent import PersistentRpcError
 from flurm.rest.worker import boot, messages
 from flurm.util.threads import background_thread
+from protocol.chunked_body import Body, iter_blocks
 
 __all__ = ["WorkerChannel", "WorkerError", "WorkerManager"]
 
@@ -161,12 +162,12 @@ class WorkerChannel:
         """Wrap a non-blocking socket whose other end `worker` has."""
         self._socket, self._worker, self._loop = sock, worker, asyncio.get_running_loop()
 
-    async def send(self, message: object, payload: bytes = b"") -> None:
-        """Send a message, without copying its payload."""
+    async def send(self, message: object, payload: Body = b"") -> None:
+        """Send a message, and its payload block by block."""
         async with self._watch_worker():
-            await self._loop.sock_sendall(self._socket, messages.encode(message, payload))
-            if payload:
-                await self._loop.sock_sendall(self._socket, payload)
+            await self._loop.sock_sendall(self._socket, messages.encode(message, len(payload)))
+            for block in filter(None, iter_blocks(payload)):
+                await self._loop.sock_sendall(self._socket, block)
 
     async def send_socket(self, descriptor: int) -> None:
         """Give the worker a duplicate of a socket. This never suspends, so the descriptor stays valid."""

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from flurm.controller.peers import FrameError, PeerError, Peers, PeerTimeoutError
 from flurm.controller.published import Published
+from protocol.chunked_body import Body
 
 FORWARD_CALL = "slurm"
 """The peer call kind for forwarded requests."""
@@ -237,9 +238,9 @@ class ForwardedConnection:
         self._lock = threading.Lock()
         self._responded = False
 
-    def send(self, parts: tuple[bytes, bytes]) -> None:
+    def send(self, parts: tuple[bytes, Body]) -> None:
         """Send the reply frame for the client."""
-        self._respond_once(ForwardedResponse(True, parts, self._published.cluster_index))
+        self._respond_once(ForwardedResponse(True, (parts[0], bytes(parts[1])), self._published.cluster_index))
 
     def refuse(self, maybe_executed: bool = False) -> None:
         """Report that this controller is not the active leader, and whether it had started on the request."""
@@ -255,10 +256,6 @@ class ForwardedConnection:
             if self._responded:
                 return
             self._responded = True
-        self._deliver(response)
-
-    def _deliver(self, response: ForwardedResponse) -> None:
-        """Encode the response and pass it to the forwarding controller."""
         self._respond(_encoder.encode(response))
 
 
@@ -266,13 +263,14 @@ class LocalConnection(ForwardedConnection):
     """A stand-in for the client's socket for a request from this process, whose reply is not encoded or copied."""
 
     def __init__(self, request: ForwardedRequest, published: Published) -> None:
-        """Stand in for the client socket of `request`. The response will be put into `responses`."""
-        super().__init__(request, lambda _: None, published)
-        self.responses: queue.SimpleQueue[ForwardedResponse] = queue.SimpleQueue()
+        """Stand in for the client socket of `request`."""
+        self.replies: queue.SimpleQueue[tuple[bytes, Body] | None] = queue.SimpleQueue()
+        """The first item is the reply frame, or None if the request was refused or closed without one."""
+        super().__init__(request, lambda _: self.replies.put(None), published)
 
-    def _deliver(self, response: ForwardedResponse) -> None:
-        """Pass the response to the waiting thread."""
-        self.responses.put(response)
+    def send(self, parts: tuple[bytes, Body]) -> None:
+        """Pass the reply frame to the waiting thread."""
+        self.replies.put(parts)
 
 
 def liveness_response(published: Published) -> bytes:

@@ -13,7 +13,8 @@ from importlib.machinery import ModuleSpec
 from importlib.util import spec_from_file_location
 from pathlib import Path
 
-NICE_INCREMENT = 10
+NICE_INCREMENT = 5
+"""Leaves the worker a quarter of a CPU that it shares with a busy process, so that clients do not time out."""
 PACKAGE_VARIABLE = "FLURM_PACKAGE_"
 
 

@@ -82,10 +82,10 @@ class Failed(NamedTuple):
     traceback: str = ""
 
 
-def encode(message: object, payload: bytes) -> bytes:
-    """Return the bytes to send before `payload`."""
+def encode(message: object, payload_size: int) -> bytes:
+    """Return the bytes to send before a payload of this size."""
     data = pickle.dumps(message)
-    return HEADER.pack(len(data), len(payload)) + data
+    return HEADER.pack(len(data), payload_size) + data
 
 
 def decode(data: bytes) -> Any:

@@ -125,7 +125,7 @@ class _Conversation:
 
     def _send(self, message: object, payload: bytes = b"") -> None:
         """Send a message to the controller."""
-        self._channel.sendall(m.encode(message, payload) + payload)
+        self._channel.sendall(m.encode(message, len(payload)) + payload)
 
     def _receive(self) -> tuple[Any, bytes]:
         """Wait for the controller's next message and return it with its payload."""

@@ -10,12 +10,12 @@ from flurm.bridge.federation.sibling_status import SiblingStatus
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.jobs import queries
 from flurm.core import commands as c
+from flurm.rest.packed import PackedReply
 from flurm.web.auth import HttpUser, PersistentRpcError
 from protocol import messages as wire
 from protocol.auth import Identity
 from protocol.codec import decode_body, encode_body, pack
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
-from protocol.frame import Frame
 from protocol.versions import NEWEST, Version
 from tests.support.core.world import ALICE, ROOT
 from tests.support.federation.harness import FederationHarness, start_remote_job
@@ -80,7 +80,7 @@ def test_http_error_names_responsible_cluster(federated_jobs, monkeypatch):
     request = make_request("update", ids["waits"])
     kind, body = reroute_request(*request, fed.b.context(NEWEST))
     monkeypatch.setattr(
-        HttpUser, "_dispatch", lambda self, data: Frame(kind, NEWEST, 0, encode_body(kind, body, NEWEST))
+        HttpUser, "_dispatch", lambda self, data: PackedReply(kind, NEWEST, encode_body(kind, body, NEWEST))
     )
     with pytest.raises(PersistentRpcError, match="must be sent to cluster a"):
         HttpUser(None, Identity(ALICE, ALICE)).ask(*request)
