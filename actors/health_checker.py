@@ -2,12 +2,11 @@
 
 Calls: "health" -> the documented JSON (status, consensus, nodes, jobs).
 Infos: its own timer, which checks the condition of the processes as well as their existence.
-Effects: sets `Published.health`.
+Effects: sets `Published.health` and sweeps `Published.job_counts`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import structlog
@@ -18,7 +17,6 @@ from flurm.controller.names import CONSENSUS, JOB_MANAGER, NODE_MANAGER, SCHEDUL
 from flurm.core.nodes.gres_validation import count_unconfined_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
-from flurm.core.records.jobs import Job
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.util.health_keys import KEY_BY_TASK
 
@@ -62,6 +60,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         """Refresh the controller's health report when the "check" timer fires, and restart the timer."""
         if message == "check":
             state = self._check(state)
+            self.system.env.published.job_counts.sweep()
             self.send_after(INTERVAL_S, "check")
         return NoReply(state)
 
@@ -116,19 +115,14 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         return {key: problem for key, problem in problems.items() if problem}
 
 
-def count_nodes_and_jobs(
-    cluster: Cluster | None, hidden_nodes: int = 0, is_hidden: Callable[[Job], bool] | None = None
-) -> dict[str, Any]:
-    """Return the node and job counts for /health.
-
-    FUTURE nodes, nodes in the bit mask `hidden_nodes` and jobs that match `is_hidden` are excluded.
-    """
+def count_nodes_and_jobs(cluster: Cluster | None) -> dict[str, Any]:
+    """Return the node and job counts for /health. FUTURE nodes are excluded."""
     if cluster is None:
         return EMPTY_COUNTS
-    return {"nodes": _count_nodes(cluster, hidden_nodes), "jobs": _count_jobs(cluster, is_hidden)}
+    return {"nodes": count_nodes(cluster), "jobs": _count_jobs(cluster)}
 
 
-def _count_nodes(cluster: Cluster, hidden_nodes: int) -> dict[str, int]:
+def count_nodes(cluster: Cluster, hidden_nodes: int = 0) -> dict[str, int]:
     """Count the total, up and down nodes, except FUTURE nodes and those in the mask `hidden_nodes`.
 
     Only nodes that are unexpectedly down count as down.
@@ -139,14 +133,12 @@ def _count_nodes(cluster: Cluster, hidden_nodes: int) -> dict[str, int]:
     return {"total": total, "up": total - down, "down": down}
 
 
-def _count_jobs(cluster: Cluster, is_hidden: Callable[[Job], bool] | None) -> dict[str, int]:
+def _count_jobs(cluster: Cluster) -> dict[str, int]:
     """Count the running and pending jobs. Each waiting task of an array counts as one job."""
     active = map(cluster.jobs.__getitem__, cluster.active)
-    running = sum(1 for job in active if job.state is JobState.RUNNING and not (is_hidden and is_hidden(job)))
-    pending = len(cluster.pending) - (
-        sum(is_hidden(cluster.jobs[job_id]) for job_id in cluster.pending) if is_hidden else 0
-    )
+    running = sum(1 for job in active if job.state is JobState.RUNNING)
+    pending = len(cluster.pending)
     for array_job in (cluster.jobs[job_id] for job_id in cluster.arrays if job_id in cluster.pending):
-        if array_job.array is not None and array_job.array.waiting and not (is_hidden and is_hidden(array_job)):
+        if array_job.array is not None and array_job.array.waiting:
             pending += array_job.array.waiting.bit_count() - 1
     return {"running": running, "pending": pending}

@@ -16,6 +16,7 @@ from flurm.bridge.federation.sibling_status import SiblingStatus
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.info.response_cache import ResponseCache
 from flurm.controller.ha.replica_comparison import Agreement, Comparison
+from flurm.controller.job_counts import JobCountCache
 from flurm.controller.messages import SnapshotStats
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration, Status
@@ -170,6 +171,8 @@ class Published:
     verdicts: Mapping[int, PendingReason] = {}
     cycles: CycleTimes | None = None
     """Set by the scheduler engine."""
+    job_counts: JobCountCache
+    """The job counts behind /metrics and /health. Updated by their readers and swept by the health checker."""
     health: dict[str, Any] = {"status": "starting"}
     """The report that /health returns. Set by the health checker."""
     http_servers: Stoppable | None = None
@@ -183,6 +186,7 @@ class Published:
         The cluster state, the decoder and the response cache stay unset until their actors start.
         """
         self.written = WriterStats()
+        self.job_counts = JobCountCache()
         self.loads = {}
         self.registered_s = {}
         self.registered_under = {}

@@ -15,7 +15,6 @@ from flurm.bridge.context import Context
 from flurm.controller.environment import ControllerEnvironment, ControllerSystem
 from flurm.controller.ha.replica_comparison import Agreement
 from flurm.controller.published import Published
-from flurm.core.jobs.arrays import count_jobs
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.gres import GPU
@@ -60,7 +59,7 @@ class ControllerCollector(Collector):
         yield _family("flurm_consensus_is_behind", int(is_behind))
         # A lagging controller omits cluster metrics, because a `max` query would pick up its stale values.
         if not is_behind:
-            yield from _cluster_metrics(self._viewer)
+            yield from _cluster_metrics(self._viewer, published)
         yield from _job_event_metrics(published)
         yield from _scheduler_metrics(published)
         yield from _rpc_metrics(self._system.env)
@@ -90,9 +89,9 @@ def _alias(family: Metric) -> Metric:
     return plain
 
 
-def _cluster_metrics(viewer: Viewer) -> Iterator[Metric]:
+def _cluster_metrics(viewer: Viewer, published: Published) -> Iterator[Metric]:
     """Yield the job, node and partition gauges, counting only what `viewer` may see."""
-    jobs, context = viewer.count_nodes_and_jobs()["jobs"], viewer.context
+    jobs = viewer.count_jobs(context := viewer.context)
     yield _family("flurm_jobs_running", jobs["running"])
     yield _family("flurm_jobs_pending", jobs["pending"])
     unseen = int(authorization.nodes_hidden_from_caller(context) != 0)
@@ -100,7 +99,7 @@ def _cluster_metrics(viewer: Viewer) -> Iterator[Metric]:
     if viewer.can_see_nodes():
         yield from _node_metrics(nodes := viewer.nodes(context))
         yield from _resource_metrics([node for node in nodes if node.is_up])
-    yield from _partition_metrics(context)
+    yield from _partition_metrics(context, published)
 
 
 def _job_event_metrics(published: Published) -> Iterator[Metric]:
@@ -119,7 +118,7 @@ def _job_event_metrics(published: Published) -> Iterator[Metric]:
     yield by_state
 
 
-def _partition_metrics(context: Context) -> Iterator[Metric]:
+def _partition_metrics(context: Context, published: Published) -> Iterator[Metric]:
     """Yield job counts for the partitions visible to the user. A job counts in its first partition."""
     if authorization.is_hidden_from_caller(context, PrivateData.PARTITIONS) or authorization.is_hidden_from_caller(
         context, PrivateData.JOBS
@@ -127,8 +126,8 @@ def _partition_metrics(context: Context) -> Iterator[Metric]:
         return
     cluster, closed = context.cluster, authorization.partitions_denied_to_caller(context)
     counts: Counter[tuple[str, JobState]] = Counter()
-    for job in map(cluster.jobs.__getitem__, (*cluster.active, *cluster.pending)):
-        counts[job.partition, job.state] += count_jobs(job)
+    for job, total in published.job_counts.counts(cluster):
+        counts[job.partition, job.state] += total
     family = _family("flurm_partition_jobs")
     for name, partition in cluster.partitions.items():
         if is_operator(cluster, context.uid) or not (partition.hidden or name in closed):

@@ -7,13 +7,13 @@ An anonymous user has no privileges. The control socket shows everything.
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from functools import partial
 from typing import Any
 
 import msgspec
 
-from actors.health_checker import count_nodes_and_jobs
+from actors.health_checker import count_nodes
 from flurm.bridge import authorization, requests
 from flurm.bridge.authorization import ANONYMOUS_UID
 from flurm.bridge.context import Context
@@ -22,7 +22,7 @@ from flurm.controller.environment import ControllerSystem
 from flurm.controller.tracing.spans import Span
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import NodeState
+from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.reservations import Reservation
@@ -112,12 +112,18 @@ class Viewer:
     def count_nodes_and_jobs(self) -> dict[str, Any]:
         """Return node and job counts, excluding partitions that this user may not see or use."""
         context = self.context
-        if not _has_hidden_partitions(context):
-            return count_nodes_and_jobs(context.cluster)
-        is_job_hidden = partial(
-            is_hidden, context.cluster, show_flags=0, denied=authorization.partitions_denied_to_caller(context)
-        )
-        return count_nodes_and_jobs(context.cluster, authorization.nodes_hidden_from_caller(context), is_job_hidden)
+        hidden_nodes = authorization.nodes_hidden_from_caller(context) if _has_hidden_partitions(context) else 0
+        return {"nodes": count_nodes(context.cluster, hidden_nodes), "jobs": self.count_jobs(context)}
+
+    def count_jobs(self, context: Context) -> dict[str, int]:
+        """Count the running and pending jobs, excluding partitions that this user may not see or use."""
+        is_filtered, denied = _has_hidden_partitions(context), authorization.partitions_denied_to_caller(context)
+        totals = Counter[JobState]()
+        for job, total in self._system.env.published.job_counts.counts(context.cluster):
+            is_requeuing = job.state is JobState.PENDING and job.is_completing
+            if not is_requeuing and not (is_filtered and is_hidden(context.cluster, job, 0, denied)):
+                totals[job.state] += total
+        return {"running": totals[JobState.RUNNING], "pending": totals[JobState.PENDING]}
 
     def filter_health(self, health: dict[str, Any]) -> dict[str, Any]:
         """Return a health report without the nodes, file paths and error details that this user may not see."""

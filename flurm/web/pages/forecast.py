@@ -1,7 +1,8 @@
 """The web UI's schedule forecast, which simulates the scheduler as `flurm plan` does.
 
 The simulation is expensive. It runs in the background, is shared by all users, and is followed by a cooldown many times
-as long as it took.
+as long as it took. With a long queue, even one simulated scheduling cycle would exceed the time limit, so the forecast
+then shows only the running jobs and the real scheduler's backfill reservations.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ MAX_COMPUTE_S = 1.0
 COOLDOWN_FACTOR = 20
 MAX_WAIT_S = 1.5
 MAX_AGE_S = 30
+MAX_SIMULATED_PENDING, MAX_SIMULATED_PLANNED = 2000, 200
 
 
 class Forecast(NamedTuple):
@@ -68,24 +70,31 @@ class ForecastCache:
 
         Then block further simulations for a multiple of the CPU time that this one took.
         """
-        env, started_s, until_s = self._env, time.thread_time(), now_s + HORIZON_S
+        started_s = time.thread_time()
         try:
-            policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)
-            replay = WhatIfSimulation(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
-            for time_s in replay.iter_event_times(until_s=until_s):
-                if time.thread_time() > started_s + MAX_COMPUTE_S:
-                    until_s = time_s
-                    break
-            runs = [*replay.runs, *map(replay.cluster.jobs.__getitem__, replay.cluster.active)]
-            runs += _backfill_runs(cluster, replay.cluster, until_s) if until_s < now_s + HORIZON_S else ()
+            finished, simulated, until_s = self._simulate(cluster, now_s, started_s + MAX_COMPUTE_S)
+            runs = [*finished, *map(simulated.jobs.__getitem__, simulated.active)]
+            runs += _backfill_runs(cluster, simulated, until_s) if until_s < now_s + HORIZON_S else ()
             self._last = Forecast(sorted(runs, key=lambda job: (job.start_s, job.id)), until_s, now_s, cluster.version)
         finally:
             self._cooldown_until_s = time.monotonic() + COOLDOWN_FACTOR * (time.thread_time() - started_s)
 
+    def _simulate(self, cluster: Cluster, now_s: int, cpu_deadline_s: float) -> tuple[list[Job], Cluster, int]:
+        """Return the finished runs, the last state and the time that the simulation has reached."""
+        if len(cluster.pending) > MAX_SIMULATED_PENDING or len(cluster.planned) > MAX_SIMULATED_PLANNED:
+            return [], cluster, now_s
+        env = self._env
+        policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)
+        replay = WhatIfSimulation(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
+        for time_s in replay.iter_event_times(until_s=now_s + HORIZON_S):
+            if time.thread_time() > cpu_deadline_s:
+                return replay.runs, replay.cluster, time_s
+        return replay.runs, replay.cluster, now_s + HORIZON_S
+
 
 def _backfill_runs(cluster: Cluster, simulated: Cluster, after_s: int) -> Iterator[Job]:
     """Yield the real scheduler's backfill reservations for jobs that the simulation did not reach."""
-    for job in map(cluster.jobs.get, simulated.pending):
-        if job is not None and job.planned_nodes and job.start_s > after_s:
+    for job in map(cluster.jobs.__getitem__, cluster.planned):
+        if job.id in simulated.pending and job.start_s > after_s:
             end_s = job.start_s + 60 * time_limit_min(job, cluster.partitions.get(job.partition))
             yield job.with_(end_s=end_s, node_names=tuple(cluster.names_in(job.planned_nodes)))

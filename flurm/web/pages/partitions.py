@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from flurm.core.jobs.arrays import count_jobs
 from flurm.core.records.enums import JobState
 from flurm.core.records.record import UNLIMITED
 from flurm.web.pages.nodes import Utilization
@@ -18,9 +17,9 @@ def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the partitions page, counting only visible nodes and jobs."""
     context = page.context
     nodes, jobs = page.viewer.nodes(context), Counter[tuple[str, JobState]]()
-    for first, group_jobs in page.site.job_groups.visible_groups(context):
-        count = sum(map(count_jobs, group_jobs))
-        jobs.update({(name, first.state): count for name in first.possible_partitions})
+    for first, _, total in page.site.job_groups.visible_groups(context):
+        for name in first.possible_partitions:
+            jobs[name, first.state] += total
     return {
         "unlimited": UNLIMITED,
         "partitions": [

@@ -7,7 +7,7 @@ sorted in small chunks, which are merged only as far as the requested page.
 from __future__ import annotations
 
 import heapq
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, groupby, islice
 from typing import Any, NamedTuple
@@ -19,7 +19,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.web.pages import rows
-from flurm.web.pages.job_groups import JobGroup
+from flurm.web.pages.job_groups import JobGroup, squeue_key
 from flurm.web.pages.request import PageError, PageRequest
 
 __all__ = ["SORT_KEYS", "STATE_FILTERS", "JobSelection", "name_filter", "select_jobs"]
@@ -70,19 +70,24 @@ def select_jobs(groups: list[JobGroup], page: PageRequest) -> JobSelection:
     """Filter, sort and paginate jobs according to the query parameters. Raises PageError."""
     context, query = page.context, page.query
     is_in_state, groups = _state_filter(query.get("state") or "queue"), _filter_groups(groups, query)
-    counts = Counter(
-        {
-            name: sum(len(group.jobs) for group in groups if matches(group.first))
-            for name, matches in STATE_FILTERS.items()
-        }
-    )
-    groups = [group for group in groups if is_in_state(group.first)]
+    counts, by_state, groups = Counter(dict.fromkeys(STATE_FILTERS, 0)), _by_partition_and_state(groups), []
+    for alike in by_state:
+        size = sum(len(group.jobs) for group in alike)
+        counts.update({name: size for name, matches in STATE_FILTERS.items() if matches(alike[0].first)})
+        groups += alike if is_in_state(alike[0].first) else ()
     total = sum(len(group.jobs) for group in groups)
     offset = page.list_offset(total, PAGE_SIZE)
-    ordered = (
-        _sort_by_column(groups, context, query["sort"]) if query.get("sort") else _sort_like_squeue(groups, context)
-    )
+    ordered = _sort_by_column(groups, context, query["sort"]) if query.get("sort") else _sort_like_squeue(groups)
     return JobSelection(list(islice(ordered, offset, offset + PAGE_SIZE)), offset, total, counts)
+
+
+def _by_partition_and_state(groups: list[JobGroup]) -> Iterable[list[JobGroup]]:
+    """Collect the groups that differ only in user or account, so that their state is examined once."""
+    collected = defaultdict(list)
+    for group in groups:
+        job = group.first
+        collected[job.possible_partitions, job.state, job.flags, job.suspension.by_signal].append(group)
+    return collected.values()
 
 
 def _state_filter(text: str) -> Callable[[Job], bool]:
@@ -104,7 +109,7 @@ def name_filter(query: Mapping[str, str]) -> Callable[[Job], bool]:
         for key, matches in _NAME_MATCHERS.items()
         if (names := {item.strip() for item in query.get(key, "").split(",")} - {""})  # Names may contain spaces.
     ]
-    return lambda job: all(any(matches(job, name) for name in names) for matches, names in tests)
+    return lambda job: not tests or all(any(matches(job, name) for name in names) for matches, names in tests)
 
 
 def _filter_groups(groups: list[JobGroup], query: Mapping[str, str]) -> list[JobGroup]:
@@ -112,10 +117,10 @@ def _filter_groups(groups: list[JobGroup], query: Mapping[str, str]) -> list[Job
     matches_names = name_filter(query)
     groups = [group for group in groups if matches_names(group.first)]
     if node := query.get("node"):
-        groups = [JobGroup(first, [job for job in jobs if node in job.node_names]) for first, jobs in groups]
+        groups = [group.with_jobs([job for job in group.jobs if node in job.node_names]) for group in groups]
     if text := query.get("q", "").strip().casefold():
         matches_text = _search_filter(text)
-        groups = [JobGroup(first, list(filter(matches_text, jobs))) for first, jobs in groups]
+        groups = [group.with_jobs(list(filter(matches_text, group.jobs))) for group in groups]
     return groups
 
 
@@ -126,15 +131,16 @@ def _search_filter(text: str) -> Callable[[Job], bool]:
     return lambda job: rows.matches_target(job, target) or text in job.script.name.casefold()
 
 
-def _sort_like_squeue(groups: list[JobGroup], context: Context) -> Iterator[Job]:
+def _sort_like_squeue(groups: list[JobGroup]) -> Iterator[Job]:
     """Yield jobs ordered by partition, state code, highest priority and then latest start."""
 
-    def group_key(group: JobGroup) -> tuple[str, str]:
-        """Return the partition list and compact state code that all jobs of `group` share."""
-        return ",".join(group.first.possible_partitions), format_job_state_compact(rows.wire_job_state(group.first))
+    def shared_key(alike: list[JobGroup]) -> tuple[str, str]:
+        """Return the partition list and compact state code that the jobs of these groups share."""
+        job = alike[0].first
+        return ",".join(job.possible_partitions), format_job_state_compact(rows.wire_job_state(job))
 
-    for _, same_key in groupby(sorted(groups, key=group_key), group_key):
-        yield from _sort_in_chunks(same_key, lambda job: (-job.priority, -job.start_s, job.id))
+    for _, same_key in groupby(sorted(_by_partition_and_state(groups), key=shared_key), shared_key):
+        yield from heapq.merge(*(group.jobs for alike in same_key for group in alike), key=squeue_key)
 
 
 def _sort_by_column(groups: list[JobGroup], context: Context, sort: str) -> Iterator[Job]:

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from flurm.bridge import authorization
-from flurm.core.jobs.arrays import count_jobs
 from flurm.core.records.enums import JobState
 from flurm.web.pages import rows
 from flurm.web.pages.nodes import Utilization
@@ -32,11 +31,11 @@ def view(page: PageRequest) -> dict[str, Any]:
     context, is_private = page.context, authorization.is_hidden_from_caller(page.context, PrivateData.USAGE)
     accounts: dict[str, Counter[str]] = defaultdict(Counter)
     users: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
-    for first, jobs in page.site.job_groups.visible_groups(context):
+    for first, jobs, total in page.site.job_groups.visible_groups(context):
         if first.state.is_finished or (is_private and first.spec.user_id != context.uid):
             continue
         if first.state is JobState.PENDING:
-            usage = {"pending": sum(map(count_jobs, jobs))}
+            usage = {"pending": total}
         elif first.state is JobState.SUSPENDED:  # A suspended job releases only its CPUs.
             usage = {"gpus": sum(map(rows.gpu_count, jobs))}
         else:

@@ -237,8 +237,9 @@ def test_forecast_starts_job_when_previous_one_ends(fresh_web_ui):
     assert time.strftime("%H:%M", time.localtime(site.job(first).end_s)) in page.text.partition("second")[2]
 
 
-def test_truncated_forecast_falls_back_to_backfill_reservations(fresh_web_ui, monkeypatch):
-    monkeypatch.setattr(forecast, "MAX_COMPUTE_S", -1)
+@pytest.mark.parametrize("limit", ["MAX_COMPUTE_S", "MAX_SIMULATED_PENDING", "MAX_SIMULATED_PLANNED"])
+def test_truncated_forecast_falls_back_to_backfill_reservations(fresh_web_ui, monkeypatch, limit):
+    monkeypatch.setattr(forecast, limit, -1)
     site = make_site()
     site.start(num_tasks=4, time_limit_min=50)
     site.submit(name="second", num_tasks=4, time_limit_min=15)
