@@ -65,7 +65,12 @@ class JobPages:
         outdated, removed = set[int](), list[int]()
         left: dict[int, list[int]] = defaultdict(list)
         joined: dict[int, list[int]] = defaultdict(list)
-        for job_id, old, new in iter_changed_jobs(self._table, table):
+        if self._table:
+            changes = iter_changed_jobs(self._table, table)
+        else:  # All pages are new, so only array tasks need a closer look.
+            outdated = {job_id // PAGE_SIZE for job_id in table}
+            changes = ((job.id, None, job) for job in table.values() if job.array)
+        for job_id, old, new in changes:
             outdated.add(job_id // PAGE_SIZE)
             if job_id in self._position_of:
                 outdated.add(self._position_of[job_id] // PAGE_SIZE)

@@ -68,7 +68,12 @@ class JobRecords:
 
     def encode(self, cluster: Cluster, user_name: UserNameLookup, jobs: list[Job]) -> tuple[bytes, ...]:
         """Return the record of each job, encoding only those that are not cached."""
-        cached, records, missing = self._records, list[bytes](), list[int]()
+        cached, ids = self._records, [job.id for job in jobs]
+        if cached.keys().isdisjoint(ids):
+            records = self.encoder.encode(cluster, user_name, jobs)
+            cached.update(zip(ids, zip(jobs, records, strict=True), strict=True))
+            return tuple(records)
+        records, missing = [], list[int]()
         for job in jobs:
             entry = cached.get(job.id)
             if entry and entry[0] is job:

@@ -10,6 +10,7 @@ default. Tests compare the result with the ordinary encoding of `flurm.bridge.in
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cache
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -25,7 +26,7 @@ from flurm.core.records.jobs import Job, JobSpec, Script
 from protocol.codec import pack
 from protocol.constants import NO_VAL, ShowFlag
 from protocol.errors import EncodeError
-from protocol.messages import JobInfo, StepId
+from protocol.messages import JobInfo
 from protocol.template import PACK_ERRORS, PartialEncoding, RecordTemplate
 
 __all__ = ["UNENCODABLE_COMMENT", "JobEncoder"]
@@ -33,7 +34,7 @@ __all__ = ["UNENCODABLE_COMMENT", "JobEncoder"]
 UNENCODABLE_COMMENT = "some fields of this job cannot be shown"
 MAX_TEMPLATES = 4096
 """The maximum number of cached templates (2 KiB each), and of cached placements."""
-MIN_REPEATS = 12
+MIN_REPEATS = 20
 """Pre-encoding a template takes about as long as it saves for this many jobs."""
 
 _VARIABLE_FIELDS = {
@@ -47,7 +48,8 @@ _UNREPORTED_FIELDS = {
     *("warned_s", "ending_steps", "has_fixed_priority", "revision"),
     *("is_magnetic", "awaits_preemption"),
 }
-_SHARED = attrgetter(*(name for name in Job.__struct_fields__ if name not in _VARIABLE_FIELDS | _UNREPORTED_FIELDS))
+_SHARED_FIELDS = [name for name in Job.__struct_fields__ if name not in _VARIABLE_FIELDS | _UNREPORTED_FIELDS]
+_SHARED = eval(f"lambda job: (job.{', job.'.join(_SHARED_FIELDS)})")  # noqa: S307  # Faster than attrgetter.
 _NUMBERS = (
     *("job_id", "step_id.job_id", "array_job_id", "array_task_id", "priority"),
     *("submit_time", "eligible_time", "accrue_time", "start_time", "end_time", "last_sched_eval", "preemptable_time"),
@@ -57,36 +59,40 @@ _HELD, _NODE, _GRES = attrgetter("held", "gres"), attrgetter("node"), attrgetter
 T = TypeVar("T")
 
 
-class _Prepared:
-    """A template's `JobInfo` with one script and placement, and its partial encoding once enough jobs have used it."""
-
-    __slots__ = ("encoding", "info", "placement", "repeats", "script")
-
-    def __init__(self, info: JobInfo, script: Script | None, placement: object) -> None:
-        """Store a record that shows `script` and the nodes with the cache key `placement`."""
-        self.info, self.script, self.placement = info, script, placement
-        self.repeats = 0
-        self.encoding: PartialEncoding = ()
-
-
 class _JobTemplate:
     """The `JobInfo` of the last of several similar jobs, and constants for computing their priorities and times."""
 
-    __slots__ = ("exempt_s", "expected_s", "is_blocked", "last", "shows_priority")
+    __slots__ = (
+        "encoding",
+        "exempt_s",
+        "expected_s",
+        "info",
+        "is_blocked",
+        "placement",
+        "repeats",
+        "script",
+        "shows_priority",
+    )
 
     def __init__(self, job: Job, info: JobInfo) -> None:
         """Build a template from the first of several similar jobs and its record."""
         self.shows_priority, self.is_blocked = not job.suspension.is_manual, info_jobs.has_unknown_eligible_time(job)
         self.expected_s = info_jobs.expected_duration_s(info.time_limit) if job.state is JobState.PENDING else None
         self.exempt_s = info.preemptable_time - job.start_s if info.preemptable_time else None
-        self.last = _Prepared(info, None, None)
+        self.info = info
+        self.script: Script | None = None
+        self.placement: object = None
+        """The script and the placement key of the job that `info` currently shows."""
+        self.repeats = 0
+        self.encoding: PartialEncoding = ()
+        """`info` encoded except for its numbers, once `MIN_REPEATS` jobs in a row have differed in nothing else."""
 
 
 class JobEncoder:
     """An encoder of `JobInfo` records for one protocol version and set of show flags.
 
     Similar jobs share a template. The encoder is valid while partitions, settings and nodes are unchanged.
-    Threads share it without a lock.
+    Templates change as they are used, so a thread takes them out of the encoder, and another one starts its own.
     """
 
     def __init__(self, version: int, show_flags: int) -> None:
@@ -95,15 +101,21 @@ class JobEncoder:
         self._has_details = bool(show_flags & ShowFlag.DETAIL)
         self._layout = _record_layout(version)
         self._spec_cache = SpecInfoCache()
-        self._templates: dict[object, _JobTemplate] = {}
+        self._idle_templates: list[dict[object, _JobTemplate]] = []
         self._placements: dict[object, tuple[Any, ...]] = {}
 
     def encode(self, cluster: Cluster, user_name: UserNameLookup, jobs: list[Job]) -> list[bytes]:
         """Return each job's encoded record for a RESPONSE_JOB_INFO."""
         try:
-            return self._encode_from_templates(cluster, jobs, user_name)
+            templates = self._idle_templates.pop()
+        except IndexError:
+            templates = {}
+        try:
+            records = self._encode_from_templates(cluster, jobs, user_name, templates)
         except (*PACK_ERRORS, EncodeError):
             return [self._encode_directly(cluster, job, user_name) for job in jobs]
+        self._idle_templates[:] = [templates]
+        return records
 
     def _encode_directly(self, cluster: Cluster, job: Job, user_name: UserNameLookup) -> bytes:
         """Encode one job without a template.
@@ -121,13 +133,16 @@ class JobEncoder:
             info.system_comment = f"{UNENCODABLE_COMMENT}: {error}"
             return pack(info, self._version)
 
-    def _encode_from_templates(self, cluster: Cluster, jobs: list[Job], user_name: UserNameLookup) -> list[bytes]:
+    def _encode_from_templates(
+        self, cluster: Cluster, jobs: list[Job], user_name: UserNameLookup, templates: dict[object, _JobTemplate]
+    ) -> list[bytes]:
         """Encode each job's `JobInfo` by filling in a template that similar jobs share.
 
         This is one loop because each call would add a tenth to a job's cost.
         """
         encoded: list[bytes] = []
-        fill_encoding, fill_record, get_template = self._layout.fill, self._fill_record, self._templates.get
+        fill_encoding, fill_record, get_template = self._layout.fill, self._fill_record, templates.get
+        last_key: object = None
         for job in jobs:
             array, allocation, start_s, job_id = job.array, job.allocation, job.start_s, job.id
             key = (
@@ -142,17 +157,22 @@ class JobEncoder:
                 job.priorities and (job.priority, job.has_fixed_priority),
                 job.federation and (job.federation.viable, job.federation.active, origin_of(job_id)),
             )  # fmt: skip
-            template = get_template(key) or self._add_template(cluster, job, key, user_name)
-            last = template.last
-            if last.placement != job.planned_nodes or job.node_names or job.dependencies or last.script != job.script:
-                last = template.last = self._prepare(cluster, job, last)
-            elif not last.encoding:
-                self._count_repeat(last)
-            prepared: Any = last.encoding
-            fill = fill_encoding if prepared else fill_record
+            if key != last_key:  # Comparing with the previous job is faster than hashing.
+                last_key = key
+                template = get_template(key) or _cache_put(templates, key, self._new_template(cluster, job, user_name))
+            if (
+                template.placement != job.planned_nodes
+                or job.node_names
+                or job.dependencies
+                or template.script != job.script
+            ):
+                self._prepare(cluster, job, template)
+            elif not template.encoding:
+                self._count_repeat(template)
+            fill: Callable[..., bytes] = fill_encoding if template.encoding else fill_record
             eligible_s = 0 if template.is_blocked else job.startable_s if array else job.eligible_s
             record = fill(
-                prepared or last.info, job_id, job_id,
+                template.encoding or template.info, job_id, job_id,
                 array.job_id if array else 0, NO_VAL if array is None or array.task_id is None else array.task_id,
                 job.priority if template.shows_priority else 0,
                 job.resubmitted_s if job.queued_s else job.submit_s,  # Equivalent, but avoids the property call.
@@ -168,40 +188,37 @@ class JobEncoder:
         """Build a job's unencoded record for this encoder's protocol version and show flags."""
         return info_jobs.job_info(cluster, job, self._version, self._show_flags, user_name, self._spec_cache)
 
-    def _add_template(self, cluster: Cluster, job: Job, key: object, user_name: UserNameLookup) -> _JobTemplate:
-        """Compute the `JobInfo` fields that `job` shares with similar jobs, and cache them under `key`."""
+    def _new_template(self, cluster: Cluster, job: Job, user_name: UserNameLookup) -> _JobTemplate:
+        """Compute the `JobInfo` fields that `job` shares with similar jobs."""
         info = info_jobs.shared_job_info(cluster, job, self._version, self._show_flags, user_name, self._spec_cache)
-        return _cache_put(self._templates, key, _JobTemplate(job, info))
+        return _JobTemplate(job, info)
 
-    def _prepare(self, cluster: Cluster, job: Job, last: _Prepared) -> _Prepared:
-        """Return a template's record with a job's name, paths, nodes and dependency filled in."""
-        key = self._placement_key(job) if job.allocation or job.node_names else job.planned_nodes
-        has_other_script, has_other_nodes = last.script != job.script, key is None or last.placement != key
-        if not (has_other_script or has_other_nodes or job.dependencies):
-            return last
-        info = last.info.__copy__()
-        if has_other_script:
+    def _prepare(self, cluster: Cluster, job: Job, template: _JobTemplate) -> None:
+        """Write a job's name, paths, nodes and dependency into a template."""
+        info, key = template.info, self._placement_key(job) if job.allocation or job.node_names else job.planned_nodes
+        if has_other_script := template.script != job.script:
             info_jobs.set_script_values(info, _restore_all(info_jobs.script_values(cluster, job, self._version)))
-        if has_other_nodes:
+        if has_other_nodes := key is None or template.placement != key:
             info_jobs.set_placement_values(info, self._placements.get(key) or self._add_placement(cluster, job, key))
         if job.dependencies:
             info.dependency = format_dependencies(job.dependencies)
-        return _Prepared(info, job.script, key)
+        if has_other_script or has_other_nodes or job.dependencies:
+            template.script, template.placement, template.repeats, template.encoding = job.script, key, 0, ()
+        elif not template.encoding:
+            self._count_repeat(template)
 
-    def _count_repeat(self, prepared: _Prepared) -> None:
+    def _count_repeat(self, template: _JobTemplate) -> None:
         """Note that another job differs only in its numbers, and pre-encode the rest if that is worthwhile."""
-        prepared.repeats += 1
-        if prepared.repeats >= MIN_REPEATS:
-            is_federated = prepared.info.has_fed_origin_str
+        template.repeats += 1
+        if template.repeats >= MIN_REPEATS:
+            is_federated = template.info.has_fed_origin_str
             layout = _record_layout(self._version, is_federated=True) if is_federated else self._layout
-            prepared.encoding = layout.encode_fixed(prepared.info)
+            template.encoding = layout.encode_fixed(template.info)
 
-    def _fill_record(self, template: JobInfo, *numbers: int) -> bytes:
-        """Encode a copy of `template` with these values of the `_NUMBERS` fields."""
-        info = template.__copy__()
-        info.step_id = step_id = StepId(step_id=NO_VAL, step_het_comp=NO_VAL)
+    def _fill_record(self, info: JobInfo, *numbers: int) -> bytes:
+        """Set the `_NUMBERS` fields of a record and encode it."""
         (
-            info.job_id, step_id.job_id, info.array_job_id, info.array_task_id, info.priority,
+            info.job_id, info.step_id.job_id, info.array_job_id, info.array_task_id, info.priority,
             info.submit_time, info.eligible_time, info.accrue_time, info.start_time, info.end_time,
             info.last_sched_eval, info.preemptable_time,
         ) = numbers  # fmt: skip

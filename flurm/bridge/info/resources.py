@@ -5,6 +5,7 @@ A TRES string lists the tracked amounts, for example `cpu=2,mem=200M,node=1,bill
 
 from __future__ import annotations
 
+from functools import lru_cache
 from itertools import groupby
 from math import prod
 from typing import NamedTuple
@@ -54,6 +55,7 @@ _NAMES = dict(enumerate(STANDARD_TRES, 1))
 _UNITS = "MGTPE"
 
 
+@lru_cache(1024)
 def format_tres_memory(mebibytes: int) -> str:
     """Format memory as `4000M`, `4G` or `62.50G`, in the largest unit that gives a multiple of 0.5."""
     unit, amount = 0, float(mebibytes)
@@ -66,10 +68,11 @@ def format_tres_memory(mebibytes: int) -> str:
 def format_tres_amounts(cluster: Cluster, amounts: Amounts, *omitted: int) -> str:
     """Format TRES amounts as a string, skipping the `omitted` IDs and all zero amounts except CPUs."""
     names = _NAMES if max(amounts) <= BILLING else _NAMES | {e.id: name for name, e in cluster.registry.tres.items()}
-    included = ((key, amount) for key, amount in amounts.items() if key in names and key not in omitted)
-    return ",".join(
-        f"{names[k]}={format_tres_memory(n) if names[k] in _IN_MIB else n}" for k, n in included if n or k == CPU
-    )
+    items = []
+    for key, amount in amounts.items():
+        if (amount or key == CPU) and key not in omitted and (name := names.get(key)) is not None:
+            items.append(f"{name}={format_tres_memory(amount) if name in _IN_MIB else amount}")
+    return ",".join(items)
 
 
 def node_bits(cluster: Cluster, mask: int) -> Bits:

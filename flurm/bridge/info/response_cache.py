@@ -52,6 +52,8 @@ Above this or MAX_LISTINGS, the least recently used listing is evicted.
 """
 MAX_IDLE_SWEEPS = 20
 """A listing that has not been requested for this many sweeps is evicted."""
+MAX_JOINED_BYTES = 16 << 20
+"""A listing up to this size is joined when it is reused a second time, because one block is cheaper to send."""
 
 _RELEVANT_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL)
 
@@ -90,7 +92,18 @@ class _CachedListing:
     now_s: int
     backfill_s: int
     body: Body | None = None
+    uses: int = 0
     idle_sweeps: int = 0
+
+    def next_body(self, *, is_for_one_user: bool) -> Body:
+        """Return the body for one more response, and keep it for the next if that is worth its memory."""
+        body = self.body or self.listing.body(self.now_s, self.backfill_s)
+        self.uses += 1
+        if is_for_one_user:  # There are many such listings, and a joined body is a copy of its records.
+            self.body = None if isinstance(body, bytes) else body
+        else:
+            self.body = body = bytes(body) if self.uses > 2 and len(body) <= MAX_JOINED_BYTES else body
+        return body
 
 
 class ResponseCache:
@@ -154,9 +167,7 @@ class ResponseCache:
                 # A listing stamped in the second of the last change needs a newer time, or its client would refetch it
                 # forever.
                 entry = _CachedListing(entry.listing, entry.table, now_s, backfill_s)
-            body = entry.body or entry.listing.body(entry.now_s, entry.backfill_s)
-            # A small body is a copy of its records, which is not worth keeping for each user.
-            entry.body = None if view.user_id is not None and isinstance(body, bytes) else body
+            body = entry.next_body(is_for_one_user=view.user_id is not None)
             entry.idle_sweeps = self._pages_idle_sweeps = 0
             self._listings.pop((variant, view), None)
             self._listings[variant, view] = entry

@@ -282,7 +282,7 @@ def _copy_to_info(info: JobInfo, spec: JobSpec, fields: Iterable[JobField]) -> N
             value = field.unset
         elif field.offset:  # The first release let `scontrol top` produce out-of-range nice values.
             value = max(0, min(value + field.offset, NO_VAL - 1))
-        elif isinstance(value, bool | int):
+        elif isinstance(value, int):
             value = int(value)
         outer, _, inner = field.info_name.partition(".")
         setattr(getattr(info, outer) if inner else info, inner or outer, value)

@@ -45,10 +45,6 @@ def changed_jobs(before: Cluster, after: Cluster) -> list[int]:
 
 def iter_changed_jobs(before: Map[int, Job], after: Map[int, Job]) -> Iterator[tuple[int, Job | None, Job | None]]:
     """Yield (ID, old record, new record) for each job that differs between two tables, in arbitrary order."""
-    if not before:
-        for job in after.values():
-            yield job.id, None, job
-        return
     for job in _unshared_records(before, after, Job):
         new = after.get(job.id)
         if new is None:
