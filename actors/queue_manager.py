@@ -17,6 +17,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.budget import OverBudget
 from flurm.sched.queue import PendingQueue
+from flurm.sched.ranking import Ranking
 
 
 class State(msgspec.Struct):
@@ -55,8 +56,8 @@ class QueueManager(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(request))
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
-        """Return the pending queue's module, whose hot upgrade invalidates the cached job order."""
-        return (PendingQueue.__module__,)
+        """Return the pending queue's modules, whose hot upgrade invalidates the cached job order."""
+        return PendingQueue.__module__, Ranking.__module__
 
     def code_change(self, old_vsn: Any, state: State, extra: Any) -> State:
         """Discard the cached order of pending jobs after a hot upgrade, as the new code may sort otherwise."""

@@ -67,12 +67,20 @@ class SchedulerPlugin(GenServer[object]):
 
     def init(self, args: dict[str, Any]) -> Ok:
         """Instantiate the scheduling policy that `args["policy"]` names as "module:Class"."""
-        return Ok(State(resolve_name(args["policy"])()))
+        return Ok(State(self._with_new_planner(resolve_name(args["policy"])())))
+
+    def _with_new_planner(self, policy: Policy) -> Policy:
+        """Make a policy run in short cycles if it can, without any earlier results, and return it."""
+        if isinstance(policy, Policy):  # A plugin may also be any other class with a `plan` method.
+            policy.limit_cycle_time(self.system.monotonic_s)
+        return policy
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
         """Answer MakePlan with the policy's plan. If the policy raises, recreate it and reply PlanFailed."""
         match request:
             case m.MakePlan(cluster, order, now_s):
+                if request.from_scratch:
+                    self._with_new_planner(state.policy)
                 try:
                     plan = state.policy.plan(cluster, order, now_s)
                 except Exception as error:
@@ -92,7 +100,7 @@ class SchedulerPlugin(GenServer[object]):
 
     def _reset_policy(self, state: State) -> State:
         """Return a state with a new instance of the scheduling policy, which discards its caches."""
-        return State(type(state.policy)(), state.plans)
+        return State(self._with_new_planner(type(state.policy)()), state.plans)
 
     def format_status(self, state: State) -> Any:
         """Return the scheduling policy's class name and the number of plans that it has made."""

@@ -8,8 +8,9 @@ Errors: if a plugin fails or times out, the next one is used (`PluginChain`). A 
 cycle (`FailureTracker`).
 
 A change triggers a cycle immediately. Changes that arrive while a plan is being committed are batched into the next
-cycle, and submissions to a full cluster are batched briefly. A periodic timer also runs cycles, because jobs can become
-eligible as time passes.
+cycle, and a burst of submissions to a full cluster is batched briefly. The built-in plugins keep each cycle short and
+say when they need the next one (`flurm.sched.incremental`). A plugin that plans the whole queue at once gets a cooldown
+instead. A periodic timer also runs cycles, because jobs can become eligible as time passes.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import structlog
 
 from actors.sched_plugin import BUILTIN_PLUGINS
 from actors.tracer import TRACER, SpanBatch
+from flurm.bridge.info.stats import BackfillStats
 from flurm.bridge.name_service import groups_of
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
@@ -37,7 +39,7 @@ from flurm.sched.partition_access import admit_queue, completing_partitions
 from flurm.sched.plan_batches import split_plan
 from flurm.sched.plugin_chain import FIFO, PluginChain
 from flurm.sched.priority import decay
-from flurm.sched.results import Plan
+from flurm.sched.results import Plan, Progress, SweepReport
 
 PLUGIN_TIMEOUT_S = 30.0
 JOBS_PER_TIMEOUT = 100_000
@@ -62,7 +64,11 @@ changes.
 
 This avoids a commit for every few submissions.
 """
+BATCH_DELAY_PER_UPDATE_S = 0.01
+"""The batching delay after a short cycle grows with its updates, so that a single submission does not wait."""
 MAX_COOLDOWN_S = 10.0
+MAX_SHORT_COOLDOWN_S = 0.01
+"""The longest cooldown after a cycle with a time budget."""
 RETRY_DELAY_S = 0.02
 BOUNDS_MS = (0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 5000)
 
@@ -121,6 +127,8 @@ class State(msgspec.Struct):
     statistics: CycleStatistics = msgspec.field(default_factory=CycleStatistics)
     remaining_plan: ApplyPlan | None = None
     """The part of the current plan that has not been proposed yet."""
+    continue_timer: TimerRef | None = None
+    """The timer for the plugin's unfinished work."""
 
 
 class SchedulerEngine(GenServer[ControllerEnvironment]):
@@ -178,6 +186,10 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                 state.cycle_scheduled, state.batch_timer, state.rerun = False, None, state.proposing
                 if not state.proposing:
                     self._run_cycle(state)
+            case "continue":
+                state.planned, state.batch_until_s, state.rerun = None, 0.0, state.proposing
+                if not state.proposing:
+                    self._request_cycle(state)
             case "timer":
                 self._sync_configuration(state)
                 state.timer = self.send_after(state.interval_s, "timer")
@@ -267,25 +279,40 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         try:
             order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), _planning_timeout_s(cluster))
             eligible = admit_queue(cluster, order, groups_of, completing)
-            plugin, plan = self._plan_with_fallback(state, m.MakePlan(eligible.cluster, eligible.order, now_s))
+            plugin, plan = self._plan_with_fallback(state, m.MakePlan(eligible.cluster, eligible.order, now_s, force))
         except (OtpError, PolicyError) as error:
             log.error("scheduling cycle failed", reason=str(error))
             self._record_failed_cycle(state)
             return m.CycleReport()
         state.planned, state.planned_s = None if completing else cluster, now_s
         state.wake_s = min(plan.wake_s or now_s + MAX_CYCLE_S, now_s + MAX_CYCLE_S)
-        duration_us = self._record_cycle(state, plugin, started_s, len(order), len(plan.starts))
-        if plan.considered or not eligible.order:
+        duration_us = self._record_cycle(state, plugin, started_s, len(order), plan)
+        if plan.progress or plan.considered or not eligible.order:
             self.system.env.published.verdicts = plan.verdicts
         over_budget = self.system.env.published.over_budget.pending_updates(cluster)
         plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *eligible.updates, *over_budget))
-        only_reasons = plan.outlooks and not (plan.starts or plan.preemptions)
-        state.batch_until_s = min(state.timer_resume_s, started_s + MAX_BATCH_DELAY_S) if only_reasons else 0.0
+        self._pace_next_cycle(state, plan, started_s)
         if plan.is_news:
             bounded_plan = plan.bounded()
             state.proposing, state.rerun = True, state.rerun or len(bounded_plan.starts) < len(plan.starts)
             self._propose_next_chunk(state, bounded_plan.command(cluster, now_s))
         return m.CycleReport(len(order), len(plan.starts), duration_us, state.proposing)
+
+    def _pace_next_cycle(self, state: State, plan: Plan, start_s: float) -> None:
+        """Set the earliest times of the next cycle, and a timer if the plugin has work left."""
+        end_s, batch_delay_s = self.monotonic_s(), MAX_BATCH_DELAY_S
+        state.resume_s = next_cycle_time_s(state.resume_s, start_s, end_s, has_started=bool(plan.starts))
+        state.timer_resume_s = end_s + min(TIMER_COOLDOWN_FACTOR * (end_s - start_s), MAX_COOLDOWN_S)
+        if state.continue_timer is not None:
+            self.cancel_timer(state.continue_timer)
+            state.continue_timer = None
+        if plan.progress is not None:
+            state.resume_s = end_s if plan.starts else min(state.resume_s, end_s + MAX_SHORT_COOLDOWN_S)
+            batch_delay_s = min(batch_delay_s, BATCH_DELAY_PER_UPDATE_S * len(plan.outlooks))
+            if plan.progress.resume_in_s is not None:
+                state.continue_timer = self.send_after(plan.progress.resume_in_s, "continue")
+        only_reasons = plan.outlooks and not (plan.starts or plan.preemptions)
+        state.batch_until_s = min(state.timer_resume_s, start_s + batch_delay_s) if only_reasons else 0.0
 
     def _propose_next_chunk(self, state: State, plan: ApplyPlan) -> None:
         """Propose the first chunk of a scheduling plan, and keep the remainder until that is committed."""
@@ -369,36 +396,42 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     if self.system.whereis(name) is None:  # Otherwise its supervisor has just restarted it.
                         raise
 
-    def _record_cycle(self, state: State, plugin: str, start_s: float, depth: int, started: int) -> int:
-        """Update the statistics and the earliest next start after a successful scheduling cycle.
-
-        `depth` is the queue length and `started` the number of jobs started. Return the cycle's duration in
-        microseconds.
-        """
+    def _record_cycle(self, state: State, plugin: str, start_s: float, queue_length: int, plan: Plan) -> int:
+        """Update the statistics after a successful scheduling cycle, and return its duration in microseconds."""
+        depth, started = plan.considered if plan.progress else queue_length, len(plan.starts)
         end_s, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
         duration_us = int((end_s - start_s) * 1e6)
         state.failure_streak.record_success()
-        state.resume_s = next_cycle_time_s(state.resume_s, start_s, end_s, has_started=bool(started))
-        state.timer_resume_s = end_s + min(TIMER_COOLDOWN_FACTOR * (end_s - start_s), MAX_COOLDOWN_S)
-        attributes: dict[str, str | int] = {"plugin": plugin, "queue": depth, "started": started}
+        attributes: dict[str, str | int] = {"plugin": plugin, "queue": queue_length, "started": started}
         self.cast(TRACER, SpanBatch((Span("schedule", self.now_s() - duration_us / 1e6, duration_us, attributes),)))
-        counters.scheduler.add(duration_us, depth, depth)
+        counters.scheduler.add(duration_us, depth, queue_length)
         counters.jobs_started += started
         if plugin != FIFO:
-            counters.backfill.add(duration_us, depth, depth, depth, 0, state.planned_s)
+            progress = plan.progress or Progress(finished_sweep=SweepReport(end_s - start_s, depth, 0))
+            _record_backfill(counters.backfill, progress, plan, queue_length, state.planned_s)
         statistics.cycles += 1
         statistics.last_us = duration_us
         statistics.longest_us = max(statistics.longest_us, duration_us)
         statistics.total_us += duration_us
         statistics.buckets[bisect.bisect_left(statistics.bounds_ms, duration_us / 1000)] += 1
         statistics.depth += depth
-        statistics.queue_length = depth
+        statistics.queue_length = queue_length
         statistics.started += started
         return duration_us
 
     def format_status(self, state: State) -> Any:
         """Return the configured scheduler plugin, the scheduling interval and the cycle statistics."""
         return {"plugin": state.plugin, "interval_s": state.interval_s, **msgspec.structs.asdict(state.statistics)}
+
+
+def _record_backfill(stats: BackfillStats, progress: Progress, plan: Plan, queue_length: int, now_s: int) -> None:
+    """Update the backfill statistics of sdiag, in which one cycle is a complete sweep."""
+    backfilled = sum(start.by == "Backfill" for start in plan.starts)
+    stats.started_jobs += backfilled
+    stats.started_jobs_since_reset += backfilled
+    stats.is_active = progress.is_sweeping
+    if (sweep := progress.finished_sweep) is not None:
+        stats.add(int(sweep.duration_s * 1e6), queue_length, sweep.evaluated, queue_length, sweep.reserved, now_s)
 
 
 def next_cycle_time_s(allowed_s: float, start_s: float, end_s: float, *, has_started: bool) -> float:

@@ -206,6 +206,8 @@ class MakePlan(msgspec.Struct, frozen=True):
     cluster: Cluster
     order: tuple[int, ...]
     now_s: int
+    from_scratch: bool = False
+    """Whether a plugin that works in short cycles must evaluate the whole queue again."""
 
 
 class PlanFailed(msgspec.Struct, frozen=True):

@@ -25,7 +25,6 @@ from flurm.core.select.placement import resource_request_of
 from flurm.sched import job_shapes, limits
 from flurm.sched.backfill import BackfillState
 from flurm.sched.cache.equivalence_keys import get_key_cache
-from flurm.sched.cache.job_cache import JobCache, QueueEntry
 from flurm.sched.job_shapes import JobShape
 from flurm.sched.limits import LimitContext
 from flurm.sched.mcs import NodeLabels
@@ -48,12 +47,9 @@ _TEMPLATE_CACHE = StateCache[tuple[object, ...], JobShape](
 class EligibilityChecker:
     """The state of limits, licenses, reservations and exclusive node use during one scheduling cycle."""
 
-    def __init__(self, cluster: Cluster, timeline: Timeline, backfill: BackfillState, job_cache: JobCache) -> None:
-        """Set up one scheduling cycle's accounting of limits, licenses, reservations and node owners.
-
-        The limit results that `job_cache` keeps between cycles are dropped if this cycle cannot use them.
-        """
-        self._cluster, self._timeline, self._backfill, self._job_cache = cluster, timeline, backfill, job_cache
+    def __init__(self, cluster: Cluster, timeline: Timeline, backfill: BackfillState) -> None:
+        """Set up one scheduling cycle's accounting of limits, licenses, reservations and node owners."""
+        self._cluster, self._timeline, self._backfill = cluster, timeline, backfill
         self._layout, self._now_s = timeline.free.layout, timeline.now_s
         self.calendar = ReservationCalendar(cluster, self._now_s)
         self.limit_usage = LimitUsage(cluster, self._now_s, timeline.active_jobs)
@@ -67,7 +63,6 @@ class EligibilityChecker:
             _TEMPLATE_CACHE.for_state(cluster, len(cluster.pending)),
         )
         self._shapes: dict[tuple[object, ...], JobShape] = {}
-        self._shape_by_class: dict[tuple[bytes, int], JobShape] = {}
         self._last_usage = JobUsage({}, 0)
         self._started: list[tuple[int, int, Allocation]] = []
         self._labels = NodeLabels(cluster, timeline)
@@ -75,10 +70,6 @@ class EligibilityChecker:
         """Built only if a job has or requests user-exclusive nodes."""
         if {*map(_OWNER, self._layout.nodes)} - {None}:
             self._node_users = self._build_node_users()
-        self._can_cache = not (self._limits_block or self.calendar.magnetic or self.calendar.borrowable)
-        """Whether a simple job gets exactly one attempt and a job blocked by a limit has no effect on others."""
-        if not self._can_cache:
-            job_cache.clear_limits()
 
     def check(
         self, job: Job, partition: Partition, reservation: str | None
@@ -135,56 +126,6 @@ class EligibilityChecker:
             context = self._contexts[key] = limits.limit_context_of(self._cluster, spec, partition)
         return context
 
-    def prepare_limit_group(self, entry: QueueEntry) -> bool:
-        """Return whether a queued job's eligibility can be cached for jobs with the same request.
-
-        If so, store its partition and limits in `entry.limit_group`, which jobs with the same limits share.
-        """
-        spec, group = entry.job.spec, entry.limit_group
-        partition = self._cluster.partitions.get(spec.partitions[0]) if self._can_cache else None
-        if partition is None or partition.exclusive_user:
-            return False
-        context = self._limit_context(spec, partition)
-        group.context, group.max_nodes = (partition, context), context.max_nodes
-        return True
-
-    def check_class(self, entry: QueueEntry) -> PendingReason | None:
-        """Return the reason that makes a queued job ineligible, or None, and cache it for equivalent jobs."""
-        group, job_class = entry.limit_group, entry.job_class
-        assert group.context is not None
-        context, shape = (
-            group.context[1],
-            self._shape_by_class.get((job_class, group.max_nodes)) or self._cache_class_shape(entry),
-        )
-        if not group.limit_reasons:
-            self._job_cache.watch(group, context)
-        reason = context.denial or shape.static_reason
-        if reason is None and context.limits.bounds:
-            shape.usage = shape.usage or limits.requested_usage(self._cluster, entry.job.spec, shape)
-            if violation := self.limit_usage.find_violation(context.limits, shape.usage):
-                reason = limits.reason_for_violation(violation)
-        group.limit_reasons[job_class] = reason
-        return reason
-
-    def shared_shape(self, entry: QueueEntry) -> tuple[JobShape, LimitContext] | None:
-        """Return the resource needs and limits that an eligible queued job shares with equivalent jobs.
-
-        Return None if they cannot be shared, as when the usable nodes depend on the user.
-        """
-        group = entry.limit_group
-        if self._node_users is not None or group.context is None:
-            return None
-        return self._shape_by_class.get((entry.job_class, group.max_nodes)) or self._cache_class_shape(
-            entry
-        ), group.context[1]
-
-    def _cache_class_shape(self, entry: QueueEntry) -> JobShape:
-        """Compute and return a queued job's resource needs, caching them for jobs with the same request."""
-        assert entry.limit_group.context is not None
-        shape = self.shape_of(entry.job.spec, *entry.limit_group.context, None, 0)
-        self._shape_by_class[entry.job_class, entry.limit_group.max_nodes] = shape
-        return shape
-
     def _blocking_reason(self, job: Job, shape: JobShape, context: LimitContext) -> PendingReason | None:
         """Return the pending reason if a limit, a license or the burst buffer blocks a job, else None."""
         spec = job.spec
@@ -195,13 +136,17 @@ class EligibilityChecker:
                 if self._limits_block and violation.used:
                     self._backfill.block_job(job, copy(shape), 0, None)
                 return limits.reason_for_violation(violation)
-        if spec.licenses and not licenses.requested(spec.licenses).fits(
-            self.calendar.available_licenses(shape.constraints, shape.duration_s)
-        ):
+        if spec.licenses and not self.has_licenses(spec.licenses, shape.constraints, shape.duration_s):
             return PendingReason(Reason.LICENSES)
         if spec.buffer_bytes is not None and (reason := self._buffer_claims.pending_reason(job)) is not None:
             return PendingReason(reason)
         return None
+
+    def has_licenses(self, request: str, constraints: ReservationConstraints, duration_s: int) -> bool:
+        """Return whether licenses are free now, and taking them would delay no job for which they are reserved."""
+        needed = licenses.requested(request)
+        is_free = needed.fits(self.calendar.available_licenses(constraints, duration_s))
+        return is_free and not self._backfill.licenses.would_delay(needed, duration_s)
 
     def check_allocation(
         self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation
@@ -231,9 +176,9 @@ class EligibilityChecker:
         self._labels.add(shape.mcs_label, self._now_s + shape.duration_s, allocation)
         if self._cluster.accounting.enforces_limits:
             self.limit_usage.add(context.limits, self._allocation_usage(job, shape, allocation))
-            self._job_cache.record_planned_start(context.limits.groups)
         if job.spec.licenses:
             self.calendar.take_licenses(job.spec, shape.reservation)
+            self._backfill.licenses.start(licenses.requested(job.spec.licenses), shape.duration_s)
 
     def _build_node_users(self) -> NodeUsers:
         """Build the index of users by node, including the jobs started in this cycle."""

@@ -84,13 +84,20 @@ class HetJobScheduler:
             choices.append([(job, *attempt) for attempt in attempts if not isinstance(attempt, PendingReason)])
         return choices if self._has_licenses([options[0] for options in choices]) else PendingReason(Reason.LICENSES)
 
+    def _choose_qos(self, job: Job, reservation: str | None) -> Job:
+        """Return a component under the first QOS of `--qos=a,b` that lets it run, or unchanged if there is none."""
+        for qos in job.spec.qos_choices:
+            choice = job.with_(spec=job.spec.with_(qos=qos))
+            result = choose_licenses([choice], lambda jobs: self._eligible_options(jobs, [reservation]))
+            if not isinstance(result, PendingReason):
+                return choice
+        return job
+
     def _has_licenses(self, components: Sequence[Component]) -> bool:
         """Return whether enough licenses are available for all components together."""
         shapes = [shape for _, shape, _ in components]
-        available = self._eligibility.calendar.available_licenses(
-            shapes[0].constraints, max(shape.duration_s for shape in shapes)
-        )
-        return licenses.requested(licenses.join_requests(job.spec for job, _, _ in components)).fits(available)
+        request = licenses.join_requests(job.spec for job, _, _ in components)
+        return self._eligibility.has_licenses(request, shapes[0].constraints, max(shape.duration_s for shape in shapes))
 
     def _choose_partitions(self, choices: list[list[Component]]) -> list[Component]:
         """Choose one partition per component so that all can start now, or else each one's first."""
@@ -116,6 +123,7 @@ class HetJobScheduler:
         self, components: list[Job], reservations: list[str | None]
     ) -> list[PlacedComponent] | PendingReason:
         """Try to place each component in its given reservation. Return the placements or a pending reason."""
+        components = [*map(self._choose_qos, components, reservations)]
         choice = choose_licenses(components, lambda combination: self._eligible_options(combination, reservations))
         if isinstance(choice, PendingReason):
             return choice

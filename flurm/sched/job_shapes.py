@@ -18,7 +18,6 @@ from flurm.core.select.gres_request import InvalidGresError
 from flurm.core.select.node_names import NodeListError, compress
 from flurm.core.select.placement import (
     Demand,
-    FreeResources,
     NodeLayout,
     ResourceRequest,
     demand_of,
@@ -26,6 +25,7 @@ from flurm.core.select.placement import (
     fits_when_idle,
     infeasibility_of,
 )
+from flurm.sched.cache.idle_cluster import IdleCluster
 from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
 from flurm.sched.results import PendingReason
 from flurm.sched.timeline import YEAR_S
@@ -57,6 +57,11 @@ class JobShape:
     """The pending reason for all further jobs of this shape, once none can get a backfill reservation."""
     reduced: dict[Demand, JobShape] = field(default_factory=dict)
     """Smaller variants tried in order to satisfy limits (`limit_fallback`)."""
+
+    @property
+    def excludes_others(self) -> bool:
+        """Whether the jobs close their nodes to other users or MCS labels."""
+        return self.is_user_exclusive or self.mcs_label is not None
 
     def fresh_copy(self, constraints: ReservationConstraints) -> JobShape:
         """Return a copy for a new scheduling cycle, with these constraints and no per-cycle results."""
@@ -120,7 +125,7 @@ def restrict_demand(shape: JobShape, layout: NodeLayout, max_nodes: int, max_swi
 
 
 def unavailable_nodes_reason(
-    shape: JobShape, idle: FreeResources, now_s: int, cache: dict[int, PendingReason]
+    shape: JobShape, idle: IdleCluster, now_s: int, cache: dict[int, PendingReason]
 ) -> PendingReason | None:
     """Return the pending reason if out-of-service or reserved nodes block a job on an idle cluster.
 
@@ -128,7 +133,7 @@ def unavailable_nodes_reason(
     and many jobs miss the same nodes.
     """
     demand, end_s, needed = shape.demand, now_s + shape.duration_s, shape.demand.required or shape.eligible
-    if (missing := needed & ~idle.usable) and not fits_when_idle(demand, idle.layout, shape.eligible & idle.usable):
+    if (missing := needed & ~idle.usable) and not idle.fits(demand, shape.eligible):
         if missing not in cache:
             names, reason = compress(idle.layout.names_in(missing)), Reason.NODE_NOT_AVAIL
             cache[missing] = PendingReason(reason, f"{reason}, UnavailableNodes:{names}", missing_nodes=names)
@@ -141,8 +146,8 @@ def unavailable_nodes_reason(
         unreserved &= ~other.nodes
     if (
         not overlapping
-        or fits_when_idle(demand, idle.layout, unreserved)
-        or shape.constraints.place(demand, idle, shape.eligible, now_s, end_s)
+        or idle.fits(demand, unreserved)
+        or shape.constraints.place(demand, idle.free, shape.eligible, now_s, end_s)
     ):
         return None
     first = min(

@@ -1,75 +1,38 @@
 """One scheduling cycle: decide which pending jobs start now and why the others wait.
 
-`plan` walks the queue once. A job that fits starts, and one that does not blocks its partition. The effect on later
-jobs depends on `depth`, the number of blocked jobs per partition that get a backfill reservation:
+A cycle evaluates queue entries in rank order. A job that fits starts (`job_start`), and one that does not blocks its
+partition. The effect on later jobs depends on `depth`, the number of blocked jobs per partition that get a backfill
+reservation:
 
 - 0 (FIFO): no further job starts in the partition or on its nodes.
 - 1 (EASY backfill): a job may start if it does not delay the first blocked job.
 - More (up to conservative backfill): a job may start if it delays none of that many jobs.
 
-Each job goes through these steps, a heterogeneous job with all its components at once (`hetjob`):
-
-1. Is it eligible to run (`eligibility`)?
-2. Does it fit now (`timeline`, `reservations`) within its limits (`post_select_limits`)?
-3. Can it preempt other jobs (`preemption`)?
-4. When will it fit (`backfill`)?
-
-For speed, equivalent jobs share results (`job_shapes`) and cycles reuse earlier work (`cache`). No update is proposed
-for a job whose record is already current.
+`plan` evaluates the whole queue in one cycle. The controller spreads the same work over many short cycles
+(`incremental`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import product
-from typing import NamedTuple
-
-from msgspec.structs import replace
+from heapq import heapify, heappop, heappush
+from itertools import filterfalse
 
 from flurm.aliases import install_aliases
-from flurm.aliases.records import direct_constructor
-from flurm.core.commands import PendingUpdate, StartDecision
-from flurm.core.jobs import arrays
-from flurm.core.jobs.preferences import uses_preferred_features, with_preferred_features
-from flurm.core.records.bits import as_mask
+from flurm.core.commands import PendingUpdate
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Reason
-from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
-from flurm.core.records.nodes import Partition
-from flurm.core.records.record import UNLIMITED
-from flurm.core.reservations.access import reservation_names
-from flurm.sched import hetjob_placement
-from flurm.sched.backfill import BLOCKED_BY_PRIORITY, BackfillState
+from flurm.sched.backfill import Effort
 from flurm.sched.cache.cycle_cache import CycleCache
-from flurm.sched.cache.job_cache import QueueEntry
-from flurm.sched.cache.queue_chunks import ChainedReasons, QueueChunk
-from flurm.sched.eligibility import EligibilityChecker
-from flurm.sched.hetjob import HetJobScheduler
-from flurm.sched.job_shapes import JobShape
-from flurm.sched.license_choices import choose_licenses
-from flurm.sched.limits import LimitContext
-from flurm.sched.post_select_limits import AllocationLimitChecker
-from flurm.sched.preemption import Preemptor
-from flurm.sched.queue import is_ready, partitions_to_try
+from flurm.sched.cache.pending_reasons import START_TOLERANCE_S, PendingReasons
+from flurm.sched.cache.queue_entries import RANK, JobGroup, QueueEntry
+from flurm.sched.cache.queue_index import QueueIndex
+from flurm.sched.job_start import AttemptResult, JobStarter, NoFit
+from flurm.sched.queue import BeginTimes
+from flurm.sched.ranking import Ranking
 from flurm.sched.results import PendingReason, Plan
-from flurm.sched.timeline import YEAR_S, Timeline
 
-__all__ = ["Plan", "SchedulingCycle", "plan"]
+__all__ = ["START_TOLERANCE_S", "AttemptResult", "NoFit", "Plan", "SchedulingCycle", "plan"]
 
-_new_pending_update = direct_constructor(PendingUpdate)
-
-
-class NoFit(NamedTuple):
-    """The result for a job that is eligible in a partition but lacks free resources."""
-
-    shape: JobShape
-    context: LimitContext
-
-
-AttemptResult = PendingReason | NoFit | None
-"""None means that the job has started."""
-START_TOLERANCE_S = 60
-"""An expected start that moves by no more than this does not cause a record update."""
 RECHECK_INTERVAL_S = 30
 """Used when time alone may let a job start but the exact time is unknown."""
 
@@ -77,423 +40,118 @@ RECHECK_INTERVAL_S = 30
 def plan(cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
     """Run one scheduling cycle, and return the jobs to start and the reasons that the others wait.
 
-    `order` lists the pending job IDs and alone determines their precedence. `depth` is the number of blocked jobs per
-    partition that get a backfill reservation; 0 means FIFO.
+    `order` lists the pending job IDs by precedence. A job with several partitions or QOS has that place for the best of
+    them, and a later place for those in which it ranks lower. `depth` is the number of blocked jobs per partition that
+    get a backfill reservation; 0 means FIFO.
     """
     cycle = SchedulingCycle(CycleCache(cluster, now_s), depth)
     cycle.schedule(order)
     return cycle.result()
 
 
-class SchedulingCycle:
+class SchedulingCycle(JobStarter):
     """A scheduling cycle in progress, for the cluster state and time of its cache."""
 
-    def __init__(self, memory: CycleCache, depth: int) -> None:
+    def __init__(self, memory: CycleCache, depth: int, index: QueueIndex | None = None) -> None:
         """Begin a cycle for the cluster state and time in `memory`, the cache kept between cycles.
 
-        `depth` is the number of blocked jobs per partition that get a backfill reservation; 0 means FIFO.
+        `depth` is as for `plan`. `index` is a queue with the results of earlier cycles; by default, it is empty.
         """
-        cluster, now_s = memory.cluster, memory.now_s
-        memory.job_cache.begin_cycle()
-        memory.chunks.begin_cycle()
-        self.cache, self.cluster, self.now_s, self.depth = memory, cluster, now_s, depth
-        self.timeline = Timeline(cluster, now_s, memory.free.copy(), memory.active_jobs)
-        self.starts: list[StartDecision] = []
+        self.index = index or QueueIndex(Ranking.of(memory.cluster))
+        super().__init__(memory, depth, self.index.table)
         self.updates: dict[int, PendingUpdate] = {}
         self.considered = 0
-        self._reasons: list[dict[int, PendingReason]] = []
         self._order: tuple[int, ...] = ()
-        self._admitted: set[int] | None = None
-        self._confirmed_reasons: dict[QueueEntry, PendingReason] = {}
-        """Cached reasons that have been confirmed since the last full evaluation of a job."""
-        self._reason_by_class: dict[tuple[bytes, int], PendingReason] = {}
-        """The reason for all further jobs of a (job class, max nodes) that no limit blocks, once none can progress."""
-        self._settings = cluster.scheduling.backfill
-        self._backfill = BackfillState(self.timeline, depth, self._settings)
-        self._eligibility = EligibilityChecker(cluster, self.timeline, self._backfill, memory.job_cache)
-        self._calendar = self._eligibility.calendar
-        self._limit_checker = AllocationLimitChecker(cluster, now_s, self._eligibility, self._backfill)
-        self._preemptor = Preemptor(cluster, self.timeline)
-        self._may_preempt = cluster.scheduling.preemption.by != "none" or bool(self._calendar.borrowable)
-        self._partitions = dict(cluster.partitions)
-        self._array_slots: dict[int, int] = {}
-        self._hetjob_results: dict[tuple[int, ...], PendingReason | None] = {}
-
-    def result(self) -> Plan:
-        """Return the plan of all decisions made so far."""
-        begin_s = self.cache.next_begin_s() if self.considered < len(self.cluster.pending) else None
-        wakes = {begin_s, *self._eligibility.wakes_s, *self._preemptor.wakes_s}
-        if self._reasons and (
-            self.cluster.accounting.enforces_limits or self._calendar.resolved or self._settings.min_age_reserve_s
-        ):
-            wakes.add(self.now_s + RECHECK_INTERVAL_S)
-        wake_s, preemptions = min(filter(None, wakes), default=None), tuple(self._preemptor.decided.values())
-        updates = tuple(self.updates.values())
-        reasons = ChainedReasons(self._reasons)
-        return Plan(tuple(self.starts), updates, wake_s, self.considered, preemptions, {}, reasons)
+        self._starting: dict[int, PendingReason | None] = {}
+        """By job ID, the results that make a job's further entries unnecessary."""
 
     def schedule(self, order: Iterable[int]) -> None:
         """Evaluate these jobs, which are queued behind all jobs that this cycle has already seen."""
-        self.cluster, self._order, self._admitted = self.cache.cluster, tuple(order), None
-        for chunk in self.cache.chunks.split(self._order, self.cluster, self.now_s):
-            if not (chunk.all_cached and self._is_chunk_unchanged(chunk)):
-                self._schedule_chunk(chunk)
-            self.considered += len(chunk.entries)
-            self.updates |= chunk.updates
-            if chunk.reasons:
-                self._reasons.append(chunk.reasons)
+        index, seen = self.index, len({*self._order})
+        self._order += tuple(order)
+        groups = index.follow_order(self.cluster, self.now_s, (), self._order).changed
+        heads = (next((entry for entry in group.members if entry.key >= seen), group.members[0]) for group in groups)
+        heap = [(entry.key, entry) for entry in heads]
+        heapify(heap)
+        while heap:
+            _, entry = heappop(heap)
+            if self.evaluate(entry) and (following := index.groups[entry.group_key].member_after(entry)):
+                heappush(heap, (following.key, following))
+        self.considered, self.updates = len(index.entries), PendingReasons(index).updates_for(index.entries)
 
-    def _is_chunk_unchanged(self, chunk: QueueChunk) -> bool:
-        """Return whether every job in a slice of the queue would get the same cached pending reason again."""
-        previous, confirmed = self.cache.chunks.class_reasons(chunk), self._confirmed_reasons
-        if previous.items() <= confirmed.items():
-            return True
-        for entry, reason in previous.items():
-            if (confirmed.get(entry) or self._cached_pending_reason(entry)) != reason:
-                return False
-            confirmed[entry] = reason
-        return True
-
-    def _schedule_chunk(self, chunk: QueueChunk) -> None:
-        """Start each job in a slice of the queue or record its pending reason, from the cache if possible."""
-        lookup, reasons = self._cached_pending_reason, dict[int, PendingReason]()
-        chunk.reasons, chunk.updates, chunk.class_reasons, chunk.all_cached = reasons, {}, None, True
-        for entry in chunk.entries:
-            if (reason := lookup(entry)) is None:
-                chunk.all_cached = False
-                reason = (
-                    self._try_and_cache(entry)
-                    if entry.job_class and entry.limit_group.context
-                    else self._try_uncached(entry.job)
-                )
-            if reason is not None:
-                reasons[entry.id] = reason
-                if reason != entry.recorded_reason:
-                    _record_pending_update(entry, reason, chunk.updates)
-        if not chunk.all_cached:
-            self._confirmed_reasons.clear()
-
-    def _cached_pending_reason(self, entry: QueueEntry) -> PendingReason | None:
-        """Return the pending reason already found for an equivalent job.
-
-        The result equals that of `try_to_start`. None is a cache miss: evaluate the job in full.
-        """
-        job_class, group = entry.job_class, entry.limit_group
-        if not (job_class and (group.context or self._eligibility.prepare_limit_group(entry))):
-            return None
-        # An association or QOS limit takes precedence over a lack of resources.
-        limit_reason = (
-            group.limit_reasons[job_class] if job_class in group.limit_reasons else self._eligibility.check_class(entry)
+    def result(self, begin_times: BeginTimes | None = None) -> Plan:
+        """Return the plan of all decisions made so far. `begin_times` saves a search of the pending jobs."""
+        cluster, queued = self.cluster, self.index.entries
+        if begin_times is None:
+            others = filterfalse(queued.__contains__, cluster.pending) if len(queued) < len(cluster.pending) else ()
+            begin_times = BeginTimes(map(cluster.jobs.__getitem__, others), self.now_s)
+        wakes = {begin_times.next_s, *self._eligibility.wakes_s, *self._preemptor.wakes_s}
+        depends_on_time = (
+            cluster.accounting.enforces_limits or self._calendar.resolved or self._settings.min_age_reserve_s
         )
-        return limit_reason or self._reason_by_class.get((job_class, group.max_nodes))
+        if depends_on_time and len(queued) > [*self._starting.values()].count(None):
+            wakes.add(self.now_s + RECHECK_INTERVAL_S)
+        wake_s, preemptions = min(filter(None, wakes), default=None), tuple(self._preemptor.decided.values())
+        updates, reasons = tuple(self.updates.values()), PendingReasons(self.index)
+        return Plan(tuple(self.starts), updates, wake_s, self.considered, preemptions, {}, reasons)
 
-    def _try_uncached(self, job: Job) -> PendingReason | None:
+    def evaluate(self, entry: QueueEntry, effort: Effort = Effort.REPLAN) -> bool:
+        """Start an entry's job or record its pending reason. Entries must be evaluated in rank order.
+
+        Return whether the next member of its group needs an evaluation of its own. Raises `UnplannedJobsAheadError` if
+        the decision has to wait.
+        """
+        index, job, group = self.index, entry.job, self.index.groups[entry.group_key]
+        self.tried_shapes, self.obstacles = [], []
+        components = [*filter(None, map(index.entries.get, job.het_components))]
+        if components and entry is not min(components, key=RANK):
+            index.table.remove(entry)  # The best-ranked component stands for the whole job.
+            return False
+        self.backfill.begin(entry, effort, index.entries_of(job.id))
+        try:
+            reason = self._starting[job.id] if job.id in self._starting else self._try_entry(entry, group)
+        finally:
+            self.backfill.finish()
+        is_starting = reason is None or reason.is_start_in_progress
+        is_individual = is_starting or self.backfill.is_individual or bool(components)
+        for each in components or (entry,):
+            each.reason, each.is_starting = reason if is_individual else None, is_starting
+            index.unreported[each.job.id] = None
+            if is_starting:
+                self._starting[each.job.id] = reason
+            if is_individual or each in index.table.claims:
+                index.groups[each.group_key].evaluated[each] = None
+        if reason is not None:
+            self.obstacles.append(reason)
+            if not is_individual:
+                self._share_reason(group, entry, reason)
+        return is_individual
+
+    def _try_entry(self, entry: QueueEntry, group: JobGroup) -> PendingReason | None:
         """Try to start a job, array record or heterogeneous job. Return its pending reason, or None."""
+        job = entry.job
         if job.het_components:
-            if job.het_components not in self._hetjob_results:
-                self._hetjob_results[job.het_components] = self._start_hetjob(self.cluster.components_of(job))
-            return self._hetjob_results[job.het_components]
-        return self.try_to_start(job, None) if job.array is None else self._start_array_tasks(job, job.array)
+            return self._start_hetjob(self.cluster.components_of(job), self.index.entries)
+        if group.qos != job.spec.qos:
+            job = job.with_(spec=job.spec.with_(qos=group.qos))
+        if job.array is None:
+            return self.try_to_start(job, None, group.partitions)
+        return self._start_array_tasks(job, job.array, group.partitions)
 
-    def _try_and_cache(self, entry: QueueEntry) -> PendingReason | None:
-        """Try to start a job, and return its pending reason, or None if it started.
+    def _share_reason(self, group: JobGroup, entry: QueueEntry, reason: PendingReason) -> None:
+        """Give an entry's pending reason to the later members of its group, and cancel their reservations.
 
-        A reason that applies to all later jobs with the same request is cached for them.
+        They keep the reservations if the entry's own is merely not planned yet.
         """
-        if (prepared := self._eligibility.shared_shape(entry)) is None:
-            return self.try_to_start(entry.job, None)
-        job, (shape, context) = entry.job, prepared
-        attempt = self._shared_reason(job, shape) or self._start_or_preempt(job, None, shape, context)
-        reason = self._block_job(job, attempt) if isinstance(attempt, NoFit) else attempt
-        if (class_reason := self._shared_reason(job, shape)) is not None:
-            self._reason_by_class[entry.job_class, entry.limit_group.max_nodes] = class_reason
-        return reason
-
-    def _start_array_tasks(self, job: Job, array: ArrayTask) -> PendingReason | None:
-        """Start a record's array tasks in ID order, up to the array's limit.
-
-        Return the pending reason of the remaining tasks, or None if all have started.
-        """
-        allowed = self._remaining_array_slots(array)
-        pending_tasks = array.waiting if array.task_id is None else 1 << array.task_id
-        preempting = None
-        while pending_tasks:
-            if allowed <= 0:
-                return preempting or PendingReason(Reason.JOB_ARRAY_TASK_LIMIT)
-            lowest = pending_tasks & -pending_tasks
-            reason = self.try_to_start(job, lowest.bit_length() - 1)
-            if reason is not None and not reason.victim_ids:
-                return preempting or reason
-            if reason is not None:
-                preempting = (
-                    replace(preempting, nodes=as_mask(preempting.nodes | reason.nodes)) if preempting else reason
-                )
-            pending_tasks ^= lowest
-            allowed -= 1
-            self._array_slots[array.job_id] = allowed
-        return preempting
-
-    def _start_hetjob(self, components: list[Job]) -> PendingReason | None:
-        """Start all components of a heterogeneous job and return None, or return its pending reason."""
-        self._admitted = self._admitted or set(self._order)
-        for job in components:
-            if job.id not in self._admitted or not is_ready(job, self.now_s):
-                return PendingReason(
-                    Reason.RESOURCES, f"Component {arrays.format_squeue_id(job)} is not ready", component_id=job.id
-                )
-        result = HetJobScheduler(
-            self.cluster, self._eligibility, self._backfill, self._limit_checker, self._place_components
-        ).find_allocations(components)
-        if isinstance(result, PendingReason):
-            return result
-        for job, shape, context, allocation in result:
-            self._eligibility.claim(job, shape, context, allocation)
-            self._record_start(job, None, shape, allocation)
-        return None
-
-    def _place_components(self, shapes: list[JobShape]) -> list[Allocation] | None:
-        """Place each component of a heterogeneous job on currently free resources, or return None."""
-        free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
-        return hetjob_placement.place_components(shapes, [*map(self._candidate_nodes, shapes)], free, self.now_s)
-
-    def _remaining_array_slots(self, array: ArrayTask) -> int:
-        """Return how many more tasks of the array may start in this cycle."""
-        if not array.max_running:
-            return UNLIMITED
-        if array.job_id not in self._array_slots:
-            self._array_slots[array.job_id] = array.max_running - arrays.count_running_tasks(self.cluster, array.job_id)
-        return self._array_slots[array.job_id]
-
-    def try_to_start(self, job: Job, task_id: int | None) -> PendingReason | None:
-        """Start a job in the first of its partitions and reservations in which it fits.
-
-        Return None on success, or else the most informative pending reason.
-        """
-        spec, attempts = job.spec, list[tuple[str, PendingReason | NoFit]]()
-        names = spec.partitions if len(spec.partitions) == 1 else partitions_to_try(self.cluster, job)
-        preferred, tier = with_preferred_features(job) if len(names) > 1 else None, None
-        for name in names:
-            if (partition := self._partitions.get(name)) is None:
-                continue
-            if preferred is not None and partition.priority_tier != tier:
-                tier = partition.priority_tier
-                if self._try_start_in_tier(preferred, task_id, names, tier):
-                    return None
-            for magnetic in () if spec.reservation else self._calendar.magnetic:
-                if self._try_in_partition(job, task_id, partition, magnetic.name, may_wait=False) is None:
-                    return None
-            for reservation in reservation_names(spec) if spec.reservation else (None,):
-                result = self._try_in_partition(job, task_id, partition, reservation)
-                if result is None or (isinstance(result, PendingReason) and result.is_start_in_progress):
-                    return result
-                attempts.append((name, result))
-        # Make backfill reservations only after trying every option, or the job would block itself.
-        return self._block_after_attempts(job, attempts)
-
-    def _block_after_attempts(self, job: Job, attempts: list[tuple[str, PendingReason | NoFit]]) -> PendingReason:
-        """Block the job in each partition where it did not fit, and return the most informative pending reason."""
-        best = None
-        for name, result in attempts:
-            reason = result if isinstance(result, PendingReason) else self._block_job(job, result)
-            if best is None or reason.is_more_informative(best):
-                is_other = name != job.partition and len(job.spec.partitions) > 1
-                best = replace(reason, partition=name) if is_other else reason
-        return best or PendingReason(Reason.PARTITION_DOWN)
-
-    def _try_start_in_tier(self, job: Job, task_id: int | None, names: Iterable[str], tier: int) -> bool:
-        """Try to start a job on free nodes in those of the named partitions that have PriorityTier `tier`.
-
-        Return whether it started.
-        """
-        in_tier = [item for item in map(self._partitions.__getitem__, names) if item.priority_tier == tier]
-        unnamed = [*(item.name for item in self._calendar.magnetic), None]
-        reservations = reservation_names(job.spec) or unnamed
-        return any(
-            self._try_in_partition(job, task_id, *option, may_wait=False) is None
-            for option in product(in_tier, reservations)
-        )
-
-    def _block_job(self, job: Job, no_fit: NoFit) -> PendingReason:
-        """Hand a job that does not fit to backfill planning and return its pending reason."""
-        shape = self._backfill_shape(job.spec, *no_fit)
-        closed_at, ignored = self._eligibility.closed_to(shape), self._preemptor.ignorable_suspended_jobs(job, shape)
-        return self._backfill.block_job(job, shape, no_fit.context.min_reserve_priority, closed_at, ignored)
-
-    def _try_in_partition(
-        self, job: Job, task_id: int | None, partition: Partition, reservation: str | None, *, may_wait: bool = True
-    ) -> AttemptResult:
-        """Try to start a job in one partition and reservation. None means that it started.
-
-        If `may_wait` is false, the job takes only free resources and neither preempts nor waits.
-        """
-        choice = choose_licenses([job], lambda jobs: self._eligibility.check(jobs[0], partition, reservation))
-        if isinstance(choice, PendingReason):
-            return choice
-        (job,), (shape, context) = choice
-        return self._shared_reason(job, shape) or self._start_or_preempt(
-            job, task_id, shape, context, may_wait=may_wait
-        )
-
-    def _shared_reason(self, job: Job, shape: JobShape) -> PendingReason | None:
-        """Return the pending reason already found for all jobs with the same request as this one.
-
-        Return None if there is none yet or the job may preempt others.
-        """
-        if shape.shared_reason is None or (self._may_preempt and self._preemptor.may_preempt(job, shape)):
-            return None
-        return shape.shared_reason
-
-    def _start_or_preempt(
-        self, job: Job, task_id: int | None, shape: JobShape, context: LimitContext, *, may_wait: bool = True
-    ) -> AttemptResult:
-        """Start an eligible job on free resources or by preemption.
-
-        Return None if it started, `NoFit` if it only lacks resources, or else its pending reason.
-        """
-        is_behind = (shape.partition.name, shape.reservation) in self._backfill.blocked
-        if is_behind and not self._backfill.may_backfill(job, task_id, shape):
-            return shape.unavailable or BLOCKED_BY_PRIORITY
-        if 0 < self._settings.max_job_start <= len(self.starts):
-            return BLOCKED_BY_PRIORITY
-        if shape.shared_reason is None:
-            limit_reason = None
-            for variant, variant_shape in self._request_variants(job, shape, context):
-                if (allocation := self._place_now(variant_shape)) is not None:
-                    limit_reason = self._start_within_limits(variant, task_id, variant_shape, context, allocation)
-                    if limit_reason is None or not job.spec.prefer:
-                        return limit_reason
-            if limit_reason is not None:
-                return limit_reason
-        if not may_wait:
-            return BLOCKED_BY_PRIORITY
-        option = self._preemptor.find_option(job, shape, self._candidate_nodes(shape)) if self._may_preempt else None
-        if option is None:
-            return self._limit_checker.check_on_idle_nodes(job, shape, context) or NoFit(shape, context)
-        if job.spec.time_min_min:
-            shape = self._eligibility.shorten_to_limits(job.spec, shape, context, option.allocation)
-        if (reason := self._eligibility.check_allocation(job, shape, context, option.allocation)) is not None:
-            return self._limit_checker.refine_reason(job, shape, context, reason)
-        self._preemptor.preempt(option, job)
-        self._eligibility.claim(job, shape, context, option.allocation)
-        if option.terminating_ids:
-            start_s, nodes = self._preemptor.vacated_at_s(option), as_mask(option.allocation.node_mask)
-            return PendingReason(Reason.RESOURCES, start_s=start_s, nodes=nodes, victim_ids=option.terminating_ids)
-        self._record_start(job, task_id, shape, option.allocation)
-        return None
-
-    def _request_variants(self, job: Job, shape: JobShape, context: LimitContext) -> Iterable[tuple[Job, JobShape]]:
-        """Yield the variants of a job's request to try: the full time limit, then shorter (--time-min).
-
-        Shorter limits end when a reservation begins. For each limit, the --prefer variant comes first.
-        """
-        spec, preferred = job.spec, with_preferred_features(job)
-        if preferred is not None:
-            is_shortened = (spec.time_min_min or spec.deadline_s) and shape.duration_s < YEAR_S
-            full_minutes = shape.duration_s // 60 if is_shortened else spec.time_limit_min
-            yield preferred, self._shape_with_time_limit(preferred.spec, full_minutes, shape, context)
-        yield job, shape
-        if spec.time_min_min and self.depth:
-            starts_s = [item.start_s for item in self.timeline.reservations] + [
-                s for s, _ in shape.constraints.next_windows(self.now_s)
-            ]
-            for minutes in sorted({(item - self.now_s) // 60 for item in starts_s}, reverse=True):
-                if spec.time_min_min <= minutes < shape.duration_s // 60:
-                    for item in filter(None, (preferred, job)):
-                        yield item, self._shape_with_time_limit(item.spec, minutes, shape, context)
-
-    def _shape_with_time_limit(
-        self, spec: JobSpec, minutes: int | None, template: JobShape, context: LimitContext
-    ) -> JobShape:
-        """Return a job's resource needs with another time limit, in `template`'s partition and reservation."""
-        spec = spec.with_(time_limit_min=minutes)
-        return self._eligibility.shape_of(
-            spec, template.partition, context, template.reservation, template.demand.max_switches
-        )
-
-    def _backfill_shape(self, spec: JobSpec, shape: JobShape, context: LimitContext) -> JobShape:
-        """Return the variant of a job's request for which to make a backfill reservation.
-
-        Around advance reservations this uses --time-min, or later jobs would fill the gap before the next one.
-        """
-        if not (spec.time_min_min and self.depth and shape.constraints.others):
-            return shape
-        return self._shape_with_time_limit(spec, min(spec.time_min_min, shape.duration_s // 60), shape, context)
-
-    def _candidate_nodes(self, shape: JobShape) -> int:
-        """Return the mask of nodes on which a job with this request may start now."""
-        candidates = (
-            shape.eligible if self.depth or shape.reservation else shape.eligible & ~self._backfill.blocked_nodes
-        )
-        if shape.mcs_label is not None:
-            # A label closes the whole node, so even spare cores would delay a job with a backfill reservation there.
-            candidates &= ~self.timeline.nodes_reserved_before(self.now_s + shape.duration_s)
-        closed_at = self._eligibility.closed_to(shape)
-        return candidates if closed_at is None else candidates & ~closed_at(self.now_s)
-
-    def _place_now(self, shape: JobShape, among: int = -1) -> Allocation | None:
-        """Return an allocation that is free now and delays no backfill reservation, or None.
-
-        `among` is the mask of nodes to consider, -1 for all. A failure on all nodes is remembered in `shape`.
-        """
-        if shape.failed or shape.static_reason is not None:
-            return None
-        free, end_s = self.timeline.free_for(shape.duration_s), self.now_s + shape.duration_s
-        allocation = shape.constraints.place(
-            shape.demand, free, self._candidate_nodes(shape) & among, self.now_s, end_s
-        )
-        shape.failed = allocation is None and among == -1
-        return allocation
-
-    def _start_within_limits(
-        self, job: Job, task_id: int | None, shape: JobShape, context: LimitContext, allocation: Allocation
-    ) -> PendingReason | None:
-        """Start a job on this allocation or another within its limits. Return the pending reason, or None."""
-        result = self._limit_checker.fit_within_limits(job, shape, context, allocation, self._place_now)
-        if isinstance(result, PendingReason):
-            return result
-        shape, allocation = result
-        self._eligibility.claim(job, shape, context, allocation)
-        self._record_start(job, task_id, shape, allocation)
-        return None
-
-    def _record_start(self, job: Job, task_id: int | None, shape: JobShape, allocation: Allocation) -> None:
-        """Add a job start to the plan."""
-        name, reservation = shape.partition.name, shape.reservation
-        scheduled_by = "Backfill" if (name, reservation) in self._backfill.blocked else "Main"
-        minutes = shape.duration_s // 60 if job.spec.time_min_min and shape.duration_s < YEAR_S else None
-        chosen_licenses = job.spec.licenses if job.spec.license_choice else None
-        owned, is_preferred = shape.apply_owner(allocation), uses_preferred_features(job.spec)
-        self.starts.append(
-            StartDecision(
-                job.id,
-                owned,
-                name,
-                task_id,
-                scheduled_by,
-                job.revision,
-                reservation,
-                minutes,
-                chosen_licenses,
-                is_preferred,
-            )
-        )
-
-
-def _record_pending_update(entry: QueueEntry, pending: PendingReason, updates: dict[int, PendingUpdate]) -> None:
-    """Add an update if the job's record differs from its pending reason; otherwise mark it as current."""
-    job, is_preempting = entry.job, bool(pending.victim_ids)
-    if (
-        job.reason is not pending.reason
-        or job.reason_text != pending.text
-        or job.planned_nodes != pending.nodes
-        or job.awaits_preemption is not is_preempting
-        or abs(job.start_s - pending.start_s) > START_TOLERANCE_S
-    ):
-        updates[job.id] = _new_pending_update(
-            job.id, pending.reason, pending.text, pending.start_s, pending.nodes, is_preempting
-        )
-    else:
-        entry.recorded_reason = pending
+        index, before, group.reason = self.index, group.reason, reason
+        if not self._order and (before is None or before.as_recorded != reason.as_recorded):
+            index.report(group.members)
+        keeps_reservations = self.backfill.claim.unplanned_nodes
+        for member in [member for member in group.evaluated if member.key > entry.key]:
+            if member.is_starting or member.reason is None or not keeps_reservations:
+                del group.evaluated[member]
+                index.table.remove(member)
+                member.reason, member.is_starting, index.unreported[member.job.id] = None, False, None
 
 
 install_aliases(__name__)

@@ -3,6 +3,9 @@
 A policy is a class with a `name` and a `plan(cluster, order, now_s)` method. Other packages register policies in the
 entry point group `flurm.schedulers`. `order` is the queue manager's order, which a policy may change. A policy may
 cache data to save work, but the same cluster, order and time must always give the same plan.
+
+The exception is an `incremental` policy inside the controller. Its built-in planner spreads the work over many short
+cycles, so one plan covers only part of the queue.
 """
 
 from __future__ import annotations
@@ -14,6 +17,10 @@ import msgspec
 from flurm.aliases import install_aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.core.records.record import UNLIMITED
+from flurm.sched.backfill import backfill_depth
+from flurm.sched.incremental.planner import IncrementalPlanner
+from flurm.sched.incremental.walk import Clock
 from flurm.sched.plan import Plan
 from flurm.sched.planner import Planner, scheduling_inputs
 from flurm.sched.priority import per_user_fairshare
@@ -25,13 +32,30 @@ class Policy:
     """Base class of scheduling policies. Subclasses implement `decide`."""
 
     name: ClassVar[str] = ""
+    incremental: ClassVar[bool] = False
+    """Whether `decide` may get partial plans from the built-in policy that it extends.
+
+    Set this if `decide` calls `super().decide` once and returns its plan. A subclass that overrides `decide` or `plan`
+    does not inherit it.
+    """
+
+    def __init_subclass__(cls, **kwargs: object) -> None:
+        """Give a subclass with scheduling logic of its own complete plans, unless it asks otherwise."""
+        super().__init_subclass__(**kwargs)
+        nearest = next(vars(base) for base in cls.__mro__ if vars(base).keys() & {"incremental", "decide", "plan"})
+        cls.incremental = nearest.get("incremental", False)
 
     def __init__(self) -> None:
         """Set up the caches through which a scheduling cycle reuses the work of the previous one."""
         self._seen: tuple[object, ...] = ()
         self._order: tuple[int, ...] = ()
         self._quiet_until_s: int | None = None
-        self._planner = Planner()
+        self._planner: Planner | IncrementalPlanner = Planner()
+
+    def limit_cycle_time(self, clock: Clock) -> None:
+        """Switch to short cycles if the policy is `incremental`. `clock` returns monotonic seconds."""
+        if self.incremental:
+            self._planner = IncrementalPlanner(clock)
 
     def plan(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
         """Return the jobs to start and the pending reasons of the rest, or None to defer to the next plugin.
@@ -51,7 +75,7 @@ class Policy:
             )
             if changed := {job.id: factor for job, factor in factors if factor != job.spec.site_factor}:
                 result = msgspec.structs.replace(result, site_factors=changed)
-        self._seen, self._order = (() if result.is_news else inputs), order
+        self._seen, self._order = (() if result.is_news or result.progress else inputs), order
         self._quiet_until_s = result.wake_s
         return result
 
@@ -83,6 +107,7 @@ class Fifo(Policy):
     """Strict queue order: a job that does not fit blocks its partition."""
 
     name = "fifo"
+    incremental = True
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """Plan a cycle without backfill."""
@@ -93,13 +118,19 @@ class Backfill(Policy):
     """Backfill: later jobs may start if they do not delay a partition's first `depth` blocked jobs."""
 
     name = "backfill"
+    incremental = True
 
-    def __init__(self, depth: int = 1) -> None:
+    def __init__(self, depth: int | None = None) -> None:
         """Create a policy that reserves resources for the first `depth` blocked jobs of each partition.
 
-        A depth configured for the cluster takes precedence. Raise ValueError if `depth` is less than 1.
+        By default, only the total number of reservations is limited. A policy that is not `incremental` plans them all
+        after every event, so its default is 1. A depth configured for the cluster takes precedence.
+
+        Raise ValueError if `depth` is less than 1.
         """
         super().__init__()
+        if depth is None:
+            depth = UNLIMITED if self.incremental else 1
         if depth < 1:
             raise ValueError(
                 f"backfill depth must be at least 1 job per partition, not {depth}; use fifo to disable backfill"
@@ -108,7 +139,7 @@ class Backfill(Policy):
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """Plan a cycle with the cluster's configured backfill depth, or else the policy's."""
-        depth = cluster.scheduling.backfill.depth or self.depth
+        depth = backfill_depth(cluster, self.depth)
         return self._planner.plan(cluster, order, now_s, depth=depth)
 
 
@@ -116,8 +147,9 @@ class Fairshare(Backfill):
     """Backfill over a queue in which users with less recent usage come first."""
 
     name = "fairshare"
+    incremental = True
 
-    def __init__(self, depth: int = 1, half_life_s: int = per_user_fairshare.HALF_LIFE_S) -> None:
+    def __init__(self, depth: int | None = None, half_life_s: int = per_user_fairshare.HALF_LIFE_S) -> None:
         """Create a policy in which a user's past usage loses half its weight every `half_life_s`.
 
         `depth` is the number of blocked jobs per partition that get a backfill reservation.

@@ -224,7 +224,7 @@ class AllocationLimitChecker:
         def placer(shapes: list[JobShape]) -> list[Allocation] | None:
             """Place all components on an idle cluster, or return None."""
             return hetjob_placement.place_components(
-                shapes, [s.eligible for s in shapes], self._backfill.idle, self._now_s
+                shapes, [s.eligible for s in shapes], self._backfill.idle.free, self._now_s
             )
 
         if (
@@ -245,7 +245,9 @@ class AllocationLimitChecker:
 
         def placer(variant: JobShape, among: int) -> Allocation | None:
             """Allocate idle eligible nodes within the mask `among` to a job request, or return None."""
-            return constraints.place(variant.demand, idle, shape.eligible & among, self._now_s, end_s)
+            if constraints.own is None:
+                return idle.allocation_for(variant.demand, shape.eligible & among)
+            return constraints.place(variant.demand, idle.free, shape.eligible & among, self._now_s, end_s)
 
         if (allocation := placer(shape, -1)) is None:
             return None

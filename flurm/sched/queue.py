@@ -1,7 +1,6 @@
 """The pending queue: which jobs the scheduler considers, and in which order.
 
-As in Slurm, jobs in reservations come first, then jobs whose QOS can preempt others. Further criteria are partition
-tier, priority, and time of submission or last requeue. An array's records stay together in task order.
+The order lists each job once, at the best rank that it has in any of its partitions and QOS (`ranking`).
 """
 
 from __future__ import annotations
@@ -10,7 +9,6 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from itertools import filterfalse
 
-from flurm.core.jobs.arrays import next_task
 from flurm.core.jobs.budget import excess_work
 from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.records.cluster import Cluster
@@ -19,11 +17,10 @@ from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.state_diff import changed_jobs
 from flurm.sched.budget import find_over_budget
+from flurm.sched.ranking import Ranking, SortKey, with_other_components
 
-_SortKey = tuple[int, int, int, int, int, int]
 _MAX_SINGLE_MOVES = 100
 """More jobs than this are merged in bulk, because each single move may shift the whole queue."""
-_RESERVATION_BOOST = 1 << 29
 _PENDING, _NO_FLAGS = JobState.PENDING, JobFlag.NONE
 
 
@@ -55,7 +52,7 @@ class PendingQueue:
     def __init__(self, cluster: Cluster, now_s: int) -> None:
         """Sort the pending jobs that are ready at `now_s` into `order`, and track the others' begin times."""
         self._cluster, self._now_s = cluster, now_s
-        self._tiers, self._qos_ranks = _partition_tiers(cluster), _qos_preempt_ranks(cluster)
+        self._ranking = Ranking.of(cluster)
         self._excess_work: dict[int, int] = {}
         """By job id, for the ready jobs that count against the scheduling budget."""
         ids = sorted(cluster.pending)  # Usually close to the final order.
@@ -72,12 +69,9 @@ class PendingQueue:
 
     def advance(self, cluster: Cluster, now_s: int) -> PendingQueue:
         """Return the queue for a new state: this one updated in place, or a new one if that is cheaper."""
-        if now_s < self._now_s or (_partition_tiers(cluster), _qos_preempt_ranks(cluster)) != (
-            self._tiers,
-            self._qos_ranks,
-        ):
+        if now_s < self._now_s or Ranking.of(cluster) != self._ranking:
             return PendingQueue(cluster, now_s)
-        ids = {*self._begin_times.pop_due(now_s), *changed_jobs(self._cluster, cluster)}
+        ids = {*self._begin_times.pop_due(now_s), *with_other_components(cluster, changed_jobs(self._cluster, cluster))}
         self._cluster, self._now_s = cluster, now_s
         work_before = {job_id: self._excess_work.pop(job_id) for job_id in self._excess_work.keys() & ids}
         for job_id in ids:
@@ -95,25 +89,17 @@ class PendingQueue:
             self._set_order()
         return self
 
-    def _compute_sort_keys(self, jobs: Iterable[Job]) -> dict[int, _SortKey]:
+    def _compute_sort_keys(self, jobs: Iterable[Job]) -> dict[int, SortKey]:
         """Return sort keys (lowest first) by ID for the ready jobs, and record any excess evaluation cost."""
-        now_s, ranks, keys = self._now_s, dict[tuple[object, ...], int](), {}
+        cluster, now_s, best_key, keys = self._cluster, self._now_s, self._ranking.best_key, {}
         for job in jobs:
             if is_ready(job, now_s):
-                spec = job.spec
-                if work := excess_work(self._cluster, spec):
+                if work := excess_work(cluster, job.spec):
                     self._excess_work[job.id] = work
-                requested = spec.partitions or (job.partition,)
-                if (rank := ranks.get(rank_key := (requested, spec.qos, spec.reservation))) is None:
-                    tier = max(self._tiers.get(name, 0) for name in requested) + self._qos_ranks.get(spec.qos, 0)
-                    rank = ranks[rank_key] = -tier - (_RESERVATION_BOOST if spec.reservation else 0)
-                if (array := job.array) is None:
-                    keys[job.id] = rank, -job.priority, job.record_start_s, job.id, 0, job.id
-                else:
-                    keys[job.id] = rank, -job.priority, job.submit_s, array.job_id, next_task(array), job.id
+                keys[job.id] = best_key(cluster, job)
         return keys
 
-    def _move_all(self, ids: list[int], keys: dict[int, _SortKey]) -> None:
+    def _move_all(self, ids: list[int], keys: dict[int, SortKey]) -> None:
         """Reposition many jobs in one merge. Jobs without a new key are removed."""
         removed = sorted(self._sort_keys[job_id] for job_id in ids if job_id in self._sort_keys)
         remaining, start = list[int](), 0
@@ -132,7 +118,7 @@ class PendingQueue:
             start = end
         self._ids += remaining[start:]
 
-    def _positions(self, keys: list[_SortKey], ids: list[int]) -> Iterator[int]:
+    def _positions(self, keys: list[SortKey], ids: list[int]) -> Iterator[int]:
         """Yield the position or insertion point of each sorted key in the sorted `ids`."""
         index, key_of = 0, self._sort_keys.__getitem__
         # Changed jobs are usually adjacent, so check the next position before bisecting.
@@ -143,7 +129,7 @@ class PendingQueue:
                     index = bisect_left(ids, key, index, key=key_of)
             yield index
 
-    def _move(self, job_id: int, key: _SortKey | None) -> None:
+    def _move(self, job_id: int, key: SortKey | None) -> None:
         """Reposition one job by its new sort key, or remove it if the key is None."""
         if job_id in self._sort_keys:
             del self._ids[bisect_left(self._ids, self._sort_keys[job_id], key=self._sort_keys.__getitem__)]
@@ -180,28 +166,6 @@ class BeginTimes:
         for job_id in due_ids:
             del self._times_s[job_id]
         return due_ids
-
-
-def _partition_tiers(cluster: Cluster) -> dict[str, int]:
-    """Return each partition's PriorityTier by partition name."""
-    return {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
-
-
-def _qos_preempt_ranks(cluster: Cluster) -> dict[str | None, int]:
-    """Return a queue rank for each QOS name, scaled to outweigh any partition tier.
-
-    A QOS ranks above all that it preempts. Otherwise their jobs would take the resources that it frees.
-    """
-    all_qos = list(cluster.registry.qos.values()) if cluster.scheduling.preemption.by == "qos" else []
-    levels: dict[int, int] = {}
-    for _ in all_qos:
-        before = levels
-        levels = {
-            qos.id: max((before.get(i, 0) + 1 for i in qos.preempts if i != qos.id), default=0) for qos in all_qos
-        }
-        if levels == before:
-            break
-    return {qos.name: levels[qos.id] << 16 for qos in all_qos}
 
 
 def is_ready(job: Job, now_s: int) -> bool:

@@ -7,6 +7,7 @@ within it, and avoid all others that its own may not overlap.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cached_property
 from typing import NamedTuple
 
 from flurm.core.policy.preempt_rules import may_borrow
@@ -99,7 +100,7 @@ class ReservationCalendar:
     """A cluster's reservations and remaining licenses at one point in time."""
 
     def __init__(self, cluster: Cluster, now_s: int) -> None:
-        """Resolve the reservations to nodes, cores and GRES as of `now_s`, and count the free licenses."""
+        """Resolve the reservations to nodes, cores and GRES as of `now_s`."""
         self._cluster, self._now_s = cluster, now_s
         cache = _RESOLVED_CACHE.for_state(cluster)
         self.resolved: dict[str, ResolvedReservation] = {}
@@ -114,11 +115,19 @@ class ReservationCalendar:
         reservations = [resv.reservation for resv in self.resolved.values()]
         self.magnetic = [resv for resv in reservations if resv.has_flag("MAGNETIC") and resv.overlaps(now_s, now_s + 1)]
         self.borrowable = [resv for resv in reservations if resv.max_start_delay_s]
-        self._free_licenses = licenses.free(cluster) if licenses.configured(cluster) else NO_RESOURCES
-        self._reserved_licenses = {
-            resv.name: licenses.requested(resv.licenses) - licenses.used(cluster, resv.name)
-            for resv in reservations
-            if resv.licenses
+
+    @cached_property
+    def _free_licenses(self) -> Resources:
+        """The licenses that no job uses."""
+        return licenses.free(self._cluster) if licenses.configured(self._cluster) else NO_RESOURCES
+
+    @cached_property
+    def _reserved_licenses(self) -> dict[str, Resources]:
+        """The unused licenses of each reservation that has licenses."""
+        return {
+            name: licenses.requested(resv.reservation.licenses) - licenses.used(self._cluster, name)
+            for name, resv in self.resolved.items()
+            if resv.reservation.licenses
         }
 
     def borrowable_by(self, spec: JobSpec) -> tuple[str, ...]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 import msgspec
 
@@ -67,6 +68,11 @@ class PendingReason(msgspec.Struct, frozen=True, gc=False):
         """Whether preemption or burst buffer stage-in is under way for the job."""
         return bool(self.victim_ids) or self.reason is Reason.BURST_BUFFER_STAGE_IN
 
+    @property
+    def as_recorded(self) -> tuple[object, ...]:
+        """The parts of the reason that determine what a job's record shows."""
+        return self.reason, self.text, self.start_s, self.nodes, self.weight
+
     def is_more_informative(self, other: PendingReason) -> bool:
         """Return whether to report this reason instead of `other`, from another partition or reservation.
 
@@ -75,6 +81,24 @@ class PendingReason(msgspec.Struct, frozen=True, gc=False):
         if self.weight != other.weight:
             return self.weight > other.weight
         return bool(self.start_s) and not 0 < other.start_s <= self.start_s
+
+
+class SweepReport(NamedTuple):
+    """The statistics of a completed backfill sweep."""
+
+    duration_s: float
+    """The time spent in its slices, without the pauses."""
+    evaluated: int
+    reserved: int
+
+
+class Progress(NamedTuple):
+    """The state of an incremental planner after a cycle."""
+
+    resume_in_s: float | None = None
+    """When it needs another cycle even if the cluster does not change. None if it has no work left."""
+    is_sweeping: bool = False
+    finished_sweep: SweepReport | None = None
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -92,6 +116,8 @@ class Plan(msgspec.Struct, frozen=True):
     site_factors: dict[int, int] = {}
     verdicts: Mapping[int, PendingReason] = {}
     """The reasons of all pending jobs in queue order. Empty if unchanged since the previous cycle."""
+    progress: Progress | None = None
+    """None if the cycle has evaluated the whole queue without a time budget."""
 
     @property
     def is_news(self) -> bool:

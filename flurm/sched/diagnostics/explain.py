@@ -13,6 +13,7 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select.node_names import compress
 from flurm.core.select.placement import FreeResources, resource_request_of, select_nodes
+from flurm.sched.backfill import backfill_depth
 from flurm.sched.diagnostics.pending_reason import explain_pending, has_meaningful_start
 from flurm.sched.diagnostics.why_resources import pluralize
 from flurm.sched.job_shapes import build_shape
@@ -35,11 +36,17 @@ class Explanation(msgspec.Struct, frozen=True):
 
 
 def explain_job(
-    cluster: Cluster, job_id: int, now_s: int, *, depth: int = 1, groups_of: GroupLookup = lambda _: frozenset()
+    cluster: Cluster,
+    job_id: int,
+    now_s: int,
+    *,
+    depth: int | None = None,
+    groups_of: GroupLookup = lambda _: frozenset(),
 ) -> Explanation:
     """Run a scheduling cycle without applying it, and explain the outcome for one job.
 
-    `depth` is the number of backfill reservations per partition. `groups_of` returns a uid's Unix groups.
+    `depth` is the number of backfill reservations per partition, by default as configured.
+    `groups_of` returns a uid's Unix groups.
     """
     job = cluster.jobs.get(job_id)
     if job is None:
@@ -52,7 +59,7 @@ def explain_job(
         job = job.with_(reason=next((update.reason for update in updates if update.job_id == job_id), job.reason))
         return Explanation(job_id, (explain_pending(cluster, job, {}, now_s),), reason=str(job.reason))
     position = order.index(job_id)
-    result = plan(cluster, order, now_s, depth=depth)
+    result = plan(cluster, order, now_s, depth=backfill_depth(cluster) if depth is None else depth)
     rank = f"at position {position + 1} of {len(order)} in the queue"
     sentences = [f"Job {format_squeue_id(job)} is {rank}, with priority {job.priority}."]
     for name in partitions_to_try(cluster, job):

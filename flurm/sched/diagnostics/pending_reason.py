@@ -409,9 +409,10 @@ def _describe_queue_position(cluster: Cluster, job: Job, reasons: Mapping[int, P
     before = list(islice(takewhile(job.id.__ne__, reasons), MAX_JOBS_COUNTED))
     ahead: dict[object, int] = {}
     for other in filter(None, map(cluster.jobs.get, before)):
-        pending = reasons[other.id]
+        pending = reasons.get(other.id)
         if (
-            pending.blocks
+            pending is not None
+            and pending.blocks
             and (pending.partition or other.partition) == job.partition
             and other.id not in job.het_components
         ):

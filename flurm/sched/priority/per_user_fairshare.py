@@ -52,7 +52,8 @@ def reorder(cluster: Cluster, order: tuple[int, ...], now_s: int, half_life_s: i
     def sort_key(job_id: int) -> tuple[int, float]:
         """Return a key that sorts jobs by descending partition tier, then by their user's fair-share factor."""
         job = cluster.jobs[job_id]
-        tier = max((tiers.get(name, 0) for name in job.spec.partitions or (job.partition,)), default=0)
+        choose = min if job.het_components else max  # As in `flurm.sched.ranking`.
+        tier = choose((tiers.get(name, 0) for name in job.spec.partitions or (job.partition,)), default=0)
         return -tier, -by_user.get(job.spec.user_id, 1.0)
 
     return tuple(sorted((job_id for job_id in order if job_id in cluster.jobs), key=sort_key))

@@ -49,7 +49,7 @@ def test_explanation_gives_names_and_numbers_for_each_cause(set_timezone):
         "and is waiting for 4 CPUs and 400 MiB of memory; "
         "it is expected to start at 2030-03-17 18:17 UTC.",
         "Job 5 has priority 7 and is queued behind 1 job in partition debug; the first job in "
-        "the queue has priority 7.",
+        "the queue has priority 7; it is expected to start at 2030-03-17 18:27 UTC.",
         "Job 6 would overlap reservation repair, which lasts from 2030-03-17 19:47 to 2030-03-17 20:47 UTC "
         "(with --time=120 the job would end before the reservation starts); "
         "it is expected to start at 2030-03-17 20:47 UTC.",

@@ -17,6 +17,7 @@ from flurm.core.select import licenses
 from flurm.sched import eligibility, job_shapes
 from tests.support.call_count import count_calls
 from tests.support.core.world import World
+from tests.support.scheduling.incremental import IncrementalDriver
 from tests.support.scheduling.site import SchedulingSite, make_spec
 
 ENFORCE_LIMITS = "AccountingStorageEnforce=limits"
@@ -151,20 +152,20 @@ def test_reservation_submit_cost_is_independent_of_node_count():
 
 def test_split_array_tasks_are_not_all_tested_every_cycle():
     def measure_calls(tasks):
-        site = SchedulingSite(nodes=1, cpus=1)
+        site = SchedulingSite("SchedulerParameters=bf_job_part_count_reserve=5", nodes=1, cpus=1)
         running = site.run()
         array = site.submit(array=c.ArrayRequest(as_mask((1 << tasks) - 1)))
         site.execute(
             c.UpdateJob(0, Target(array, tasks=as_mask((1 << tasks) - 2)), spec_changes={"nice": 5}, now_s=site.now_s)
         )
-        site.wait()
+        (driver := IncrementalDriver(site)).settle()
         assert len(site.cluster.pending) == tasks
-        call_count = count_calls(lambda: (site.submit(), site.wait()))
+        call_count = count_calls(lambda: (site.submit(), driver.settle()))
         site.cancel(running)
         assert len(site.cluster.active) == 1
         return call_count
 
-    assert measure_calls(110) - measure_calls(10) < 100 * 40
+    assert measure_calls(120) - measure_calls(20) < 100
 
 
 def test_unavailable_node_list_is_formatted_once_per_cycle():

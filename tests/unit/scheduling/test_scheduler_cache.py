@@ -16,9 +16,8 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.state_diff import changed_jobs
 from flurm.sched import queue as queues
-from flurm.sched.cache import equivalence_keys, queue_chunks
-from flurm.sched.eligibility import EligibilityChecker
-from flurm.sched.plan import Plan, SchedulingCycle, plan
+from flurm.sched.cache import equivalence_keys, queue_entries
+from flurm.sched.plan import SchedulingCycle, plan
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import PendingQueue, queue_order
 from tests.support.scheduling.properties import deterministic_settings
@@ -62,7 +61,7 @@ def test_cached_cycle_equals_cold_cycle(events):
 
 @pytest.mark.parametrize("seed", range(40 if THOROUGH else 1))
 def test_cached_order_and_plan_match_fresh_ones_for_random_workload(seed, monkeypatch):
-    monkeypatch.setattr(queue_chunks, "CHUNK_SIZE", (2, 1, 4, 256)[seed % 4])
+    monkeypatch.setattr(queue_entries, "_MAX_SINGLE_MOVES", (1, 64)[seed % 2])
     monkeypatch.setattr(queues, "_MAX_SINGLE_MOVES", (0, 100, 2)[seed % 3])
     workload = RandomWorkload(seed)
     site, policy, queue = workload.site, workload.policy(), PendingQueue(workload.site.cluster, workload.site.now_s)
@@ -106,55 +105,6 @@ def spy_on(monkeypatch, owner, name):
     return calls
 
 
-def test_cycle_work_depends_on_changes_not_queue_length(monkeypatch):
-    site, policy = SchedulingSite("AccountingStorageEnforce=limits"), Backfill()
-    site.set_limits("arts", max_jobs=1)
-    bobs_jobs, alices_jobs = [site.submit(user=BOB) for _ in range(10)], [site.submit() for _ in range(100)]
-
-    def run_cycle():
-        """Run a cycle and return its numbers of (full passes, limit checks, node selections)."""
-        for calls in (passes, limits, selections):
-            calls.clear()
-        result = policy.decide(site.cluster, queue_order(site.cluster, site.now_s), site.now_s)
-        site.execute(result.command(site.cluster, site.now_s))
-        return len(passes), len(limits), len(selections)
-
-    passes, limits = (
-        spy_on(monkeypatch, SchedulingCycle, "__init__"),
-        spy_on(monkeypatch, EligibilityChecker, "check_class"),
-    )
-    selections = spy_on(monkeypatch, SchedulingCycle, "_start_or_preempt")
-    run_cycle(), run_cycle()
-    site.submit(), site.submit(requested_priority=0)
-    assert run_cycle() == (0, 0, 0)
-    site.execute(c.BatchEnded(alices_jobs[0], site.job(alices_jobs[0]).batch_host, 0, now_s=site.now_s))
-    assert run_cycle() == (1, 0, 3) and site.states(alices_jobs[3], bobs_jobs[1]) == "RUNNING PENDING"
-    site.execute(c.BatchEnded(bobs_jobs[0], site.job(bobs_jobs[0]).batch_host, 0, now_s=site.now_s))
-    assert run_cycle() == (1, 2, 3) and site.states(bobs_jobs[1]) == "RUNNING"
-
-
-@pytest.mark.parametrize("apply_reasons", [True, False])
-def test_cache_lookups_do_not_grow_with_queue_length(apply_reasons, monkeypatch):
-    monkeypatch.setattr(queue_chunks, "CHUNK_SIZE", 8)
-    lookups = spy_on(monkeypatch, SchedulingCycle, "_cached_pending_reason")
-
-    def max_lookups(queue_length):
-        site, policy, counts = SchedulingSite(), Backfill(), []
-        ids = [site.submit(user=(ALICE, BOB)[n % 2]) for n in range(queue_length)]
-        for cycle in range(12):
-            lookups.clear()
-            result = policy.decide(site.cluster, queue_order(site.cluster, site.now_s), site.now_s)
-            counts.append(len(lookups))
-            assert len(result.verdicts) + len(result.starts) == len(site.cluster.pending)
-            site.execute((result if apply_reasons else Plan(result.starts)).command(site.cluster, site.now_s))
-            site.execute(c.BatchEnded(ids[cycle], site.job(ids[cycle]).batch_host, 0, now_s=site.now_s))
-            site.execute(c.KillJob(0, Target(ids[30 + 5 * cycle]), now_s=site.now_s))
-            site.submit()
-        return max(counts[2:])
-
-    assert max_lookups(480) == max_lookups(120) < 60
-
-
 @pytest.mark.parametrize(
     ("depth", "parameter"), [(0, "bf_window=9"), (1, "bf_max_job_test=1"), (1, "bf_max_job_part=1"), (1, "")]
 )
@@ -169,8 +119,7 @@ def test_jobs_are_not_all_tested_without_backfill_or_usable_nodes(depth, paramet
     assert len(result.verdicts) > 40 and len(selections) <= len(result.starts) + 4
 
 
-def test_policy_order_may_contain_duplicates_and_non_pending_jobs(monkeypatch):
-    monkeypatch.setattr(queue_chunks, "CHUNK_SIZE", 4)
+def test_policy_order_may_contain_duplicates_and_non_pending_jobs():
     rng, site, policy = Random(1), SchedulingSite(), Backfill()
     order = [site.submit(rng.choice((1, 4)), begin_s=site.now_s + 40 * (n % 20 == 9)) for n in range(60)]
     for _ in range(80):

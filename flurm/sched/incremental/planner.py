@@ -1,0 +1,187 @@
+"""The incremental planner, which the controller runs after every event.
+
+It keeps the queue, the pending reasons and the backfill reservations from one cycle to the next. Each cycle does this:
+
+1. It compares the cluster with the previous state, and turns the differences into work (`quick_pass`).
+2. It does that work within a time budget, with a slice of the backfill sweep if one is due (`walk`, `sweep`).
+3. It reports the jobs to start, the changed pending reasons, and when it needs the next cycle.
+
+Every start is decided on the latest state, and respects the reservations of all jobs that rank higher. The planner does
+not assume that its plans are applied. Nothing here is replicated: a new leader begins with a sweep.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from math import inf
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from flurm.core.records.cluster import Cluster
+from flurm.sched.backfill import RESERVED_JOBS, Effort
+from flurm.sched.backfill_table import UNPLANNED
+from flurm.sched.cache.cycle_cache import Changes, CycleCache
+from flurm.sched.cache.pending_reasons import PendingReasons
+from flurm.sched.cache.queue_entries import RANK, JobGroup
+from flurm.sched.cache.queue_index import QueueChanges, QueueIndex
+from flurm.sched.incremental.quick_pass import PartitionWork, nodes_of
+from flurm.sched.incremental.sweep import Sweep
+from flurm.sched.incremental.waiting_groups import WaitingGroups
+from flurm.sched.incremental.walk import Clock, QueueWalk
+from flurm.sched.plan import SchedulingCycle
+from flurm.sched.queue import BeginTimes, QueueOrder
+from flurm.sched.ranking import Ranking, with_other_components
+from flurm.sched.results import Plan, Progress
+
+BUDGET_S = 0.01
+"""The time that one cycle may spend on the sweep, and on the quick pass of each set of partitions."""
+SHORT_QUEUE = 16
+"""A queue of up to this many jobs is swept completely after every change."""
+MAX_REPORTED_JOBS = 2000
+"""The number of job records that one cycle compares with their pending reasons."""
+_NODE_NUMBERING = attrgetter("node_order", "shape_version")
+_ELIGIBILITY_INPUTS = attrgetter(
+    "machine_version", "partitions", "settings", "scheduling", "accounting", "registry", "reservations", "pools",
+    "buffers", "license_deficits", "priority_state.fair_shares",
+)  # fmt: skip
+"""The parts of the state whose change can let any job start."""
+_USAGE = attrgetter("usage", "qos_usage")
+
+
+class IncrementalPlanner:
+    """Runner of short scheduling cycles that continue each other's work. Not thread-safe."""
+
+    def __init__(self, clock: Clock) -> None:
+        """Start without any earlier results. `clock` measures the time budgets."""
+        self._clock = clock
+        self._state: _PlannerState | None = None
+
+    def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
+        """Run one cycle. The arguments are as for `flurm.sched.plan.plan`, and `Plan.progress` tells what remains."""
+        state, self._state = self._state, None  # A failure must not leave half-updated results.
+        order = order if isinstance(order, tuple) else tuple(order)
+        basis = Ranking.of(cluster), depth, isinstance(order, QueueOrder)
+        if state is None or state.basis != basis or now_s < state.cache.now_s:
+            state = _PlannerState(cluster, order, now_s, basis)
+        else:
+            state.follow(cluster, order, now_s)
+        result = state.run_cycle(self._clock)
+        self._state = state
+        return result
+
+
+class _PlannerState:
+    """The queue with its results, and the unfinished work."""
+
+    def __init__(self, cluster: Cluster, order: tuple[int, ...], now_s: int, basis: tuple[Ranking, int, bool]) -> None:
+        """Index the queue, with all work to do. `basis` is (ranking, depth, whether the order is standard)."""
+        self.basis, self.cache, self._index = basis, CycleCache(cluster, now_s), QueueIndex(basis[0])
+        self._begin_times = BeginTimes(map(cluster.jobs.__getitem__, cluster.pending), now_s)
+        self._sweep, self._waiting = Sweep(), WaitingGroups()
+        self._work: dict[tuple[str, ...], PartitionWork] = defaultdict(PartitionWork)
+        self._effort = Effort.KEEP
+        self._order, self._last_plan = order, Plan()
+        self._revisit: Iterable[JobGroup] = ()
+        self._wake_s: int | None = None
+        self._list(self._update_queue(order, [*order]).changed)
+
+    def follow(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> None:
+        """Move to a new cluster state, and add the work that the differences call for."""
+        before, changes = self.cache.cluster, self.cache.advance(cluster, now_s)
+        for job_id in changes.job_ids:
+            self._begin_times.update(job_id, cluster, now_s)
+        queue = self._update_queue(order, [*changes.job_ids, *self._begin_times.pop_due(now_s)])
+        for group in queue.changed:
+            self._waiting.forget(group)
+        self._waiting.follow(queue.reordered)
+        self._sweep.follow((*queue.changed, *queue.reordered))
+        if is_renumbered := _NODE_NUMBERING(before) != _NODE_NUMBERING(cluster):
+            self._index.discard_results()
+            self._list(self._index.groups.values())
+        self._add_quick_work(before, changes, queue)
+        # The last cycle may have stopped at its limit of preemptions.
+        if is_renumbered or self._last_plan.preemptions or _ELIGIBILITY_INPUTS(before) != _ELIGIBILITY_INPUTS(cluster):
+            self._sweep.request(is_urgent=True)
+        if self._wake_s is not None and now_s >= self._wake_s:
+            self._wake_s = None
+            self._sweep.request()
+        if (
+            changes.nodes
+            or changes.active_jobs
+            or queue.changed
+            or queue.reordered
+            or _USAGE(before) != _USAGE(cluster)
+        ):
+            self._sweep.request()
+
+    def _update_queue(self, order: tuple[int, ...], job_ids: list[int]) -> QueueChanges:
+        """Bring the index up to date, given the jobs whose record or readiness has changed."""
+        cluster, now_s, previous, self._order = self.cache.cluster, self.cache.now_s, self._order, order
+        if isinstance(order, QueueOrder) and isinstance(previous, QueueOrder):
+            ids = with_other_components(cluster, (*job_ids, *(order.excluded ^ previous.excluded)))
+            return self._index.follow_standard_order(cluster, now_s, sorted(ids), order.excluded)
+        return self._index.follow_order(cluster, now_s, sorted(with_other_components(cluster, job_ids)), order)
+
+    def _add_quick_work(self, before: Cluster, changes: Changes, queue: QueueChanges) -> None:
+        """List the groups that have changed or been helped, and start scans of the changed nodes' partitions."""
+        cluster, nodes, jobs = self.cache.cluster, changes.nodes | queue.released_nodes, [*changes.active_jobs]
+        # A planned start may have been dropped, or the job may already have ended again.
+        for start in self._last_plan.starts if changes.started_count < len(self._last_plan.starts) else ():
+            nodes |= start.allocation.node_mask
+            jobs.append(before.jobs[start.job_id].with_(partition=start.partition))
+        self._index.unreported |= {update.job_id: None for update in self._last_plan.outlooks}
+        moved = [
+            g
+            for g in queue.reordered
+            if g.partitions in self._work and g in self._work[g.partitions].worklist.next_entries
+        ]
+        self._list((*queue.changed, *moved, *self._revisit, *self._waiting.helped_by(cluster, jobs)))
+        if queue.reordered:
+            nodes |= nodes_of(cluster, tuple({name for group in queue.reordered for name in group.partitions}))
+        for partitions, requests in self._waiting.node_requests.items() if nodes else ():
+            if own_nodes := nodes & nodes_of(cluster, partitions):
+                self._work[partitions].start_scan(requests, own_nodes)
+
+    def _list(self, groups: Iterable[JobGroup]) -> None:
+        """Have the quick pass evaluate these groups, beginning with their first members."""
+        for group in groups:
+            self._work[group.partitions].worklist.put(group, group.members[0] if group.members else None)
+
+    def run_cycle(self, clock: Clock) -> Plan:
+        """Do as much of the unfinished work as the time budget allows, and return the decisions."""
+        start_s, index, sweep = clock(), self._index, self._sweep
+        cycle = SchedulingCycle(self.cache, self.basis[1], index)
+        is_short = len(index.entries) <= SHORT_QUEUE
+        # A slow setup, as with many user-exclusive nodes, must not take most of every cycle.
+        budget_s = inf if is_short else max(BUDGET_S, 2 * (clock() - start_s))
+        has_slice = sweep.due_s is not None and (is_short or sweep.due_s <= start_s)
+        if has_slice and (is_short or not sweep.is_running):
+            sweep.start(index.groups.values())
+            index.table.backfilled_jobs = 0
+        walk = QueueWalk(cycle, self._work, sweep if has_slice else None, self._waiting, self._effort)
+        walk.run(clock, budget_s)
+        self._revisit = walk.revisit
+        if walk.postponed:
+            self._list((*walk.postponed, *(index.groups[e.group_key] for e in index.table.entries_in(UNPLANNED))))
+            self._effort = Effort.COMPLETE
+        elif not self._work:
+            self._effort = Effort.KEEP
+        self._last_plan = self._plan_of(cycle)
+        end_s, settings, reserved = clock(), cycle.cluster.scheduling.backfill, index.table.entries_in(RESERVED_JOBS)
+        report = sweep.end_slice(start_s, end_s, settings, len(reserved)) if has_slice else None
+        resume_s = end_s if self._work or index.unreported else sweep.due_s
+        progress = Progress(None if resume_s is None else max(0.0, resume_s - end_s), sweep.is_running, report)
+        return replace(self._last_plan, progress=progress)
+
+    def _plan_of(self, cycle: SchedulingCycle) -> Plan:
+        """Return a cycle's plan with the next pending reason updates and the earliest wake-up time of all cycles."""
+        unreported = self._index.unreported
+        # The newest first, so that a decision to preempt or stage in does not wait behind a large group.
+        ids = [unreported.popitem()[0] for _ in range(min(len(unreported), MAX_REPORTED_JOBS))]
+        entries = sorted(filter(None, map(self._index.entries.get, ids)), key=RANK)
+        cycle.updates = PendingReasons(self._index).updates_for(entry.job.id for entry in entries)
+        result = cycle.result(self._begin_times)
+        self._wake_s = min(filter(None, (self._wake_s, result.wake_s)), default=None)
+        return replace(result, wake_s=self._wake_s)

@@ -1,0 +1,115 @@
+"""The evaluations of one short cycle: the quick pass and a slice of the sweep, merged in rank order.
+
+If the work of some partitions has to stop, no lower-ranked job on their nodes is evaluated in this cycle either. It
+could take resources that a job ahead of it should get.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from heapq import heappop, heappush
+from typing import Any
+
+from flurm.sched.backfill import Effort, UnplannedJobsAheadError
+from flurm.sched.cache.queue_entries import JobGroup, QueueEntry
+from flurm.sched.incremental.quick_pass import PartitionWork, nodes_of
+from flurm.sched.incremental.sweep import Sweep
+from flurm.sched.incremental.waiting_groups import WaitingGroups
+from flurm.sched.plan import SchedulingCycle
+
+Clock = Callable[[], float]
+"""Returns monotonic seconds."""
+MAX_BUDGETS_PER_CYCLE = 5
+"""The total time of a cycle, in budgets of one set of partitions."""
+_SWEEP: tuple[str, ...] = ()
+"""The key under which the sweep's time is counted."""
+
+
+class QueueWalk:
+    """One cycle's walk over the entries that need an evaluation."""
+
+    def __init__(
+        self, cycle: SchedulingCycle, work: dict[tuple[str, ...], PartitionWork], sweep: Sweep | None,
+        waiting: WaitingGroups, effort: Effort,
+    ) -> None:  # fmt: skip
+        """Prepare to do `work` with the given `effort`, and a slice of `sweep`. Finished work is removed."""
+        self._cycle, self._work, self._sweep, self._waiting, self._effort = cycle, work, sweep, waiting, effort
+        self._heap: list[tuple[Any, tuple[str, ...], QueueEntry]] = []
+        self._stopped_nodes = 0
+        self.revisit: dict[JobGroup, None] = {}
+        """The groups with decisions that hold for this cycle only."""
+        self.postponed: list[JobGroup] = []
+        """The groups that wait for the reservations of jobs ahead of them."""
+        for partitions, each in [*work.items()]:
+            each.begin_cycle(cycle)
+            self._enqueue(partitions)
+
+    def _enqueue(self, partitions: tuple[str, ...]) -> None:
+        """Queue the next entry of the quick pass for some partitions."""
+        if (entry := self._work[partitions].first()) is None:
+            del self._work[partitions]
+        else:
+            heappush(self._heap, (entry.key, partitions, entry))
+
+    def run(self, clock: Clock, budget_s: float) -> None:
+        """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`."""
+        cycle, spent_s, total_s = self._cycle, defaultdict[tuple[str, ...], float](float), 0.0
+        while total_s < MAX_BUDGETS_PER_CYCLE * budget_s:
+            swept = self._sweep.worklist.first() if self._sweep and spent_s[_SWEEP] < budget_s else None
+            is_quick = bool(self._heap) and (swept is None or self._heap[0][0] <= swept.key)
+            if (entry := heappop(self._heap)[2] if is_quick else swept) is None:
+                break
+            group = cycle.index.groups[entry.group_key]
+            work, sweep = self._work[group.partitions] if is_quick else None, self._sweep if entry is swept else None
+            if (work and spent_s[group.partitions] >= budget_s) or self._is_stopped(group):
+                self._stop(group, sweep)
+                continue
+            start_s = clock()
+            # The first evaluation also builds the cycle's indexes, so its time says little about the others.
+            if self._visit(group, entry, work, sweep) and cycle.considered > 1:
+                duration_s = clock() - start_s
+                spent_s[_SWEEP if sweep else group.partitions] += duration_s
+                total_s += duration_s
+
+    def _is_stopped(self, group: JobGroup) -> bool:
+        """Return whether a group could use nodes whose higher-ranked work is unfinished."""
+        return bool(self._stopped_nodes and self._stopped_nodes & nodes_of(self._cycle.cluster, group.partitions))
+
+    def _stop(self, group: JobGroup, sweep: Sweep | None) -> None:
+        """End this cycle's work on a group's nodes, and the slice of `sweep` if that has reached the group."""
+        self._stopped_nodes |= nodes_of(self._cycle.cluster, group.partitions)
+        if sweep is not None:
+            self._sweep = None
+
+    def _visit(self, group: JobGroup, entry: QueueEntry, work: PartitionWork | None, sweep: Sweep | None) -> bool:
+        """Evaluate an entry for the quick pass, the sweep or both. Return whether the time counts against a budget.
+
+        Only lasting progress counts. A failed scan and a repeated decision recur in every cycle, and must not keep the
+        cycles from ever reaching later jobs.
+        """
+        cycle, is_repeated = self._cycle, entry.is_starting
+        is_scanned = work is not None and sweep is None and not work.is_listed(group, entry)
+        if work and is_scanned:
+            cycle.backfill.advance_to(entry)
+            if not work.accept_scanned():
+                self._enqueue(group.partitions)
+                return False
+        try:
+            continues = cycle.evaluate(entry, Effort.REPLAN if sweep else self._effort)
+        except UnplannedJobsAheadError:
+            entry.reason = None
+            self.postponed.append(group)
+            self._stop(group, sweep)
+            return False
+        cycle.considered += 1
+        self._waiting.record(group, entry, cycle)
+        has_started_tasks = bool(cycle.starts) and cycle.starts[-1].job_id == entry.job.id
+        if entry.is_starting or has_started_tasks or cycle.is_at_start_limit:
+            self.revisit[group] = None
+        if sweep:
+            sweep.advance(group, entry, continues)
+        if work:
+            work.advance(group, entry, continues)
+            self._enqueue(group.partitions)
+        return not is_repeated and (entry.is_starting or not is_scanned)
