@@ -13,6 +13,7 @@ MISSING = missing_requirements()
 
 @pytest.mark.slurm
 @pytest.mark.skipif(bool(MISSING), reason=f"needs {', '.join(MISSING)}")
+@pytest.mark.timeout(600)
 @thorough_only
 def test_small_site_measures_every_headline_row():
     runs = measure(Options(nodes=40, jobs=300, users=50, associations=50, seconds=4, phases=PRESETS["headline"]))
