@@ -45,7 +45,6 @@ from flurm.storage.layout import Store, check_holds_state
 from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state, referenced_blobs, replay
-from flurm.util.merge_sort import merge_sorted
 from flurm.util.throttle import yielding
 
 FORMAT = 1
@@ -55,7 +54,7 @@ _STAGING = "restoring.tmp"
 _MAX_MEMBER_BYTES = 4 * 1024**3
 _BATCH_BYTES = 8 * 1024 * 1024
 _ATTEMPTS = 3
-_JSON_TOKENS_PER_CHUNK = 4000
+_FILES_PER_CHUNK = 1000
 _HEAD_BYTES = 4096
 _INDEX_LINE = re.compile(rb'^ "index": (\d+),$', re.MULTILINE)
 _TEMP_NAME = re.compile(r".+\.\d+-\d+\.tmp|backup-[0-9a-f]{32}\.tar\.gz")
@@ -108,7 +107,7 @@ def create(
 
     It includes the job scripts and environments from `store` and the encoded accounting pages in `history`. The file is
     written atomically and is readable only by its owner. `get_state` is called again if a running controller deletes a
-    job's script or environment in the meantime. Raises StorageError.
+    job's script or environment in the meantime. The returned manifest omits `files`. Raises StorageError.
     """
     for _ in range(_ATTEMPTS):
         state = get_state()
@@ -121,15 +120,12 @@ def create(
 
     def write(missing: set[str]) -> Manifest:
         """Write the archive without the blobs in `missing`, and return its manifest."""
-        hashes = {_SNAPSHOT: contents.sha256}
-        for digest in yielding(merge_sorted(yielding(digests))):
-            if digest not in missing:
-                hashes[_BLOBS + digest] = digest
-        hashes.update(page_hashes)
-        manifest = _build_manifest(cluster_name, state, hashes, len(digests) - len(missing), missing)
+        manifest = _build_manifest(cluster_name, state, len(digests) - len(missing), missing)
+        blob_hashes = ((_BLOBS + digest, digest) for digest in digests if digest not in missing)
+        hashes = chain([(_SNAPSHOT, contents.sha256)], blob_hashes, page_hashes.items())
+        head = (_MANIFEST, CompressedContent(_encode_manifest(manifest, hashes))), (_SNAPSHOT, contents)
+        blobs = ((_BLOBS + digest, store.blobs.get(digest)) for digest in digests if digest not in missing)
         history_file.seek(0)
-        head = (_MANIFEST, CompressedContent(_encode_manifest(manifest))), (_SNAPSHOT, contents)
-        blobs = ((name, store.blobs.get(digest)) for name, digest in hashes.items() if name.startswith(_BLOBS))
         write_archive(file, chain(head, blobs, zip(page_hashes, map(history_file.read, page_sizes), strict=True)))
         return manifest
 
@@ -157,10 +153,8 @@ def _unreadable_blobs(blobs: BlobStore, digests: Iterable[str]) -> Iterator[str]
             yield digest
 
 
-def _build_manifest(
-    cluster_name: str, state: AppliedState, hashes: dict[str, str], blob_count: int, missing: set[str]
-) -> Manifest:
-    """Describe a backup of `state` that is taken now. `hashes` has the SHA-256 of each file by name."""
+def _build_manifest(cluster_name: str, state: AppliedState, blob_count: int, missing: set[str]) -> Manifest:
+    """Describe a backup of `state` that is taken now, without listing its files."""
     return Manifest(
         cluster=cluster_name,
         version=__version__,
@@ -171,15 +165,17 @@ def _build_manifest(
         nodes=len(state.cluster.nodes),
         blobs=blob_count,
         missing=tuple(sorted(missing)),
-        files=hashes,
     )
 
 
-def _encode_manifest(manifest: Manifest) -> Iterator[bytes]:
-    """Yield a backup's manifest as JSON, in chunks that are each quick to encode."""
-    tokens = json.JSONEncoder(indent=1).iterencode(msgspec.structs.asdict(manifest))
-    while chunk := "".join(islice(tokens, _JSON_TOKENS_PER_CHUNK)):
-        yield chunk.encode()
+def _encode_manifest(manifest: Manifest, hashes: Iterator[tuple[str, str]]) -> Iterator[bytes]:
+    """Yield a manifest as chunks of JSON, with the (name, SHA-256) pairs in `hashes` as its `files`."""
+    yield json.dumps(manifest.summary(), indent=1).removesuffix("\n}").encode() + b',\n "files": {'
+    lines, separator = (f'\n  "{name}": "{sha256}"' for name, sha256 in hashes), ""
+    while chunk := ",".join(islice(lines, _FILES_PER_CHUNK)):
+        yield (separator + chunk).encode()
+        separator = ","
+    yield b"\n }\n}"
 
 
 def check_replaceable(file: Path) -> None:

@@ -7,6 +7,7 @@ start, and with several, only a majority could decide.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import chain
 
 import msgspec
 
@@ -16,6 +17,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.raft import machine_versions as log_machine
 from flurm.raft.records import Entry, EntryKind
+from flurm.storage.digest_set import DigestSet
 from flurm.storage.layout import Store
 from flurm.storage.snapshots import Snapshot
 from flurm.util.throttle import yielding
@@ -59,13 +61,11 @@ def replay(
     return AppliedState(cluster, index, term)
 
 
-def referenced_blobs(cluster: Cluster) -> set[str]:
+def referenced_blobs(cluster: Cluster) -> DigestSet:
     """Return the digests of all scripts and environments that the cluster's jobs and steps refer to."""
     steps = (step for job_steps in cluster.steps.values() for step in (*job_steps.running, *job_steps.queued))
-    digests = {digest for step in yielding(steps) for digest in step.spec.launch_digests}
-    for job in yielding(cluster.jobs.values()):
-        digests |= job_blob_digests(job)
-    return digests
+    groups = chain((step.spec.launch_digests for step in steps), map(job_blob_digests, cluster.jobs.values()))
+    return DigestSet(chain.from_iterable(yielding(groups)))
 
 
 def job_blob_digests(job: Job) -> set[str]:

@@ -9,6 +9,7 @@ import struct
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -29,6 +30,7 @@ from flurm.net.server.listener import Listener
 from flurm.net.server.request_memory import SMALL_REQUEST_BYTES, MemoryAccount, RequestMemory, largest_account
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, NoReply, Ok, Overloaded, Reply, Supervisor, System, debug
 from flurm.sched.plan import Plan
+from flurm.storage.errors import StorageError
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchComplete, EpilogComplete
@@ -145,6 +147,24 @@ def test_timer_commands_do_not_pile_up_when_consensus_lags(system, monkeypatch):
         system.env.proposed.get()
     system.info("flurm_job_manager", "clock")
     assert system.env.proposed.get(timeout=10).token.command.ids == (7,)
+
+
+def test_blob_collection_runs_beside_the_job_manager_and_reports_failure(system, monkeypatch):
+    threads = queue.SimpleQueue()
+
+    def collect(keep):
+        threads.put(threading.current_thread().name)
+        raise StorageError("disk failed")
+
+    monkeypatch.setattr("actors.job_manager.BLOB_GC_INTERVAL_S", 0)
+    store = SimpleNamespace(blobs=SimpleNamespace(collect=collect))
+    system.env = make_controller_env({"cluster": Cluster()}, store=store, proposed=queue.SimpleQueue(), config=Config())
+    system.start(
+        Supervisor(children=(Child("flurm_consensus", RecordingConsensus), Child("flurm_job_manager", JobManager)))
+    )
+    system.info("flurm_job_manager", "clock")
+    assert threads.get(timeout=10).endswith("deletes unused job scripts")
+    wait_until(lambda: system.env.failures.current_problems() == {"deleting unused job scripts": "disk failed"})
 
 
 def test_request_waits_for_free_admission_slot():

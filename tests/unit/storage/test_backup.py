@@ -488,3 +488,10 @@ def test_log_index_is_read_without_decoding_the_manifest(file, world, monkeypatc
 def test_log_index_is_read_from_decompressed_backup(file, world):
     file.write_bytes(gzip.decompress(file.read_bytes()))
     assert backup.read_log_index(file) == len(world.log)
+
+
+def test_manifest_of_several_chunks_lists_every_file(tmp_path, source, monkeypatch):
+    monkeypatch.setattr(backup, "_FILES_PER_CHUNK", 2)
+    created = backup.create_offline(source, tmp_path / "b.tar.gz", "linux")
+    stored = backup.check(tmp_path / "b.tar.gz")
+    assert (stored.summary(), len(stored.files)) == (created.summary(), 1 + len(SCRIPTS))

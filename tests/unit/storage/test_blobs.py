@@ -11,6 +11,7 @@ import pytest
 
 from flurm.storage import packs as packs_module
 from flurm.storage.blobs import BlobMissingError, BlobStore
+from flurm.storage.digest_set import DigestSet
 from flurm.storage.errors import BlobsLostError, CorruptBlobError, StorageError, StorageFullError
 from flurm.storage.files import Device
 from flurm.storage.packs import PackFiles
@@ -345,3 +346,11 @@ def test_opening_bypasses_the_page_cache_from_the_synced_position_onward(tmp_pat
     monkeypatch.setattr(packs_module, "drop_page_cache", lambda fd: dropped.append(os.fstat(fd).st_ino))
     PackFiles(tmp_path).close()
     assert dropped == [path.stat().st_ino for path in sorted(tmp_path.glob("pack-*"))[3:]]
+
+
+def test_digest_set_behaves_like_a_sorted_set():
+    candidates = [digest_of(b"%d" % number) for number in range(1000)]
+    chosen = random.Random(1).choices(candidates, k=1000)
+    digests, plain = DigestSet(chosen), set(chosen)
+    assert (list(digests), len(digests)) == (sorted(plain), len(plain))
+    assert {digest for digest in candidates if digest in digests} == plain
