@@ -8,7 +8,7 @@ from docs.tools.formatting import code_block, escape, page
 from flurm.cli import flurmd, slurmdbd
 from flurm.cli.command_catalog import CommandInfo, OptionInfo, describe_command, describe_options
 from flurm.cli.group import COMMAND_GROUPS
-from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
+from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 
 PAGE = "cli.md"
 _INTRODUCTION = """\

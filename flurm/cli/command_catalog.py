@@ -14,7 +14,7 @@ from typing import NamedTuple
 import click
 
 from flurm.cli.group import LazyGroup, group
-from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
+from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 from flurm.client import help as client_help
 from flurm.client.options import Argument
 

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from flurm import __version__
-from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
+from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 from flurm.util.output_errors import BROKEN_PIPE, INTERRUPTED, format_output_error
 
 COMMAND_GROUPS = {

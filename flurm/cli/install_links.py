@@ -28,7 +28,7 @@ import click
 
 from flurm.cli.common import DIRECTORY
 from flurm.cli.daemons.daemon import set_safe_umask
-from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
+from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 from flurm.util import atomic_write
 
 CHECK_TIMEOUT_S = 60.0

@@ -12,18 +12,13 @@ import sys
 
 from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
+from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 from flurm.client.startup import prepare_command
 from flurm.util.gc_tuning import tune_gc
 from flurm.util.output_errors import has_unwritable_output, run_and_flush
 from flurm.util.signal_reset import reset_inherited_signals
 from flurm.util.utf8 import ensure_utf8_mode
 
-CLIENT_COMMANDS = (
-    "sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol",
-    "sacct", "sacctmgr", "sreport", "sshare", "sprio", "scrontab", "sstat", "sdiag", "strigger",
-)  # fmt: skip
-DAEMON_COMMANDS = {name: f"flurm.cli.{name}" for name in ("slurmctld", "slurmd", "slurmdbd")}
-"""Module of each daemon that takes Slurm's command line."""
 _QUICK_EXIT_COMMANDS = ("sbatch", "squeue", "sinfo", "scancel", "scontrol", "sacct")
 """The frequently run commands, which leave nothing for Python's shutdown to clean up."""
 
