@@ -31,8 +31,9 @@ async def setup(driver: Driver) -> None:
     for user in range(driver.options.users):
         for account in site.accounts_of(user):
             members[account].append(f"u{user}")
+    max_cpus = CORES * (len(site.addresses) + 2)  # More than the site has, so that the limit never holds back a probe.
     with without_delayed_acks(), driver.timed("adding associations"):
-        await side.retry(f"sacctmgr -i add account {','.join(members)} GrpTRES=cpu={CORES * driver.options.nodes}")
+        await side.retry(f"sacctmgr -i add account {','.join(members)} GrpTRES=cpu={max_cpus}")
         await side.retry("sacctmgr -i modify qos normal set MaxJobsPerUser=500")
         for account, users in members.items():  # slurmdbd 22.05 takes minutes for several accounts in one command.
             await side.retry(f"sacctmgr -i add user {','.join(users)} account={account}")
