@@ -16,7 +16,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.budget import OverBudget
-from flurm.sched.queue import PendingQueue
+from flurm.sched.queue import PendingQueue, QueueOrder
 from flurm.sched.ranking import Ranking
 
 
@@ -49,7 +49,7 @@ class QueueManager(GenServer[ControllerEnvironment]):
                     queue = None
                     with self.system.env.failures.guard("sorting the pending job queue"):
                         queue = state.queue.advance(cluster, now_s) if state.queue else PendingQueue(cluster, now_s)
-                    order = () if queue is None else queue.order
+                    order = QueueOrder().without(cluster.pending) if queue is None else queue.order
                     self.system.env.published.over_budget = OverBudget() if queue is None else queue.over_budget
                     state = State(cluster, now_s, order, queue=queue)
                 return Reply(state.order, state)

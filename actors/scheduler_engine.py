@@ -35,10 +35,11 @@ from flurm.core.effects import PlanChunkApplied
 from flurm.core.records.cluster import Cluster
 from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
-from flurm.sched.partition_access import admit_queue, completing_partitions
+from flurm.sched import partition_access
 from flurm.sched.plan_batches import split_plan
 from flurm.sched.plugin_chain import FIFO, PluginChain
 from flurm.sched.priority import decay
+from flurm.sched.queue_admission import QueueAdmission
 from flurm.sched.results import Plan, Progress, SweepReport
 
 PLUGIN_TIMEOUT_S = 30.0
@@ -69,6 +70,8 @@ BATCH_DELAY_PER_UPDATE_S = 0.01
 MAX_COOLDOWN_S = 10.0
 MAX_SHORT_COOLDOWN_S = 0.01
 """The longest cooldown after a cycle with a time budget."""
+PRIORITY_BATCH_PAUSE_S = 0.1
+"""The pause between the batches of a priority recalculation, which leaves most of the time to other work."""
 RETRY_DELAY_S = 0.02
 BOUNDS_MS = (0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 5000)
 
@@ -129,6 +132,7 @@ class State(msgspec.Struct):
     """The part of the current plan that has not been proposed yet."""
     continue_timer: TimerRef | None = None
     """The timer for the plugin's unfinished work."""
+    admission: QueueAdmission = msgspec.field(default_factory=QueueAdmission)
 
 
 class SchedulerEngine(GenServer[ControllerEnvironment]):
@@ -213,7 +217,11 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     # sprio already shows the new priorities, so update the first jobs now.
                     self._update_priorities(state)
             case Response("update priorities") | ResponseDown("update priorities"):
+                self.send_after(PRIORITY_BATCH_PAUSE_S, "next priorities")
+            case "next priorities":
                 state.updating_priorities = False
+                if self.system.env.published.cluster.priority_state.calculated_through is not None:
+                    self._update_priorities(state)
             case Response(plugin) | ResponseDown(plugin):
                 state.selection.stuck.discard(plugin)
         return NoReply(state)
@@ -275,10 +283,10 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             self._request_cycle(state)  # The plugin supervisor starts after this actor, or is restarting.
             return m.CycleReport()
         started_s = self.monotonic_s()
-        completing = completing_partitions(cluster, now_s, self.system.env.config.complete_wait)
+        completing = state.admission.completing_partitions(cluster, now_s, self.system.env.config.complete_wait)
         try:
             order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), _planning_timeout_s(cluster))
-            eligible = admit_queue(cluster, order, groups_of, completing)
+            eligible = state.admission.admit(cluster, order, groups_of, completing, now_s)
             plugin, plan = self._plan_with_fallback(state, m.MakePlan(eligible.cluster, eligible.order, now_s, force))
         except (OtpError, PolicyError) as error:
             log.error("scheduling cycle failed", reason=str(error))
@@ -418,6 +426,15 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         statistics.queue_length = queue_length
         statistics.started += started
         return duration_us
+
+    def runs_code_of(self, state: State) -> tuple[str, ...]:
+        """Return the modules whose hot upgrade invalidates the cached partition access results."""
+        return QueueAdmission.__module__, partition_access.__name__
+
+    def code_change(self, old_vsn: Any, state: State, extra: Any) -> State:
+        """Discard the cached partition access results after a hot upgrade."""
+        state.admission = QueueAdmission()
+        return state
 
     def format_status(self, state: State) -> Any:
         """Return the configured scheduler plugin, the scheduling interval and the cycle statistics."""

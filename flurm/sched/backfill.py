@@ -179,7 +179,7 @@ class BackfillState:
         request.
         """
         if not self._depth or 0 < self._settings.max_backfill_starts <= self.table.backfilled_jobs:
-            shape.shared_reason = shape.shared_reason or shape.unavailable or BLOCKED_BY_PRIORITY
+            shape.shared_reason = shape.shared_reason or self.unavailable_reason(shape) or BLOCKED_BY_PRIORITY
             return False
         # A job counts once per partition, whatever its reservations and preferences.
         if not any(self._test_limits) or (attempt := (job.id, task_id, shape.partition.name)) in self._tested:
@@ -212,7 +212,7 @@ class BackfillState:
         other users or MCS labels keep from the job. `ignored` holds the IDs of suspended jobs that it need not wait
         for.
         """
-        name, reason = shape.partition.name, self._unavailable_reason(shape)
+        name, reason = shape.partition.name, self.unavailable_reason(shape)
         queue = name, shape.reservation
         if reason is not None and reason.reservation is None:
             if queue in self.blocked or shape.demand.required or self._count(("short of nodes", name)):
@@ -344,7 +344,7 @@ class BackfillState:
             self._hold(reservation, licenses.requested(job.spec.licenses if self._settings.reserves_licenses else None))
         return msgspec.structs.replace(reason, start_s=reservations[0].start_s) if reservations else reason
 
-    def _unavailable_reason(self, shape: JobShape) -> PendingReason | None:
+    def unavailable_reason(self, shape: JobShape) -> PendingReason | None:
         """Return the cached pending reason if a request needs out-of-service or reserved nodes, or None."""
         if not shape.availability_checked:
             shape.availability_checked = True
@@ -356,7 +356,7 @@ class BackfillState:
     def _unavailable_component_reason(self, components: list[Job], het_shapes: list[JobShape]) -> PendingReason | None:
         """Return the reason of the first component that needs out-of-service or reserved nodes, or None."""
         for component, shape in zip(components, het_shapes, strict=True):
-            if (reason := self._unavailable_reason(shape)) is not None:
+            if (reason := self.unavailable_reason(shape)) is not None:
                 return msgspec.structs.replace(reason, component_id=component.id)
         return None
 

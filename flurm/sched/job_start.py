@@ -250,7 +250,7 @@ class JobStarter:
         """
         is_behind = (shape.partition.name, shape.reservation) in self.backfill.blocked
         if is_behind and not self.backfill.may_backfill(job, task_id, shape):
-            return shape.unavailable or BLOCKED_BY_PRIORITY
+            return self.backfill.unavailable_reason(shape) or BLOCKED_BY_PRIORITY
         if self.is_at_start_limit:
             return BLOCKED_BY_PRIORITY
         if shape.shared_reason is None:
@@ -337,8 +337,9 @@ class JobStarter:
         if shape.failed or shape.static_reason is not None:
             return None
         timeline, candidates, allocation = self.timeline, self._candidate_nodes(shape) & among, None
-        if timeline.may_fit_now(shape.demand, candidates, shape.duration_s):
-            free, end_s = timeline.free_for(shape.duration_s, candidates), self.now_s + shape.duration_s
+        if viable := timeline.may_fit_now(shape.demand, candidates, shape.duration_s):
+            free, end_s = timeline.free_for(shape.duration_s, viable), self.now_s + shape.duration_s
+            candidates &= viable | ~timeline.nodes_reserved_before(end_s)
             allocation = shape.constraints.place(shape.demand, free, candidates, self.now_s, end_s)
         shape.failed = allocation is None and among == -1
         return allocation

@@ -92,7 +92,7 @@ def reserve_hetjob(
     For each component, `closed` maps a time to the nodes that it may not use.
     """
     widest, longest_s = max(shapes, key=lambda shape: shape.demand.cpus), max(shape.duration_s for shape in shapes)
-    for at_s, *_, window in timeline.candidate_starts(
+    for at_s, window in timeline.candidate_starts(
         widest.demand,
         widest.eligible,
         longest_s,

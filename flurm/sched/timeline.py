@@ -93,10 +93,7 @@ class Timeline:
         self._immediate.take(allocation)
         self._profiles.add_start(allocation, self.now_s + duration_s)
 
-    def reserve(
-        self, job_id: int, start_s: int, duration_s: int, allocation: Allocation,
-        free_at_start: FreeResources | None = None,
-    ) -> BackfillReservation:  # fmt: skip
+    def reserve(self, job_id: int, start_s: int, duration_s: int, allocation: Allocation) -> BackfillReservation:
         """Add and return a backfill reservation that sets `allocation` aside for a pending job from `start_s`."""
         # Reserve the cores exclusively: until the start, they may belong to a job that does not share.
         reservation = self._new_reservation(job_id, start_s, duration_s, allocation.with_(shared_in=None))
@@ -206,16 +203,15 @@ class Timeline:
         self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _no_closed_nodes,
         constraints: ReservationConstraints = UNCONSTRAINED, ignored: Container[int] = (),
         not_before_s: int = 0, other_nodes: int = -1,
-    ) -> Iterator[tuple[int, int, FreeResources, FreeResources]]:  # fmt: skip
+    ) -> Iterator[tuple[int, FreeResources]]:  # fmt: skip
         """Yield start times to try for a heterogeneous job, from the earliest start of one of its components.
 
-        Each item is (time, available candidates, free resources, free resources). The resources are those free for the
-        whole run on `candidates` and on `other_nodes`, the mask of the nodes that the other components may use.
+        Each item is (time, free resources). The resources are those free for the whole run on `candidates` and on
+        `other_nodes`, the mask of the nodes that the other components may use.
         """
         self._profiles.prepare(ignored or ())
         search = StartSearch(self._profiles, demand, candidates, duration_s, closed_at, constraints)
         if first := search.find(max(self.now_s, not_before_s), NEVER_S):
             nodes = (candidates | other_nodes) & self.free.usable
             for time_s in search.probe_times(first[0], NEVER_S, nodes):
-                free = search.window.at(time_s, nodes)
-                yield time_s, candidates & ~closed_at(time_s), free, free
+                yield time_s, search.window.at(time_s, nodes)

@@ -35,7 +35,7 @@ FAILURE_POINTS = {
     "processing node registrations": (node_manager.NodeManager, "_record_registration"),
     "scheduling node health checks": (node_manager, "health_check_schedule"),
     "sorting the pending job queue": (queue_manager.PendingQueue, "_compute_sort_keys"),
-    "scheduling cycles": (scheduler_engine, "admit_queue"),
+    "scheduling cycles": (scheduler_engine.QueueAdmission, "admit"),
     "counting nodes and jobs": (health_checker, "count_nodes_and_jobs"),
     "pruning the cache of encoded job records": (ResponseCache, "sweep"),
     "handling client requests": (dispatch.RpcService, "decode_request"),

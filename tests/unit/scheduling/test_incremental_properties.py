@@ -118,7 +118,7 @@ def test_job_that_can_start_does_so_within_one_sweep_at_any_depth(seed, monkeypa
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_settled_planner_agrees_with_a_complete_cycle_after_any_events(seed, monkeypatch):
-    monkeypatch.setattr(queue_entries, "_MAX_SINGLE_MOVES", (0, 64)[seed % 2])
+    monkeypatch.setattr(queue_entries, "_MAX_SINGLE_MOVES", (1, 64)[seed % 2])
     monkeypatch.setattr(planner, "MAX_REPORTED_JOBS", (3, 2000, 2000)[seed % 3])
     # A kept reservation may be on other nodes than a new one for the same time.
     monkeypatch.setattr("flurm.sched.reservation_search.ReservationSearch._is_valid", lambda *_: False)

@@ -120,7 +120,7 @@ def test_jobs_are_not_all_tested_without_backfill_or_usable_nodes(depth, paramet
 
 
 def test_policy_order_may_contain_duplicates_and_non_pending_jobs():
-    rng, site, policy = Random(1), SchedulingSite(), Backfill()
+    rng, site, policy = Random(1), SchedulingSite(), Backfill(depth=1)
     order = [site.submit(rng.choice((1, 4)), begin_s=site.now_s + 40 * (n % 20 == 9)) for n in range(60)]
     for _ in range(80):
         first, destination = rng.randrange(len(order)), rng.randrange(len(order))
