@@ -8,9 +8,8 @@ Job reasons, message types and the enums of individual fields are defined in sep
 
 from __future__ import annotations
 
-from enum import Enum, IntFlag
+from enum import Enum, IntEnum, IntFlag
 
-from protocol.enums import IntEnum
 from protocol.field_constants import (
     AccelBind,
     AssocMgrFlag,

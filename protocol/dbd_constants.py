@@ -7,9 +7,7 @@ flags.
 
 from __future__ import annotations
 
-from enum import IntFlag
-
-from protocol.enums import IntEnum
+from enum import IntEnum, IntFlag
 
 __all__ = [
     "FEDERATION_STATE_BASE",

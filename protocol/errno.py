@@ -7,8 +7,7 @@ values. If a later release reassigned a number, its message describes the new me
 from __future__ import annotations
 
 import os
-
-from protocol.enums import IntEnum
+from enum import IntEnum
 
 __all__ = ["Errno", "errno_text"]
 

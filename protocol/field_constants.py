@@ -6,9 +6,7 @@ Most are used only to display decoded messages (see `Field.means`); few affect F
 
 from __future__ import annotations
 
-from enum import IntFlag
-
-from protocol.enums import IntEnum
+from enum import IntEnum, IntFlag
 
 __all__ = [
     "AccelBind",

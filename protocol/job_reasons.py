@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from protocol.enums import IntEnum
+from enum import IntEnum
 
 __all__ = ["JobReason"]
 

@@ -7,7 +7,8 @@ daemon. A type has no layout in releases outside its `MESSAGE_BOUNDS`. A renamed
 
 from __future__ import annotations
 
-from protocol.enums import IntEnum
+from enum import IntEnum
+
 from protocol.versions import Version
 
 __all__ = ["FORMER_NAMES", "MESSAGE_BOUNDS", "DbdMessageType", "MessageType"]
