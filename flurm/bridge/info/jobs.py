@@ -13,6 +13,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from flurm.bridge.info import gres
 from flurm.bridge.info.requested import fill_requested_resources, requested_cpus
 from flurm.bridge.info.resources import NodeSizesCache, format_tres_amounts, job_resources, node_bits, node_list
@@ -237,7 +239,7 @@ def _base_record(
         if len(cache.records) >= _MAX_CACHED_SPECS:
             cache.records.clear()
         cached = cache.records[key] = spec, info
-    return cached[1].__copy__()
+    return replace(cached[1])
 
 
 def job_run_time_s(job: Job, now_s: int) -> int:

@@ -12,6 +12,8 @@ from itertools import compress, count
 from operator import attrgetter, is_not, ne, or_
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from flurm.bridge.info import gres
 from flurm.bridge.info.resources import format_tres_amounts
 from flurm.core.jobs.targets import format_tasks
@@ -108,7 +110,7 @@ class NodeInfoCache:
         _with_planned_flags(cluster, _with_reservations(cluster, rebuilt), version, planned)
         for index in set(compress(count(), map(ne, new.loads, old.loads))) - changed:
             if new.infos[index].name:
-                new.infos[index] = _with_load(new.infos[index].__copy__(), new.loads[index] or unknown)
+                new.infos[index] = _with_load(replace(new.infos[index]), new.loads[index] or unknown)
         self._listings[key] = new
         return new.infos
 

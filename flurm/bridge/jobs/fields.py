@@ -15,6 +15,7 @@ from operator import attrgetter, is_not, ne
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
@@ -259,8 +260,8 @@ def _parse_memory(value: int) -> Changes:
 
 def spec_to_info(spec: JobSpec) -> JobInfo:
     """Build a `JobInfo` with the fields that all jobs with this spec share."""
-    info = _default_info().__copy__()
-    info.boards_per_node = info.boards_per_node.__copy__()
+    info = replace(_default_info())
+    info.boards_per_node = replace(info.boards_per_node)
     _copy_to_info(info, spec, compress(_INFO_FIELDS, map(is_not, _INFO_VALUES(spec), _INFO_DEFAULTS)))
     info.container__2 = info.container  # Clients before 24.05 receive the field twice and keep the second.
     return info

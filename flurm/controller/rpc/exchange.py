@@ -102,9 +102,10 @@ class ReplyFramer:
             )
         return encode_frame_head(reply, len(data)), data
 
-    def return_code(self, request: Frame, code: int) -> ReplyFrame:
+    def return_code(self, request: Frame, code: int) -> tuple[bytes, bytes]:
         """Encode a RESPONSE_SLURM_RC reply."""
-        return self.reply(request, MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
+        head, body = self.reply(request, MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
+        return head, bytes(body)
 
     def bad_version(self, request: Frame) -> ReplyFrame | None:
         """Encode a protocol version error for a newer client, or return None for one too old to read it."""
