@@ -95,6 +95,8 @@ class Context:
     """Returns the number of events that the accounting daemon or database has not accepted yet."""
     token: str | None = field(default=None, repr=False)
     """The auth/jwt token that authenticated the request, if any."""
+    accepts_job_export: bool = False
+    """Whether a long job listing may be a `flurm.bridge.info.job_export`. Only for this controller's HTTP server."""
 
     def client_identity_for(self, uid: int) -> TokenIdentity | None:
         """Return the identity that the caller's host reported (use_client_ids) if `uid` is the caller's.

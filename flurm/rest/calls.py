@@ -12,14 +12,13 @@ from flurm.net.hosts import ServerCheck
 from flurm.net.persistent import PersistentConnection, connect_to_accounting
 from flurm.rest import versions
 from flurm.rest.codecs import Codec
-from flurm.rest.packed import PackedReply, Rpc, decode_accounting_reply, decode_controller_reply
 from flurm.rest.record_codec import RecordCodec, Row
 from flurm.rest.request_context import ApiError, RequestContext
 from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["NO_QUERY", "OMITTED", "ApiCall", "ControllerRpc", "Operation", "PackedCall", "Result"]
+__all__ = ["NO_QUERY", "OMITTED", "ApiCall", "ControllerRpc", "Operation", "Result"]
 
 ControllerRpc = Callable[[int, Record | None, int], Record]
 """Sends (message type, request, release) to the controller and returns the response, whose `jobs` may be an iterator.
@@ -92,19 +91,6 @@ class ApiCall:
         if self._accounting is not None:
             self._accounting.close()
             self._accounting = None
-
-
-class PackedCall(ApiCall):
-    """A GET request that obtains all of its replies undecoded from one function, and decodes jobs lazily."""
-
-    def __init__(self, version: int, config: Config, fetch: Callable[[Rpc], PackedReply], signer: FrameSigner) -> None:
-        """Set up a request whose RPCs to the controller and the accounting service go through `fetch`."""
-        super().__init__(version, config, lambda *rpc: decode_controller_reply(fetch(Rpc(*rpc)), lazily=True), signer)
-        self._fetch = fetch
-
-    def accounting_rpc(self, msg_type: int, record: Record | None = None) -> Any:
-        """Send a request to the accounting service and return its response."""
-        return decode_accounting_reply(self._fetch(Rpc(msg_type, record)))
 
 
 class Operation(NamedTuple):

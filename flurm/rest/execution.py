@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from flurm.config import Config
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
 from flurm.rest import operations, responses
 from flurm.rest.calls import ApiCall
+from flurm.rest.packed import PackedReply, Rpc, decode_accounting_reply, decode_controller_reply
 from flurm.rest.request_context import ApiError
+from protocol.auth import FrameSigner
 from protocol.errno import Errno
+from protocol.schema import Record
 
-__all__ = ["ApiRequest", "ApiResponse", "check_route"]
+__all__ = ["ApiRequest", "ApiResponse", "PackedCall", "check_route"]
 
 
 class ApiRequest(NamedTuple):
@@ -26,6 +30,19 @@ class ApiRequest(NamedTuple):
     source: str
     uid: int
     gid: int
+
+
+class PackedCall(ApiCall):
+    """A GET request that obtains all of its replies undecoded from one function, and decodes jobs lazily."""
+
+    def __init__(self, version: int, config: Config, fetch: Callable[[Rpc], PackedReply], signer: FrameSigner) -> None:
+        """Set up a request whose RPCs to the controller and the accounting service go through `fetch`."""
+        super().__init__(version, config, lambda *rpc: decode_controller_reply(fetch(Rpc(*rpc)), lazily=True), signer)
+        self._fetch = fetch
+
+    def accounting_rpc(self, msg_type: int, record: Record | None = None) -> Any:
+        """Send a request to the accounting service and return its response."""
+        return decode_accounting_reply(self._fetch(Rpc(msg_type, record)))
 
 
 def check_route(method: str, path: str) -> None:

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flurm.bridge.info.job_export import is_export, read_export
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
 from protocol.chunked_body import Body
@@ -45,6 +46,9 @@ def decode_controller_reply(reply: PackedReply, *, lazily: bool = False) -> Reco
     With `lazily`, the `jobs` of a job listing are an iterator, which needs a fifth of the memory.
     """
     msg_type, version, data = reply.msg_type, reply.version, bytes(reply.body)
+    if msg_type == MessageType.RESPONSE_JOB_INFO and is_export(data):
+        response = read_export(data, version)
+        return response if lazily else msgspec.structs.replace(response, jobs=list(response.jobs))
     if lazily and msg_type == MessageType.RESPONSE_JOB_INFO:
         # The body starts with the job count and ends with the jobs. A zero count decodes only the header.
         head, first = decode_body_at(msg_type, bytes(_COUNT_BYTES) + data[_COUNT_BYTES:_HEAD_BYTES], 0, version)

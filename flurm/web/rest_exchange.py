@@ -92,7 +92,8 @@ class RestExchange:
 
     def _create_call(self, version: int) -> ApiCall:
         """Return the state for one run of the operation."""
-        from flurm.rest.calls import ApiCall, PackedCall
+        from flurm.rest.calls import ApiCall
+        from flurm.rest.execution import PackedCall
 
         user, config = self._user, self._user.system.env.config
         self._call = self._call or ApiCall(version, config, partial(user.ask, lazily=True), user.signer)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from flurm.bridge import authorization, step_ids
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
+from flurm.bridge.info import job_export
 from flurm.bridge.info import steps as show_steps
 from flurm.bridge.info.job_filter import in_listing_order, is_revoked
 from flurm.bridge.info.response_cache import ListingFilter
@@ -68,6 +69,10 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
         user_id = context.uid
     denied = frozenset() if show_flags & ShowFlag.ALL else authorization.partitions_denied_to_caller(context)
     view = ListingFilter(user_id, denied, skips_revoked)
+    if context.accepts_job_export:
+        jobs = view.select(context.cluster, context.response_cache.ordered_jobs(context.cluster, user_id), show_flags)
+        if len(jobs) >= job_export.MIN_JOBS:
+            return _jobs_response(context, jobs, show_flags)
     backfill_s = context.counters.backfill.last_s
     body = context.response_cache.encode_all_jobs(
         context.cluster, context.version, show_flags, context.now_s, backfill_s, context.names.user, view
@@ -105,6 +110,8 @@ def job_user_info(request: wire.UserJobsRequest, context: Context) -> RpcRespons
 
 def _jobs_response(context: Context, jobs: list[Job], show_flags: int) -> RpcResponse:
     """Build the RESPONSE_JOB_INFO for exactly these jobs, in order."""
+    if context.accepts_job_export and len(jobs) >= job_export.MIN_JOBS:
+        return MessageType.RESPONSE_JOB_INFO, job_export.export_jobs(context, jobs, show_flags)
     backfill_s = context.counters.backfill.last_s
     body = context.response_cache.encode_jobs(
         context.cluster, jobs, context.version, show_flags, context.now_s, backfill_s, context.names.user

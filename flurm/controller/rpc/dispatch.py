@@ -164,6 +164,7 @@ class RpcService:
         if forwarded is not None:
             rpc_request.request_id, rpc_request.is_forwarded = forwarded.request_id, not forwarded.is_local
             rpc_request.may_forward, rpc_request.is_retry = forwarded.may_forward, forwarded.is_retry
+            rpc_request.is_from_http = forwarded.is_local
         else:
             rpc_request.request_id = credential_id(frame) or (self._request_ids.next() if self._request_ids else "")
         return rpc_request
@@ -530,6 +531,7 @@ class RpcService:
         context = self.make_context(rpc_request.identity, rpc_request.frame.version, rpc_request.peer)
         if (auth := rpc_request.frame.auth) is not None and auth.plugin_id == AUTH_PLUGIN_JWT:
             context.token = auth.token
+        context.accepts_job_export = rpc_request.is_from_http
         return context
 
     def make_context(self, identity: Identity, version: int, peer: tuple[str, int]) -> Context:

@@ -69,6 +69,8 @@ class RpcRequest(msgspec.Struct):
     """The job that the request created or targeted, for its tracing span."""
     holds_share: bool = False
     """Whether the request counts against its user's share of the handlers (`flurm.controller.rpc.request_shares`)."""
+    is_from_http: bool = False
+    """Whether this controller's own HTTP server made the request, so that the reply stays in this process."""
 
     @property
     def name(self) -> str:

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from flurm.config import Config
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
-from flurm.rest.calls import PackedCall
-from flurm.rest.execution import ApiResponse
+from flurm.rest.execution import ApiResponse, PackedCall
 from flurm.rest.packed import PackedReply, Rpc
 from flurm.rest.worker import messages as m
 from flurm.util.threads import background_thread

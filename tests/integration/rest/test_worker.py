@@ -12,6 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from flurm.bridge.info import job_export
+from flurm.client.connection import client_from_config
 from flurm.config.discovery import REST_SOCKET
 from flurm.rest import operations, responses, tables
 from flurm.rest.worker import boot
@@ -19,6 +21,7 @@ from flurm.web import rest, rest_exchange, rest_worker
 from flurm.web.auth import HttpUser
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.messages import JobInfoRequest
 from tests.support.rest.http_client import RestClient
 from tests.support.rest.server import OTHER, SLURM, SLURMDB, USER, RestServer
 from tests.support.waiting import wait_until
@@ -53,6 +56,7 @@ def _hand_everything_over(server, monkeypatch):
 
 
 def set_threshold(monkeypatch, size):
+    monkeypatch.setattr(job_export, "MIN_JOBS", size)
     monkeypatch.setattr(rest_exchange, "MAX_IN_PROCESS_BYTES", dict.fromkeys(rest_exchange.MAX_IN_PROCESS_BYTES, size))
 
 
@@ -103,6 +107,16 @@ def test_worker_sends_the_same_response_as_the_controller(server, monkeypatch, p
 @pytest.mark.parametrize("path", [JOBS, HISTORY])
 def test_private_jobs_stay_hidden(server, path):
     assert [job["name"] for job in server.client(OTHER).request("GET", path).json["jobs"]] == ["other"]
+
+
+def test_slurm_client_never_gets_a_job_export(server):
+    response = client_from_config(server.config).request(MessageType.REQUEST_JOB_INFO, JobInfoRequest())
+    assert len(response.jobs) == JOB_COUNT + 1
+
+
+def test_controller_encodes_no_job_records(server, monkeypatch):
+    monkeypatch.delattr(job_export.JobEncoder, "encode")
+    assert len(server.client(USER).request("GET", "/slurm/v0.0.41/jobs?flags=ALL").json["jobs"]) == JOB_COUNT
 
 
 def test_request_without_token_is_refused(server):
