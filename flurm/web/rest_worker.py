@@ -91,7 +91,7 @@ class _Worker:
             on_failure.enter_context(self._control)
             self._process = subprocess.Popen(
                 [sys.executable, "-P", f"-Xutf8={sys.flags.utf8_mode}", boot.__file__],
-                stdin=stdin,
+                stdin=stdin.fileno(),
                 env=os.environ | _package_variables(),
                 process_group=0,
             )

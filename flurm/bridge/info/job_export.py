@@ -75,7 +75,7 @@ def is_export(body: bytes) -> bool:
 def read_export(body: bytes, version: int) -> JobInfoResponse:
     """Return what a client of this protocol version would have decoded, with `jobs` as an iterator."""
     sections = _split_sections(body)
-    header = encoding.make_decoder(_Header).decode(next(sections))
+    header: _Header = encoding.make_decoder(_Header).decode(next(sections))
     response = JobInfoResponse(last_update=header.now_s, last_backfill=header.backfill_s)
     return msgspec.structs.replace(response, jobs=_iter_job_infos(header, sections, version))
 
@@ -83,7 +83,8 @@ def read_export(body: bytes, version: int) -> JobInfoResponse:
 def _iter_job_infos(header: _Header, sections: Iterator[memoryview], version: int) -> Iterator[JobInfo]:
     """Yield each job's record. It passes through the wire format, which drops what that version lacks."""
     state, encoder, names = snapshot.load(header.cluster), JobEncoder(version, header.show_flags), LocalNameResolver()
-    for batch in map(encoding.make_decoder(_Batch).decode, sections):
+    decoder: msgspec.msgpack.Decoder[_Batch] = encoding.make_decoder(_Batch)
+    for batch in map(decoder.decode, sections):
         jobs = Map({job.id: job for job in batch.components + batch.jobs})
         for record in encoder.encode(state.with_(jobs=jobs, active=Map(batch.active)), names.user, batch.jobs):
             yield unpack(JobInfo, record, version)

@@ -52,6 +52,8 @@ def _priorities_by_partition(job: JobInfo) -> list[tuple[str, int]]:
 
 def _expand_path(job: JobInfo, pattern: str | None) -> str:
     """Expand a filename pattern for the job's batch step."""
+    if not pattern or "%" not in pattern:
+        return expand_stdio_path(pattern, job.work_dir, {})
     values = {
         "A": job.array_job_id or get_job_id(job),
         "a": job.array_task_id,

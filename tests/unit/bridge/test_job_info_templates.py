@@ -13,7 +13,7 @@ from immutables import Map
 
 from flurm.bridge import name_service
 from flurm.bridge.context import Context
-from flurm.bridge.info import job_templates
+from flurm.bridge.info import job_export, job_templates
 from flurm.bridge.info import response_cache as kept_forms
 from flurm.bridge.info.job_filter import in_listing_order, is_hidden
 from flurm.bridge.info.jobs import job_info
@@ -38,6 +38,9 @@ from flurm.core.records.jobs import (
 )
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_new_jobs
+from flurm.rest import versions
+from flurm.rest.request_context import RequestContext
+from flurm.rest.tables.jobs import JOB
 from protocol.auth.k12 import body_digest
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType, ShowFlag
@@ -143,6 +146,23 @@ def random_cluster(rng: random.Random) -> Cluster:
 
 def encode_directly(cluster, jobs, version, flags, names=LOOKUP_USER_NAME):
     return [pack(job_info(cluster, job, version, flags, names), version) for job in jobs]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("api_version", [versions.OLDEST, versions.NEWEST])
+def test_exported_rest_listing_matches_direct_conversion(api_version, seed, monkeypatch):
+    monkeypatch.setattr(job_export, "BATCH_SIZE", 2)  # Separates the components of a heterogeneous job.
+    rng, version, flags = random.Random(seed), versions.slurm_release(api_version), int(ShowFlag.DETAIL)
+    for name, values in SCRIPT_FIELD_VALUES.items():  # The replicated state holds only valid Unicode.
+        monkeypatch.setitem(SCRIPT_FIELD_VALUES, name, [value for value in values if value != "\udcff"])
+    jobs = random_jobs(rng, 4)
+    context = Context(put_new_jobs(random_cluster(rng), jobs), version, ROOT, ROOT, NOW_S)
+    exported = list(job_export.read_export(bytes(job_export.export_jobs(context, jobs, flags)), version).jobs)
+    records = encode_directly(context.cluster, jobs, version, flags, context.names.user)
+    assert exported == [unpack(JobInfo, record, version) for record in records]
+    request = RequestContext(api_version, None)
+    for info, data in zip(exported, list(map(JOB.listing_writer(request), exported)), strict=True):
+        assert repr(data) == repr(JOB.write(info, request))
 
 
 def test_every_field_of_a_job_is_varied():
