@@ -32,6 +32,7 @@ from flurm.core.records.jobs import (
     Job,
     JobSpec,
     NodeShare,
+    PriorityOffset,
     Script,
     SuspendState,
     UndeliveredSignal,
@@ -104,6 +105,7 @@ JOB_FIELD_VALUES = {
     **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_magnetic", "awaits_preemption", "got_preferred"),
                     (False, True)),
     "pinged_by": ("", "ctl1@ctl1"),
+    "priorities": ((), (PriorityOffset("long", None, 1),)),
 }  # fmt: skip
 
 
