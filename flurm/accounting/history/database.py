@@ -6,7 +6,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from functools import cache
+from functools import cache, lru_cache
 from importlib import import_module
 from itertools import chain
 from operator import itemgetter
@@ -35,7 +35,7 @@ _CONNECT_ARGS: dict[str, dict[str, int | str]] = {
     "mysql": {"connect_timeout": 5, "read_timeout": 900, "write_timeout": 60},
 }
 _AVAILABILITY_ERRORS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
-_BULK_ROWS = 100
+_BULK_SIZES = (100, 10)
 _SAFE_PACKET_BYTES, _STATEMENT_OVERHEAD_BYTES = 1 << 16, 1 << 11
 _SCHEMA_LOCK_SQL = {
     "postgresql": ("SELECT 1 FROM pg_advisory_lock(6819)", "SELECT pg_advisory_unlock(6819)"),
@@ -256,29 +256,34 @@ def upsert(connection: sa.Connection, table: sa.Table, rows: Iterable[Mapping[st
         rows_by_columns[frozenset(row)].append(row)
     for names, group in rows_by_columns.items():
         statement = _upsert_statement(connection.dialect.name, table, names)
-        if connection.dialect.name == "sqlite" and len(group) >= _BULK_ROWS:
-            group = _insert_in_bulk(connection, statement, group)
+        for size in _BULK_SIZES if connection.dialect.name == "sqlite" else ():
+            if len(group) >= size:
+                group = _insert_in_bulk(connection, statement, group, size)
         if group:
             connection.execute(statement, group)
 
 
 def _insert_in_bulk(
-    connection: sa.Connection, statement: sa.Insert, rows: list[Mapping[str, Any]]
+    connection: sa.Connection, statement: sa.Insert, rows: list[Mapping[str, Any]], size: int
 ) -> list[Mapping[str, Any]]:
-    """Write rows in multi-row statements of `_BULK_ROWS` each and return the remainder.
+    """Write rows to SQLite in multi-row statements of `size` each and return the remainder.
 
     This is faster because SQLite must reacquire the GIL after each statement.
     """
-    compiled = statement.compile(connection, column_keys=list(rows[0]))
-    names = compiled.positiontup or []
-    placeholders, values = f"({', '.join('?' * len(names))})", itemgetter(*names)
-    bulk_sql, end = (
-        str(compiled).replace(placeholders, ", ".join([placeholders] * _BULK_ROWS)),
-        len(rows) - len(rows) % _BULK_ROWS,
-    )
-    for start in range(0, end, _BULK_ROWS):
-        connection.exec_driver_sql(bulk_sql, tuple(chain.from_iterable(map(values, rows[start : start + _BULK_ROWS]))))
+    sql, names = _bulk_sql(connection.dialect, statement, frozenset(rows[0]), size)
+    values, end = itemgetter(*names), len(rows) - len(rows) % size
+    for start in range(0, end, size):
+        connection.exec_driver_sql(sql, tuple(chain.from_iterable(map(values, rows[start : start + size]))))
     return rows[end:]
+
+
+@lru_cache(64)
+def _bulk_sql(dialect: sa.Dialect, statement: sa.Insert, columns: frozenset[str], size: int) -> tuple[str, list[str]]:
+    """Return the SQL that inserts `size` rows, and the order of each row's parameters."""
+    compiled = statement.compile(dialect=dialect, column_keys=list(columns))
+    names = compiled.positiontup or []
+    placeholders = f"({', '.join('?' * len(names))})"
+    return str(compiled).replace(placeholders, ", ".join([placeholders] * size)), names
 
 
 @cache
