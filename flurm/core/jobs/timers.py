@@ -14,10 +14,10 @@ from flurm.core.nodes import reboots
 from flurm.core.nodes.admin_states import RESUME_AFTER_EXPIRED
 from flurm.core.nodes.power import power_save as power
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import REMINDERS, JobState
 from flurm.core.records.jobs import Job
 from flurm.core.scripts import triggers
-from flurm.core.scripts.mail import REMINDERS, reminders_due
+from flurm.core.scripts.mail import reminders_due
 from flurm.core.select.node_names import compress
 from flurm.core.steps import time_limits
 

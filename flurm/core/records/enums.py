@@ -84,6 +84,26 @@ class NodeFlag(IntFlag):
     DYNAMIC_NORM = 0x4000000
 
 
+class MailType(IntFlag):
+    """The wire values of --mail-type."""
+
+    BEGIN = 0x1
+    END = 0x2
+    FAIL = 0x4
+    REQUEUE = 0x8
+    TIME_100 = 0x10
+    TIME_90 = 0x20
+    TIME_80 = 0x40
+    TIME_50 = 0x80
+    STAGE_OUT = 0x100
+    ARRAY_TASKS = 0x200
+    INVALID_DEPEND = 0x400
+
+
+REMINDERS = MailType.TIME_50 | MailType.TIME_80 | MailType.TIME_90
+"""The mails that are sent before a job reaches its time limit."""
+
+
 class SleepState(IntEnum):
     """A node's power-saving state. Node selection prefers lower values."""
 

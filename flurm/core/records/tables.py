@@ -17,7 +17,7 @@ from flurm.core.records import singleton_index
 from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, ArrayIndex
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.dependency_index import changed_targets, update_dependency_index
-from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.enums import REMINDERS, JobFlag, JobState, Reason
 from flurm.core.records.federation import ID_BITS
 from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.records.nodes import Node
@@ -284,7 +284,9 @@ def _next_deadline_check_s(job: Job) -> int:
     spec = job.spec
     if job.state is not _RUNNING:
         return 0 if job.state is _SUSPENDED else _NEVER_S
-    return 0 if spec.deadline_s or spec.warn_signal or spec.mail_type else job.end_s
+    if spec.mail_type and spec.mail_type & REMINDERS:
+        return 0
+    return min(job.end_s - spec.warn_time_s if spec.warn_signal else job.end_s, spec.deadline_s or _NEVER_S)
 
 
 def _index_values(job: Job) -> tuple[int | None, ...]:

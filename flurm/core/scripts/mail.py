@@ -12,12 +12,11 @@ as in Slurm, but `sanitize_mail_args` suppresses their mail.
 
 import re
 from collections.abc import Iterator
-from enum import IntFlag
 
 from flurm.core.compat.dispatch import versioned
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.enums import REMINDERS, JobState, MailType, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.wait_status import split_wait_status
@@ -36,22 +35,6 @@ Commas separate recipients; spaces may separate bare addresses.
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]+")
 
 
-class MailType(IntFlag):
-    """The wire values of --mail-type."""
-
-    BEGIN = 0x1
-    END = 0x2
-    FAIL = 0x4
-    REQUEUE = 0x8
-    TIME_100 = 0x10
-    TIME_90 = 0x20
-    TIME_80 = 0x40
-    TIME_50 = 0x80
-    STAGE_OUT = 0x100
-    ARRAY_TASKS = 0x200
-    INVALID_DEPEND = 0x400
-
-
 _SUBJECT_LABELS = {
     MailType.BEGIN: "Began",
     MailType.END: "Ended",
@@ -66,7 +49,6 @@ _SUBJECT_LABELS = {
 }
 
 _TIME_LIMIT_PERCENTAGES = ((MailType.TIME_50, 50), (MailType.TIME_80, 80), (MailType.TIME_90, 90))
-REMINDERS = MailType.TIME_50 | MailType.TIME_80 | MailType.TIME_90
 _KILLED_STATES = (JobState.CANCELLED, JobState.TIMEOUT, JobState.PREEMPTED)
 """A task in one of these states has no exit status yet and counts as killed."""
 

@@ -10,8 +10,8 @@ from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.cluster import Cluster, Settings
+from flurm.core.records.enums import MailType as M
 from flurm.core.records.jobs import Job
-from flurm.core.scripts.mail import MailType as M
 from flurm.core.scripts.mail import sanitize_mail_args
 from flurm.core.scripts.prolog_epilog import MAIL, MAX_MAILS_PER_USER, TRIGGER, queue_program, remove_program
 from tests.support.call_count import count_calls

@@ -16,9 +16,9 @@ from flurm.core.jobs import arrays, dependencies, timers
 from flurm.core.jobs.targets import Target
 from flurm.core.records import array_index, singleton_index
 from flurm.core.records.cluster import Settings
+from flurm.core.records.enums import MailType
 from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.tables import put_job, put_new_jobs, remove_job, remove_jobs
-from flurm.core.scripts.mail import MailType
 from flurm.core.snapshot import dump, load
 from flurm.sched import results
 from flurm.sched.plan import plan

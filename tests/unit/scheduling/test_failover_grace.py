@@ -8,11 +8,10 @@ from flurm.core.effects import NotifySruns, SignalJob, SrunEvent
 from flurm.core.failover_grace import CLIENT_GRACE_S, MAX_FLURMD_WAIT_S, NODE_GRACE_S, STEP_GRACE_S
 from flurm.core.jobs import timers
 from flurm.core.records.cluster import Settings
-from flurm.core.records.enums import NodeState
+from flurm.core.records.enums import MailType, NodeState
 from flurm.core.records.registry import CPU
 from flurm.core.records.steps import Srun
 from flurm.core.records.tables import put_node
-from flurm.core.scripts.mail import MailType
 from flurm.core.scripts.prolog_epilog import MAIL
 from flurm.sched import local_time
 from flurm.sched.priority import decay

@@ -4,7 +4,7 @@ from itertools import groupby
 
 from flurm.core.compat.dispatch import as_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, MailType
 from flurm.core.records.jobs import Job
 from flurm.core.records.triggers import Trigger
 from flurm.core.scripts import mail, triggers
@@ -28,12 +28,12 @@ def notify_run_failed(cluster: Cluster, job: Job, state: JobState, now_s: int) -
     return cluster
 
 
-def end_mail_type(cluster: Cluster, job: Job, *, has_failed: bool) -> mail.MailType:
+def end_mail_type(cluster: Cluster, job: Job, *, has_failed: bool) -> MailType:
     """Report a failure only as FAIL, so that a user who requested only END gets no mail.
 
     This is the old rule of state machine version 1.
     """
-    return mail.MailType.FAIL if has_failed else mail.MailType.END
+    return MailType.FAIL if has_failed else MailType.END
 
 
 def has_killed_task(cluster: Cluster, tasks: list[Job]) -> bool:
@@ -58,16 +58,16 @@ def notify_requeue(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 
     This is the old rule of state machine version 1.
     """
-    return mail.queue_with_run_time(cluster, job, mail.MailType.REQUEUE, now_s, state=JobState.PENDING)
+    return mail.queue_with_run_time(cluster, job, MailType.REQUEUE, now_s, state=JobState.PENDING)
 
 
-def subject_prefix(cluster: Cluster, job: Job, kind: mail.MailType) -> str:
+def subject_prefix(cluster: Cluster, job: Job, kind: MailType) -> str:
     """Return the start of a job mail's subject, as an array summary only for BEGIN, END and FAIL.
 
     Tasks that never started appear as the task `*`. This is the old rule of state machine version 1.
     """
     array = job.array
-    is_summary = mail.uses_array_summary(job) and kind in (mail.MailType.BEGIN, mail.MailType.END, mail.MailType.FAIL)
+    is_summary = mail.uses_array_summary(job) and kind in (MailType.BEGIN, MailType.END, MailType.FAIL)
     if array is None or is_summary:
         return as_of(2, mail.subject_prefix)(cluster, job, kind)
     task = "*" if array.task_id is None else array.task_id
