@@ -180,7 +180,7 @@ def test_tick_checks_warning_only_for_jobs_with_a_signal(monkeypatch):
     world, checked_ids = World(cpus=10), []
     for _ in range(18):
         world.submit(time_limit_min=60)
-    short, warned = world.submit(time_limit_min=1), world.submit(time_limit_min=60, warn_signal=10)
+    short, warned = world.submit(time_limit_min=1), world.submit(time_limit_min=60, warn_signal=10, warn_time_s=3540)
     world.schedule()
     monkeypatch.setattr(timers.warning_signal, "is_due", lambda _, job, now_s: checked_ids.append(job.id))
     assert timers.find_due_work(world.cluster, world.now_s + 60).timed_out == (short,)
