@@ -71,6 +71,8 @@ NODES_PER_SLICE, JOBS_PER_SLICE = 16, 1000
 
 Slices are larger if the round would otherwise take more than half of the heartbeat interval.
 """
+NODES_PER_RECOVERY_SLICE = 32
+"""A new leader also pings in slices. Pinging all nodes at once could delay Raft enough to cause another election."""
 HEALTH_TICK_S = 5.0
 """The delay before the first health check, and the polling interval while none is configured."""
 RETRY_DELAYS_S = (0.5, 1.0, 2.0, 5.0, 10.0)
@@ -179,9 +181,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
         with self._failures.guard("resuming node requests after a leader change"):
             effects = outstanding_effects(cluster)
         with self._failures.guard("checking node heartbeats"):
-            effects += (
-                PingNodes(tuple(name for name in cluster.node_order if liveness.is_monitored(cluster.nodes[name]))),
-            )
+            names = tuple(name for name in cluster.node_order if liveness.is_monitored(cluster.nodes[name]))
+            step = NODES_PER_RECOVERY_SLICE
+            effects += (PingNodes(names[:step]),)
+            for start in range(step, len(names), step):
+                self.send_after(start // step * HEARTBEAT_SLICE_S, PingNodes(names[start : start + step]))
         self._execute_effects(effects, state)
         with self._failures.guard("checking that srun and salloc are still running"):
             for job_id in cluster.active:
@@ -261,6 +265,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._run_heartbeat(state)
             case HeartbeatSlice():
                 self._run_heartbeat_slice(message, state)
+            case PingNodes():
+                self._execute_effects((message,), state)
             case "health":
                 tick_s = HEALTH_TICK_S
                 with self._failures.guard("scheduling node health checks"):

@@ -4,7 +4,8 @@ from collections import Counter
 
 import pytest
 
-from actors.node_manager import HEARTBEAT_SLICE_S, NODES_PER_SLICE, split_heartbeat
+from actors.node_manager import HEARTBEAT_SLICE_S, NODES_PER_RECOVERY_SLICE, NODES_PER_SLICE, split_heartbeat
+from flurm.controller.messages import BecameActiveLeader
 from flurm.core.nodes.heartbeats.events import HeartbeatDue
 from tests.support.core.world import World
 from tests.support.simulation.regressions_helpers import ResponsiveAgents, start_node_manager
@@ -28,3 +29,14 @@ def test_node_manager_pings_one_slice_at_a_time():
     agents.start = lambda task, *_: pings.setdefault(task.node, round(system.monotonic_s(), 2))
     system.sleep(7)
     assert list(Counter(pings.values()).values()) == [NODES_PER_SLICE] * 3
+
+
+def test_new_leader_pings_one_slice_at_a_time():
+    cluster, agents, pings = World(nodes=NODES_PER_RECOVERY_SLICE + 1).cluster, ResponsiveAgents(), {}
+    system = start_node_manager(cluster, agents)
+    system.sleep(1)
+    system.env.published.is_active_leader = True
+    agents.start = lambda task, *_: pings.setdefault(task.node, round(system.monotonic_s(), 2))
+    system.cast("flurm_node_manager", BecameActiveLeader())
+    system.sleep(1)
+    assert list(Counter(pings.values()).values()) == [NODES_PER_RECOVERY_SLICE, 1]
