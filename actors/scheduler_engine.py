@@ -68,8 +68,6 @@ This avoids a commit for every few submissions.
 BATCH_DELAY_PER_UPDATE_S = 0.01
 """The batching delay after a short cycle grows with its updates, so that a single submission does not wait."""
 MAX_COOLDOWN_S = 10.0
-MAX_SHORT_COOLDOWN_S = 0.01
-"""The longest cooldown after a cycle with a time budget."""
 PRIORITY_BATCH_PAUSE_S = 0.1
 """The pause between the batches of a priority recalculation, which leaves most of the time to other work."""
 RETRY_DELAY_S = 0.02
@@ -315,7 +313,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             self.cancel_timer(state.continue_timer)
             state.continue_timer = None
         if plan.progress is not None:
-            state.resume_s = end_s if plan.starts else min(state.resume_s, end_s + MAX_SHORT_COOLDOWN_S)
+            state.resume_s = end_s if plan.starts else min(state.resume_s, end_s + plan.progress.budget_s)
             batch_delay_s = min(batch_delay_s, BATCH_DELAY_PER_UPDATE_S * len(plan.outlooks))
             if plan.progress.resume_in_s is not None:
                 state.continue_timer = self.send_after(plan.progress.resume_in_s, "continue")

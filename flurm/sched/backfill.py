@@ -97,7 +97,7 @@ class BackfillState:
         self._entry, self._effort, self._previous = entry, effort, previous
         self._own_claims: list[Claim] = []
         self._tested: set[tuple[int, int | None, str]] = set()
-        self.claim = Claim(previous.planned_s)
+        self.claim = Claim(previous.generation)
         self.task_count = 1
         """The number of array tasks that the entry could start."""
         self.is_individual = False
@@ -138,6 +138,7 @@ class BackfillState:
             self.licenses.reserved += claim.licenses
         if self.claim.reservations or self.claim.blocked_queues:
             self.claim.counters += (HOLDERS,)
+        self._entry.lacks_reservation = bool(self.claim.unplanned_nodes)
         if self.claim.counters:
             self.table.add(self._entry, self.claim)
 
@@ -272,7 +273,7 @@ class BackfillState:
 
     def _reserve_tasks(self, search: ReservationSearch, queue: Queue, counter: Hashable) -> BackfillReservation | None:
         """Keep or make the reservations of a job or of an array's next tasks. Return the first, if any."""
-        claim, now_s, first = self.claim, self._timeline.now_s, None
+        claim, generation, first = self.claim, self.table.generation, None
         previous = [reservation for searched, reservation in self._previous.searches if searched == queue]
         for number in range(max(1, min(self.task_count, self._settings.max_array_reservations))):
             if number and not self._has_quota(counter):
@@ -281,7 +282,7 @@ class BackfillState:
             reservation = previous[number] if is_known else None
             claim.counters += (counter, _SEARCHES)
             # Early job ends can move the first job forward, and later jobs would take the nodes before the next sweep.
-            is_outdated = is_head and (reservation is None or self._previous.planned_s != now_s)
+            is_outdated = is_head and (reservation is None or self._previous.generation != generation)
             if is_known and self._effort is not Effort.REPLAN and not is_outdated:
                 self._timeline.restore([reservation] if reservation else [])
             elif self._effort is Effort.KEEP and not is_head and not search.needed_licenses.counts:
@@ -289,7 +290,7 @@ class BackfillState:
                 claim.unplanned_nodes |= search.shape.eligible
                 break
             else:
-                reservation, claim.planned_s = search.reserve(self._latest_start_s(is_head), reservation), now_s
+                reservation, claim.generation = search.reserve(self._latest_start_s(is_head), reservation), generation
             claim.searches += ((queue, reservation),)
             if reservation is None:
                 break

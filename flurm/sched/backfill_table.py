@@ -28,8 +28,8 @@ UNPLANNED = "unplanned"
 class Claim(msgspec.Struct, gc=False):
     """What a blocked entry holds against the entries behind it."""
 
-    planned_s: int = 0
-    """When its reservations were last searched for."""
+    generation: int = 0
+    """The table's generation when its reservations were last searched for."""
     counters: tuple[Hashable, ...] = ()
     blocked_queues: tuple[Queue, ...] = ()
     """The queues in which it is the first blocked job."""
@@ -55,11 +55,18 @@ class BackfillTable:
         self.claims: dict[QueueEntry, Claim] = {}
         self.backfilled_jobs = 0
         """The number of jobs started by backfill since the last sweep began."""
+        self.generation = 0
+        """Increases whenever a job may be able to start earlier than planned."""
         self._counters: dict[Hashable, list[QueueEntry]] = {}
 
     def entries_in(self, counter: Hashable) -> list[QueueEntry]:
         """Return the entries that a counter counts. The caller must not modify the list."""
         return self._counters.get(counter, [])
+
+    def reserved_on(self, nodes: int) -> list[QueueEntry]:
+        """Return the entries that have a reservation on any node of a mask."""
+        holders = self.entries_in(HOLDERS) if nodes else ()
+        return [entry for entry in holders if any(each.nodes & nodes for each in self.claims[entry].reservations)]
 
     def count_ahead(self, counter: Hashable, entry: QueueEntry) -> int:
         """Return a counter's value for the entries up to this one."""

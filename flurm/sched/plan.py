@@ -146,9 +146,8 @@ class SchedulingCycle(JobStarter):
         index, before, group.reason = self.index, group.reason, reason
         if not self._order and (before is None or before.as_recorded != reason.as_recorded):
             index.report(group.members)
-        keeps_reservations = self.backfill.claim.unplanned_nodes
         for member in [member for member in group.evaluated if member.key > entry.key]:
-            if member.is_starting or member.reason is None or not keeps_reservations:
+            if member.is_starting or member.reason is None or not entry.lacks_reservation:
                 del group.evaluated[member]
                 index.table.remove(member)
                 member.reason, member.is_starting, index.unreported[member.job.id] = None, False, None

@@ -55,7 +55,16 @@ class Policy:
     def limit_cycle_time(self, clock: Clock) -> None:
         """Switch to short cycles if the policy is `incremental`. `clock` returns monotonic seconds."""
         if self.incremental:
-            self._planner = IncrementalPlanner(clock)
+            self._planner = IncrementalPlanner(clock, reads_whole_queue=self._has_site_factor)
+        self.use_controller_defaults()
+
+    def use_controller_defaults(self) -> None:
+        """Decide as this policy would if the controller ran it. Forecasts and simulations call this."""
+
+    @property
+    def _has_site_factor(self) -> bool:
+        """Whether a subclass overrides `site_factor`."""
+        return type(self).site_factor is not Policy.site_factor
 
     def plan(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
         """Return the jobs to start and the pending reasons of the rest, or None to defer to the next plugin.
@@ -68,7 +77,7 @@ class Policy:
         result = self.decide(cluster, order, now_s)
         if result is None:
             return None
-        if type(self).site_factor is not Policy.site_factor:
+        if self._has_site_factor:
             jobs = [cluster.jobs[job_id] for job_id in order]
             factors = (
                 (job, max(-MAX_SITE_FACTOR, min(int(self.site_factor(cluster, job)), MAX_SITE_FACTOR))) for job in jobs
@@ -123,19 +132,22 @@ class Backfill(Policy):
     def __init__(self, depth: int | None = None) -> None:
         """Create a policy that reserves resources for the first `depth` blocked jobs of each partition.
 
-        By default, only the total number of reservations is limited. A policy that is not `incremental` plans them all
-        after every event, so its default is 1. A depth configured for the cluster takes precedence.
+        The default is 1, because a complete cycle plans all reservations after every event. If the controller runs
+        the policy and it is `incremental`, only their total is limited. A configured depth takes precedence.
 
         Raise ValueError if `depth` is less than 1.
         """
         super().__init__()
-        if depth is None:
-            depth = UNLIMITED if self.incremental else 1
-        if depth < 1:
+        if depth is not None and depth < 1:
             raise ValueError(
                 f"backfill depth must be at least 1 job per partition, not {depth}; use fifo to disable backfill"
             )
-        self.depth = depth
+        self.depth, self._has_default_depth = depth or 1, depth is None
+
+    def use_controller_defaults(self) -> None:
+        """Remove the default limit of one reservation per partition if the policy is `incremental`."""
+        if self.incremental and self._has_default_depth and self.depth == 1:
+            self.depth = UNLIMITED
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """Plan a cycle with the cluster's configured backfill depth, or else the policy's."""

@@ -99,6 +99,8 @@ class Progress(NamedTuple):
     """When it needs another cycle even if the cluster does not change. None if it has no work left."""
     is_sweeping: bool = False
     finished_sweep: SweepReport | None = None
+    budget_s: float = 0.0
+    """The time budget of the cycle, which also bounds the cooldown after it."""
 
 
 class Plan(msgspec.Struct, frozen=True):

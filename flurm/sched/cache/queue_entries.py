@@ -34,6 +34,8 @@ class QueueEntry(msgspec.Struct, gc=False, eq=False):
     """Whether its last evaluation decided to start it, or to preempt or stage in for it."""
     sweep_number: int = 0
     """The last backfill sweep that evaluated it."""
+    lacks_reservation: bool = False
+    """Whether it is entitled to a backfill reservation that has not been made yet."""
 
 
 class JobGroup(msgspec.Struct, gc=False, eq=False):
@@ -55,7 +57,7 @@ class JobGroup(msgspec.Struct, gc=False, eq=False):
         members = self.members
         for index in range(bisect_right(members, entry.key, key=RANK), len(members)):
             member = members[index]
-            if not skip_planned or member.reason is None or member.is_starting:
+            if not skip_planned or member.reason is None or member.is_starting or member.lacks_reservation:
                 return member
         return None
 

@@ -79,6 +79,9 @@ class WhatIfSimulation:
         self.missed_deadline: list[Job] = []
         self.rejected: list[Rejected] = []
         self._policies, self._groups_of, self._dampening = (*policies, Backfill()), groups_of, dampening
+        for policy in self._policies:
+            if isinstance(policy, Policy):
+                policy.use_controller_defaults()
         self._run_times_s: dict[int, int] = {}
         self._simulate_effects(outstanding_effects(cluster))
         self._finish_programs({run.kind for run in cluster.programs.values()})

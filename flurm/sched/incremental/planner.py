@@ -37,6 +37,8 @@ from flurm.sched.results import Plan, Progress
 
 BUDGET_S = 0.01
 """The time that one cycle may spend on the sweep, and on the quick pass of each set of partitions."""
+BUDGET_PER_JOB_S = 5e-6
+"""Additional time for a policy that reads the whole queue in every cycle, so that it needs fewer cycles."""
 SHORT_QUEUE = 16
 """A queue of up to this many jobs is swept completely after every change."""
 MAX_REPORTED_JOBS = 2000
@@ -53,9 +55,12 @@ _USAGE = attrgetter("usage", "qos_usage")
 class IncrementalPlanner:
     """Runner of short scheduling cycles that continue each other's work. Not thread-safe."""
 
-    def __init__(self, clock: Clock) -> None:
-        """Start without any earlier results. `clock` measures the time budgets."""
-        self._clock = clock
+    def __init__(self, clock: Clock, *, reads_whole_queue: bool = False) -> None:
+        """Start without any earlier results. `clock` measures the time budgets.
+
+        `reads_whole_queue` means that the caller visits every job in each cycle, even in the standard order.
+        """
+        self._clock, self._reads_whole_queue = clock, reads_whole_queue
         self._state: _PlannerState | None = None
 
     def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
@@ -67,7 +72,8 @@ class IncrementalPlanner:
             state = _PlannerState(cluster, order, now_s, basis)
         else:
             state.follow(cluster, order, now_s)
-        result = state.run_cycle(self._clock)
+        is_slow = self._reads_whole_queue or not isinstance(order, QueueOrder)
+        result = state.run_cycle(self._clock, BUDGET_S + (BUDGET_PER_JOB_S * len(order) if is_slow else 0))
         self._state = state
         return result
 
@@ -100,13 +106,17 @@ class _PlannerState:
         if is_renumbered := _NODE_NUMBERING(before) != _NODE_NUMBERING(cluster):
             self._index.discard_results()
             self._list(self._index.groups.values())
+        for entry in self._index.table.reserved_on(changes.nodes & ~self.cache.free.usable):
+            self._index.table.remove(entry)
+            entry.reason = None
+            self._list([self._index.groups[entry.group_key]])
+        if self._wake_s is not None and now_s >= self._wake_s:
+            self._wake_s, changes = None, changes._replace(nodes=self.cache.free.usable | changes.nodes)
+            self._sweep.request()
         self._add_quick_work(before, changes, queue)
         # The last cycle may have stopped at its limit of preemptions.
         if is_renumbered or self._last_plan.preemptions or _ELIGIBILITY_INPUTS(before) != _ELIGIBILITY_INPUTS(cluster):
             self._sweep.request(is_urgent=True)
-        if self._wake_s is not None and now_s >= self._wake_s:
-            self._wake_s = None
-            self._sweep.request()
         if (
             changes.nodes
             or changes.active_jobs
@@ -127,6 +137,9 @@ class _PlannerState:
     def _add_quick_work(self, before: Cluster, changes: Changes, queue: QueueChanges) -> None:
         """List the groups that have changed or been helped, and start scans of the changed nodes' partitions."""
         cluster, nodes, jobs = self.cache.cluster, changes.nodes | queue.released_nodes, [*changes.active_jobs]
+        for job in filter(None, map(self.cache.active_jobs.jobs.get, [job.id for job in jobs])):
+            if job.allocation is not None and not job.is_completing:  # Its expected end may have moved.
+                nodes |= job.allocation.node_mask
         # A planned start may have been dropped, or the job may already have ended again.
         for start in self._last_plan.starts if changes.started_count < len(self._last_plan.starts) else ():
             nodes |= start.allocation.node_mask
@@ -140,6 +153,7 @@ class _PlannerState:
         self._list((*queue.changed, *moved, *self._revisit, *self._waiting.helped_by(cluster, jobs)))
         if queue.reordered:
             nodes |= nodes_of(cluster, tuple({name for group in queue.reordered for name in group.partitions}))
+        self._index.table.generation += bool(nodes or jobs)
         for partitions, requests in self._waiting.node_requests.items() if nodes else ():
             if own_nodes := nodes & nodes_of(cluster, partitions):
                 self._work[partitions].start_scan(requests, own_nodes)
@@ -149,19 +163,19 @@ class _PlannerState:
         for group in groups:
             self._work[group.partitions].worklist.put(group, group.members[0] if group.members else None)
 
-    def run_cycle(self, clock: Clock) -> Plan:
+    def run_cycle(self, clock: Clock, budget_s: float) -> Plan:
         """Do as much of the unfinished work as the time budget allows, and return the decisions."""
         start_s, index, sweep = clock(), self._index, self._sweep
         cycle = SchedulingCycle(self.cache, self.basis[1], index)
         is_short = len(index.entries) <= SHORT_QUEUE
         # A slow setup, as with many user-exclusive nodes, must not take most of every cycle.
-        budget_s = inf if is_short else max(BUDGET_S, 2 * (clock() - start_s))
+        walk_budget_s = inf if is_short else max(budget_s, 2 * (clock() - start_s))
         has_slice = sweep.due_s is not None and (is_short or sweep.due_s <= start_s)
         if has_slice and (is_short or not sweep.is_running):
             sweep.start(index.groups.values())
             index.table.backfilled_jobs = 0
         walk = QueueWalk(cycle, self._work, sweep if has_slice else None, self._waiting, self._effort)
-        walk.run(clock, budget_s)
+        walk.run(clock, walk_budget_s)
         self._revisit = walk.revisit
         if walk.postponed:
             self._list((*walk.postponed, *(index.groups[e.group_key] for e in index.table.entries_in(UNPLANNED))))
@@ -172,7 +186,9 @@ class _PlannerState:
         end_s, settings, reserved = clock(), cycle.cluster.scheduling.backfill, index.table.entries_in(RESERVED_JOBS)
         report = sweep.end_slice(start_s, end_s, settings, len(reserved)) if has_slice else None
         resume_s = end_s if self._work or index.unreported else sweep.due_s
-        progress = Progress(None if resume_s is None else max(0.0, resume_s - end_s), sweep.is_running, report)
+        progress = Progress(
+            None if resume_s is None else max(0.0, resume_s - end_s), sweep.is_running, report, budget_s
+        )
         return replace(self._last_plan, progress=progress)
 
     def _plan_of(self, cycle: SchedulingCycle) -> Plan:

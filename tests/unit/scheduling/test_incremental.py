@@ -6,7 +6,7 @@ from flurm.core import commands as c
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.enums import Reason
 from flurm.sched.incremental import planner
-from flurm.sched.policies import Backfill, Fifo
+from flurm.sched.policies import Backfill, Fifo, Policy
 from tests.support.call_count import count_calls
 from tests.support.scheduling.incremental import IncrementalDriver
 from tests.support.scheduling.site import BOB, SchedulingSite, reconfigure
@@ -131,6 +131,38 @@ def test_new_jobs_are_protected_before_the_next_sweep():
     assert (site.states(long), site.job(second).start_s) == ("PENDING", site.now_s + 300)
 
 
+def test_first_blocked_job_moves_forward_when_a_job_ends_early():
+    site = SchedulingSite(nodes=3)
+    *_, early = (site.run(2, minutes, required_nodes=f"n{n}") for n, minutes in enumerate((5, 500, 900), 1))
+    wide, small = site.submit(4), site.submit(2, 800)
+    driver = settled(site)
+    end_job(site, early)
+    driver.quick_passes()
+    assert (site.job(wide).start_s, site.states(small)) == (site.now_s + 300, "PENDING")
+
+
+def test_job_whose_reserved_node_is_drained_stays_protected():
+    site = SchedulingSite(nodes=3)
+    site.run(2, 600, required_nodes="n1"), site.run(1, 5, required_nodes="n2"), site.run(1, 6, required_nodes="n3")
+    _, second = site.submit(2, required_nodes="n1"), site.submit(2, max_nodes=1)
+    driver = settled(site)
+    site.execute(c.UpdateNode(0, "n2", state="drain", reason="repair", now_s=site.now_s))
+    long = site.submit(1, 500)
+    driver.quick_passes()
+    assert (site.job(second).start_s, site.states(long)) == (site.now_s + 360, "PENDING")
+
+
+def test_partly_planned_array_is_completed_behind_an_equivalent_job():
+    site = SchedulingSite()
+    site.run(3, 60)
+    driver = settled(site)
+    site.submit(4, nice=100, array=ArrayRequest(0b111))
+    driver.quick_passes()
+    _, short = site.submit(4), site.submit(1, 5, nice=1000)
+    driver.quick_passes()
+    assert site.states(short) == "RUNNING"
+
+
 def test_plan_that_was_not_applied_is_proposed_again():
     site = SchedulingSite()
     driver = settled(site)
@@ -181,10 +213,16 @@ class IncrementalReversed(Reversed):
     incremental = True
 
 
-def test_plugin_with_its_own_logic_gets_complete_plans():
+class Delegating(Policy):
+    def decide(self, cluster, order, now_s):
+        return Backfill().decide(cluster, order[::-1], now_s)
+
+
+@pytest.mark.parametrize("policy", [Reversed, Delegating])
+def test_plugin_with_its_own_logic_gets_complete_plans(policy):
     site = SchedulingSite()
     jobs = [site.submit(4, minutes) for minutes in range(10, 50)]
-    plan = IncrementalDriver(site, Reversed()).plan()
+    plan = IncrementalDriver(site, policy()).plan()
     assert (plan.progress, [*plan.verdicts]) == (None, jobs[-2::-1])
     assert sum(bool(update.start_s) for update in plan.outlooks) == 1
 

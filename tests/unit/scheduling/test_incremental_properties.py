@@ -133,5 +133,6 @@ def test_settled_planner_agrees_with_a_complete_cycle_after_any_events(seed, mon
                 driver.apply(plan)
         site.submit()  # Time alone does not cause a sweep.
         driver.settle()
-        complete = policy().plan(site.cluster, queue_order(site.cluster, site.now_s), site.now_s)
+        (reference := policy()).use_controller_defaults()
+        complete = reference.plan(site.cluster, queue_order(site.cluster, site.now_s), site.now_s)
         assert (complete.starts, complete.preemptions, complete.outlooks) == ((), (), ())
