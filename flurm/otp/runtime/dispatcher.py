@@ -8,7 +8,6 @@ another. That is as expensive as using threads, so processes that mostly wait or
 
 from __future__ import annotations
 
-import sys
 import threading
 import time
 from collections import deque
@@ -28,11 +27,6 @@ from flurm.util.threads import hand_off_dispatcher
 __all__ = ["Dispatcher"]
 
 MAX_MESSAGES_PER_TURN: Final = 32
-SWITCH_INTERVAL_S: Final = 0.0002
-"""How long a thread waits for the GIL before it interrupts a thread that computes.
-
-The dispatcher releases the GIL in every system call, about 50 times between a job's end and the next launch.
-"""
 
 
 class _Inbox:
@@ -151,11 +145,9 @@ class Dispatcher(System[E]):
     def __init__(self, env: E | None = None, dispatches: Callable[[GenServer[Any]], bool] = _is_dispatched) -> None:
         """Create an actor system in which the actors that `dispatches` selects share one thread.
 
-        `env` holds the dependencies that the application shares with its actors. This also sets the interpreter's
-        thread switch interval to `SWITCH_INTERVAL_S`.
+        `env` holds the dependencies that the application shares with its actors.
         """
         super().__init__(env)
-        sys.setswitchinterval(SWITCH_INTERVAL_S)
         self.turns = RunQueue()
         self._dispatches = dispatches
         self._timers = Timers(self._deliver)

@@ -11,6 +11,7 @@ twice.
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 import weakref
@@ -20,6 +21,7 @@ from typing import Final
 
 import structlog
 
+from flurm.otp.runtime.switch_interval import next_interval_s
 from flurm.portable.polling import POLL_EXCLUSIVE, POLL_ONESHOT, WakeupFd, create_poller
 from flurm.util.threads import APPLICATION, ProcessThread, background_thread, format_thread_name
 
@@ -225,12 +227,17 @@ class RunQueue:
                 )
 
     def _run_watchdog(self) -> None:
-        """Move the queue to another thread whenever one callback runs for a whole watchdog interval."""
+        """Move the queue to another thread whenever one callback runs for a whole watchdog interval.
+
+        How late the watchdog wakes up also measures contention for the GIL, which sets the switch interval.
+        """
         while not self._closed:
             runner = self._runner
             assert runner is not None
             callbacks_run = runner.callbacks_run
+            due_s = time.monotonic() + WATCHDOG_INTERVAL_S
             time.sleep(WATCHDOG_INTERVAL_S)
+            sys.setswitchinterval(next_interval_s(sys.getswitchinterval(), time.monotonic() - due_s))
             if runner is not self._runner or runner.callbacks_run != callbacks_run:
                 continue
             self._is_busy.clear()  # Clear before checking the runner, which sets it if it wakes later.
