@@ -129,6 +129,11 @@ class Application:
         """The active configuration."""
         return self._config if self.system is None else self.system.env.config
 
+    def count_jobs(self) -> int:
+        """Return the number of job records, or 0 until the state is loaded. Never blocks."""
+        cluster = None if self.system is None else self.system.env.published.known_cluster
+        return 0 if cluster is None else len(cluster.jobs)
+
     def start(self) -> None:
         """Start the controller. A single controller is serving requests when this returns.
 

@@ -61,7 +61,6 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     log_file = logs.StdioLogFile.from_stderr(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.start_logging(log_level or config.log_level, log_file)
     install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
-    tune_controller_gc()
     path = config_path or find_config_file()
     if machine := machine_with_previous_name(config):
         log.info(
@@ -72,6 +71,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
         config = load(path, machine=machine)
     file = ConfigFile(path)
     application = Application(config, path, read_config=lambda: file.load(machine=machine))
+    tune_controller_gc(application.count_jobs)
     try:
         serving.start_controller(application, log_file)
     except (StorageError, StartupError, ConfigError, StartError) as error:

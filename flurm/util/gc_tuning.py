@@ -5,6 +5,7 @@ import gc
 import sys
 import time
 from collections import deque
+from collections.abc import Callable
 from functools import cache
 from itertools import chain, compress
 
@@ -14,8 +15,11 @@ CONTROLLER_SLOW_COLLECTION_S = 0.01
 CONTROLLER_THRESHOLDS = 1000, 3, 2
 """With these, a full collection meets about 15,000 new objects at most, and each takes up to a microsecond."""
 MIN_FREEZES_BEFORE_UNFREEZE = 200
+BLOCKS_PER_JOB = 100
+"""An upper estimate of the memory blocks that one job accounts for, with its index and cache entries."""
 _OLDEST_GENERATION = 2
 _has_short_pauses = False
+_count_jobs: Callable[[], int] = int
 _freezes = 0
 _blocks_at_first_freeze = 0
 _collection_start_s = 0.0
@@ -32,10 +36,13 @@ def tune_gc() -> None:
     atexit.register(gc.freeze)
 
 
-def tune_controller_gc() -> None:
-    """Keep every collection short, however large the heap is. Call this after `tune_gc`."""
-    global _has_short_pauses
-    _has_short_pauses = True
+def tune_controller_gc(count_jobs: Callable[[], int] = lambda: 0) -> None:
+    """Keep every collection short, however large the heap is. Call this after `tune_gc`.
+
+    `count_jobs` distinguishes a growing queue from a leak. It runs during a collection, so it must not block.
+    """
+    global _has_short_pauses, _count_jobs
+    _has_short_pauses, _count_jobs = True, count_jobs
     gc.set_threshold(*CONTROLLER_THRESHOLDS)
     untrack_map_nodes()
 
@@ -86,7 +93,7 @@ def _freeze_if_slow(phase: str, info: dict[str, int]) -> None:
 
 
 def _freeze_unless_leaking() -> None:
-    """Freeze all objects, or unfreeze them all if the heap has doubled over many freezes.
+    """Freeze all objects, or unfreeze them all if the heap has doubled over many freezes, not counting jobs.
 
     Code that keeps building large cycles, such as a site's plugin, would otherwise leak without limit. The price is one
     long collection.
@@ -95,7 +102,8 @@ def _freeze_unless_leaking() -> None:
     if not _freezes:
         _blocks_at_first_freeze = sys.getallocatedblocks()
     _freezes += 1
-    if _freezes > MIN_FREEZES_BEFORE_UNFREEZE and sys.getallocatedblocks() > 2 * _blocks_at_first_freeze:
+    max_blocks = 2 * _blocks_at_first_freeze + BLOCKS_PER_JOB * _count_jobs()
+    if _freezes > MIN_FREEZES_BEFORE_UNFREEZE and sys.getallocatedblocks() > max_blocks:
         _freezes = 0
         gc.unfreeze()
     else:

@@ -159,8 +159,8 @@ def _serve(
     notify_ready: Callable[[], None],
 ) -> int:
     """Start the controller, report readiness, wait until it stops, and return the exit status."""
-    tune_controller_gc()
     application = Application(config, read_config=read_config, user=user)
+    tune_controller_gc(application.count_jobs)
     try:
         serving.start_controller(application, log_file)
     except (StartupError, StartError) as error:

@@ -79,11 +79,13 @@ gc.collect()
 """
 
 
-def test_collections_scan_few_objects_of_a_growing_heap():
+def test_collections_scan_few_objects_while_the_queue_grows():
     program = """
-sizes = []
+sizes, heap = [], []
+gc_tuning.MIN_FREEZES_BEFORE_UNFREEZE = 2
+gc_tuning.tune_controller_gc(lambda: len(heap) // 10)
 gc.callbacks.append(lambda *_: sizes.append(len(gc.get_objects())))
-heap = [[] for _ in range(300_000)]
+heap.extend([] for _ in range(300_000))
 print(max(sizes))
 """
     assert run_program(ALWAYS_FREEZE + program) < 20_000
