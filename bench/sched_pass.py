@@ -1,20 +1,15 @@
-"""Time a scheduling pass over 10,000 pending jobs on 1,000 nodes. Run: python -m bench.sched_pass [SCALE]
+"""Time the scheduler on 10,000 pending jobs and 1,000 busy nodes. Run: python -m bench.sched_pass [SCALE]
 
-The benchmark uses a busy cluster, where every node runs jobs and few more fit, and an idle one, where hundreds start.
-Each result is the median CPU time of one cycle of the scheduler engine: ordering the queue and planning.
+All results are CPU milliseconds for ordering the queue and planning, without applying the plans.
 
-- cold: nothing is cached and no job has a pending reason yet, as after startup.
-- full: the same pass again with request and account data cached, as in `flurm scheduler debug-job`.
+- cold pass: one complete pass at backfill depth 1 with nothing cached (median).
 
-Plans are then applied until no more jobs start, which fills the idle cluster. These passes use all caches:
+The other columns use the controller's short cycles and the default backfill depth:
 
-- config: a partition changed, so only the queue order and data derived from job records stay valid.
-- job end: a running job ended, one second after the previous pass.
-- submit: a job was submitted, one second after the previous pass.
-- burst: a job was submitted in the same second as the previous pass.
-- held: like burst, but the job is held.
-
-The stall column is the longest wall-clock time for which a full pass delayed another thread.
+- first sweep: all cycles until the first backfill sweep ends, as after startup.
+- later sweep: a sweep that follows the job ends and submissions below.
+- longest slice: the longest cycle of both sweeps, except the very first, which also indexes the queue.
+- job end, submission: the cycles of the quick pass that follows one such event (median).
 """
 
 from __future__ import annotations
@@ -25,12 +20,11 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from itertools import pairwise
 
 from immutables import Map
 
-from flurm.core.commands import BatchEnded, SubmitJob, UpdatePartition
+from flurm.core.commands import BatchEnded, SubmitJob
+from flurm.core.effects import Submitted
 from flurm.core.records.cluster import AccountingSettings, Cluster, Settings
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.interning import intern_job
@@ -41,13 +35,16 @@ from flurm.core.records.reservations import Reservation
 from flurm.core.records.resources import Resources
 from flurm.core.records.scheduling import PreemptSettings, PrioritySettings, PriorityWeights, SchedulingSettings
 from flurm.core.records.tables import put_new_jobs
+from flurm.core.versions import NEWEST_VERSION
 from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.diagnostics.what_if import WhatIfSimulation
-from flurm.sched.plan import Plan, plan
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import PendingQueue, queue_order
+from flurm.sched.results import Progress
 
 NODES, CPUS, PENDING = 1_000, 16, 10_000
+EVENTS = 15
+COLUMNS = "cold pass", "first sweep", "later sweep", "longest slice", "job end", "submission"
 
 
 def build_cluster(busy: bool, seed: int = 1, scale: int = 1) -> Cluster:
@@ -154,117 +151,85 @@ def with_all_policies(state: Cluster) -> Cluster:
 
 
 class SchedulerHarness(WhatIfSimulation):
-    """A cluster with a queue and a scheduler, whose nodes execute every request immediately."""
+    """A cluster under the controller's incremental scheduler, whose nodes execute every request immediately."""
 
-    def __init__(self, state: Cluster, depth: int) -> None:
-        """Simulate `state` from time 0 under the backfill scheduler, with the given backfill `depth`."""
+    def __init__(self, state: Cluster) -> None:
+        """Simulate `state` from time 0. The scheduler's clock is the CPU time plus the pauses that were skipped."""
         super().__init__(state, 0)
-        self._queue, self._policy = PendingQueue(self.cluster, 0), Backfill(depth)
+        self._queue: PendingQueue | None = None
+        self._policy, self._skipped_s = Backfill(), 0.0
+        self._policy.limit_cycle_time(lambda: time.process_time() + self._skipped_s)
         self._sample_specs = [job.spec for _, job in sorted(state.jobs.items())[-100:] if job.spec.qos != "high"]
 
-    def plan_cycle(self) -> Plan:
-        """Update the queue order and return the plan of one scheduling cycle, without applying it."""
-        self._queue = self._queue.advance(self.cluster, self.now_s)
-        result = self._policy.plan(self.cluster, self._queue.order, self.now_s)
-        assert result is not None
-        return result
+    def _run_cycle(self, times_ms: list[float]) -> Progress:
+        """Plan one cycle, append its CPU time to `times_ms`, and apply the plan."""
+        start_s, cluster, now_s = time.process_time(), self.cluster, self.now_s
+        self._queue = self._queue.advance(cluster, now_s) if self._queue else PendingQueue(cluster, now_s)
+        result = self._policy.plan(cluster, self._queue.order, now_s)
+        times_ms.append((time.process_time() - start_s) * 1e3)
+        assert result is not None and result.progress is not None
+        self.plan = result
+        if result.is_news:
+            self.execute(result.command(cluster, now_s))
+        return result.progress
 
-    def run_until_stable(self) -> None:
-        """Apply plans until a cycle changes nothing."""
-        while (result := self.plan_cycle()).is_news:
-            self.execute(result.command(self.cluster, self.now_s))
+    def time_sweep(self) -> list[float]:
+        """Return the CPU ms of each cycle until the next backfill sweep ends."""
+        times_ms: list[float] = []
+        while not (progress := self._run_cycle(times_ms)).finished_sweep:
+            assert progress.resume_in_s is not None, "no sweep is due"
+            self._skipped_s += progress.resume_in_s
+        return times_ms
 
-    def time_cycle_after(self, change: Callable[[], object], advance_s: int = 0) -> float:
-        """Return the median CPU ms of the cycle that follows advancing the clock and calling `change`."""
-        times_ms = []
-        for _ in range(5):
-            self.run_until_stable()
-            self.now_s += advance_s
-            change()
-            times_ms.append(_cpu_time_ms(self.plan_cycle))
-        return statistics.median(times_ms)
-
-    def update_partition(self) -> None:
-        """Change a partition's time limit in a way that lets no further job start."""
-        minutes = self.cluster.partitions["half"].max_time_min + 1
-        self.execute(UpdatePartition(0, "half", changes={"max_time_min": minutes}, now_s=self.now_s))
+    def time_quick_pass(self, event: Callable[[], None]) -> float:
+        """Advance by a second, cause an event, and return the CPU ms of the cycles that follow at once."""
+        times_ms: list[float] = []
+        self.now_s += 1
+        event()
+        while self._run_cycle(times_ms).resume_in_s == 0 or self.plan.starts:
+            pass
+        return sum(times_ms)
 
     def end_oldest_job(self) -> None:
         """Complete the running job with the lowest ID."""
         job = self.cluster.jobs[min(self.cluster.active)]
         self.execute(BatchEnded(job.id, job.batch_host or "", 0, now_s=self.now_s))
 
-    def submit(self, **overrides: object) -> None:
-        """Submit a copy of an existing job, with the given fields changed."""
-        self.execute(SubmitJob(self._sample_specs.pop().with_(**overrides), now_s=self.now_s))
+    def submit(self) -> None:
+        """Submit a copy of an existing job."""
+        reply = self.execute(SubmitJob(self._sample_specs.pop(), now_s=self.now_s))
+        assert isinstance(reply, Submitted), reply
 
 
-def _cpu_time_ms(operation: Callable[[], object]) -> float:
-    """Return the CPU milliseconds of one call, not counting the deallocation of its result."""
-    gc.collect()
-    gc.freeze()
+def _time_cold_pass(state: Cluster) -> float:
+    """Return the CPU ms of a complete pass at depth 1, on an equal state for which nothing is cached."""
+    get_key_cache(pending_count=0)
+    state = state.with_(partitions=Map(state.partitions.items()), reservations=Map(state.reservations.items()))
     start_s = time.process_time()
-    _result = operation()
+    Backfill(depth=1).plan(state, queue_order(state, 0), 0)
     return (time.process_time() - start_s) * 1e3
 
 
-def _with_cold_caches(state: Cluster) -> Cluster:
-    """Return an equal cluster state for which the scheduler has nothing cached."""
-    get_key_cache(pending_count=0)
-    return state.with_(partitions=Map(state.partitions.items()), reservations=Map(state.reservations.items()))
-
-
-def measure(state: Cluster, depth: int) -> str:
-    """Time cold, full and incremental scheduling passes at one backfill depth; return a table row."""
-
-    def run_full_pass() -> Plan:
-        """Order the whole queue and plan one scheduling pass, without applying the plan."""
-        return plan(state, queue_order(state, 0), 0, depth=depth)
-
-    cold_ms, full_ms = [], []
-    for _ in range(3):
-        state = _with_cold_caches(state)
-        cold_ms.append(_cpu_time_ms(run_full_pass))
-        full_ms.append(_cpu_time_ms(run_full_pass))
-    result, stall_ms, harness = run_full_pass(), longest_stall_ms(state, depth), SchedulerHarness(state, depth)
-    incremental_ms = (
-        harness.time_cycle_after(harness.update_partition),
-        harness.time_cycle_after(harness.end_oldest_job, 1),
-        harness.time_cycle_after(harness.submit, 1),
-        harness.time_cycle_after(harness.submit),
-    )
-    times_ms = (
-        *map(statistics.median, (cold_ms, full_ms)),
-        *incremental_ms,
-        harness.time_cycle_after(lambda: harness.submit(requested_priority=0)),
-    )
-    columns = "".join(f"{ms:10.{int(ms < 20)}f}" for ms in (*times_ms, stall_ms))
-    return f"{columns}  {len(result.starts)} starts, {len(result.preemptions)} preempted"
-
-
-def longest_stall_ms(state: Cluster, depth: int) -> float:
-    """Return the longest delay that a scheduling pass causes to another thread, such as a heartbeat."""
-    ticks_s = [time.perf_counter()]
-    with ThreadPoolExecutor() as pool:
-        future = pool.submit(lambda: plan(state, queue_order(state, 0), 0, depth=depth))
-        while not future.done():
-            time.sleep(0.001)
-            ticks_s.append(time.perf_counter())
-    return max((later - earlier for earlier, later in pairwise(ticks_s)), default=0) * 1e3
+def measure(state: Cluster) -> tuple[float, ...]:
+    """Return the CPU ms for each of `COLUMNS`."""
+    gc.collect()
+    gc.freeze()
+    cold_ms, harness = statistics.median(_time_cold_pass(state) for _ in range(3)), SchedulerHarness(state)
+    first_ms = harness.time_sweep()
+    quick_ms = [
+        statistics.median(harness.time_quick_pass(event) for _ in range(EVENTS))
+        for event in (harness.end_oldest_job, harness.submit)
+    ]
+    later_ms = harness.time_sweep()
+    return cold_ms, sum(first_ms), sum(later_ms), max(first_ms[1:] + later_ms), *quick_ms
 
 
 def main(scale: int = 1) -> None:
-    """Print the times of scheduling passes on busy and idle clusters at two backfill depths.
-
-    `scale` multiplies the 1,000 nodes and 10,000 pending jobs.
-    """
-    titles = "cold", "full", "config", "job end", "submit", "burst", "held", "stall"
-    print(f"{'ms':33}{''.join(f'{item:>10}' for item in titles)}  result of the cold pass")
-    for busy in (True, False):
-        state = build_cluster(busy, scale=scale)
-        for title, item in (("plain", state), ("all policies", with_all_policies(state))):
-            for depth in (1, 20):
-                print(f"{'busy' if busy else 'idle'}, {title:14} depth {depth:<5} {measure(item, depth)}", flush=True)
+    """Print the table without and with site policies. `scale` multiplies the numbers of nodes and jobs."""
+    print(f"{'CPU ms':12}{''.join(f'{title:>15}' for title in COLUMNS)}")
+    plain = build_cluster(busy=True, scale=scale).with_(machine_version=NEWEST_VERSION)
+    for title, state in (("plain", plain), ("all policies", with_all_policies(plain))):
+        print(f"{title:12}{''.join(f'{ms:15.{int(ms < 20)}f}' for ms in measure(state))}", flush=True)
 
 
 if __name__ == "__main__":
