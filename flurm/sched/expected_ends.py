@@ -16,6 +16,8 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.gres import Grants
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 
+_SUSPENDED = JobState.SUSPENDED
+
 
 class Release(NamedTuple):
     """The resources that a job holds on one node until `end_s`. `cores` is -1 for the whole node."""
@@ -31,7 +33,8 @@ class Release(NamedTuple):
 def release_of(allocation: Allocation, share: NodeShare, end_s: int, counted_in: str | None) -> Release:
     """Return the release of one node's share of an allocation."""
     cores = -1 if allocation.whole_nodes else share.cores
-    return Release(end_s, cores, share.held.memory_mib, share.gres, allocation.shared_in, counted_in)
+    # The constructor of a named tuple is a Python function, and would double the cost.
+    return tuple.__new__(Release, (end_s, cores, share.held.memory_mib, share.gres, allocation.shared_in, counted_in))
 
 
 def running_releases(active_jobs: ActiveJobIndex, node: int, soon_s: int, limited: Container[str]) -> list[Release]:
@@ -42,8 +45,8 @@ def running_releases(active_jobs: ActiveJobIndex, node: int, soon_s: int, limite
     releases = []
     for job_id, share in active_jobs.shares_on(node).items():
         job = active_jobs.jobs[job_id]
-        if not is_suspended(job):
-            releases.append(_job_release(job, share, max(job.end_s, soon_s), limited))
+        if job.state is not _SUSPENDED:
+            releases.append(_job_release(job, share, job.end_s if job.end_s > soon_s else soon_s, limited))
     return releases
 
 
@@ -104,10 +107,11 @@ def _core_uses_on(active_jobs: ActiveJobIndex, node: int, now_s: int, soon_s: in
 
 def is_suspended(job: Job) -> bool:
     """Return whether a job is suspended, so that its expected end moves with the clock."""
-    return job.state is JobState.SUSPENDED
+    return job.state is _SUSPENDED
 
 
 def is_waiting_to_resume(job: Job) -> bool:
     """Return whether a job is suspended and will resume automatically once its cores are free."""
-    is_idle = job.allocation is not None and job.allocation.is_idle
-    return is_idle and job.state is JobState.SUSPENDED and not job.suspension.is_manual
+    if job.state is not _SUSPENDED:
+        return False
+    return job.allocation is not None and job.allocation.is_idle and not job.suspension.is_manual

@@ -17,7 +17,7 @@ from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.state_diff import changed_jobs
 from flurm.sched.budget import find_over_budget
-from flurm.sched.ranking import Ranking, SortKey, with_other_components
+from flurm.sched.ranking import Ranking, SortKey, sort_key, with_other_components
 
 _MAX_SINGLE_MOVES = 100
 """More jobs than this are merged in bulk, because each single move may shift the whole queue."""
@@ -56,8 +56,9 @@ class PendingQueue:
         self._excess_work: dict[int, int] = {}
         """By job id, for the ready jobs that count against the scheduling budget."""
         ids = sorted(cluster.pending)  # Usually close to the final order.
-        self._sort_keys = self._compute_sort_keys(map(cluster.jobs.__getitem__, ids))
-        self._begin_times = BeginTimes((cluster.jobs[job_id] for job_id in ids if job_id not in self._sort_keys), now_s)
+        self._sort_keys = self._compute_sort_keys([*map(cluster.jobs.__getitem__, ids)])
+        not_ready = filterfalse(self._sort_keys.__contains__, ids) if len(self._sort_keys) < len(ids) else ()
+        self._begin_times = BeginTimes(map(cluster.jobs.__getitem__, not_ready), now_s)
         self._ids = sorted(self._sort_keys, key=self._sort_keys.__getitem__)
         self._set_order()
 
@@ -91,12 +92,20 @@ class PendingQueue:
 
     def _compute_sort_keys(self, jobs: Iterable[Job]) -> dict[int, SortKey]:
         """Return sort keys (lowest first) by ID for the ready jobs, and record any excess evaluation cost."""
-        cluster, now_s, best_key, keys = self._cluster, self._now_s, self._ranking.best_key, {}
+        cluster, now_s, ranking, keys = self._cluster, self._now_s, self._ranking, {}
+        by_spec: dict[JobSpec, tuple[int, int | None]] = {}
         for job in jobs:
-            if is_ready(job, now_s):
-                if work := excess_work(cluster, job.spec):
-                    self._excess_work[job.id] = work
-                keys[job.id] = best_key(cluster, job)
+            if not is_ready(job, now_s):
+                continue
+            if (known := by_spec.get(job.spec)) is None:
+                known = by_spec[job.spec] = excess_work(cluster, job.spec), ranking.single_level(job.spec)
+            work, level = known
+            if work:
+                self._excess_work[job.id] = work
+            if level is None or job.het_components:
+                keys[job.id] = ranking.best_key(cluster, job)
+            else:
+                keys[job.id] = sort_key(job, level, job.priority, 0)
         return keys
 
     def _move_all(self, ids: list[int], keys: dict[int, SortKey]) -> None:

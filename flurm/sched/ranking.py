@@ -12,7 +12,7 @@ from typing import NamedTuple
 from flurm.core.jobs.arrays import next_task
 from flurm.core.policy.priority import priority_in
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
 
 SortKey = tuple[int, int, int, int, int, int, int]
 """(negated level, negated priority, time, array or job ID, task, option number, job ID). The lowest key comes first."""
@@ -42,11 +42,15 @@ class Ranking(NamedTuple):
 
     def best_key(self, cluster: Cluster, job: Job) -> SortKey:
         """Return the sort key of a job's highest-ranked option."""
-        spec = job.spec
-        if len(spec.partitions) != 1 or spec.qos_choices or spec.reservation or job.het_components:
+        if job.het_components or (level := self.single_level(job.spec)) is None:
             return self.options_of(cluster, job)[0].key
-        level = self.tiers.get(spec.partitions[0], 0) + self.qos_levels.get(spec.qos, 0)
-        return _sort_key(job, level, job.priority, 0)
+        return sort_key(job, level, job.priority, 0)
+
+    def single_level(self, spec: JobSpec) -> int | None:
+        """Return the level of a request with one partition, one QOS and no reservation, or None for any other."""
+        if len(spec.partitions) != 1 or spec.qos_choices or spec.reservation:
+            return None
+        return self.tiers.get(spec.partitions[0], 0) + self.qos_levels.get(spec.qos, 0)
 
     def options_of(self, cluster: Cluster, job: Job) -> list[JobOption]:
         """Return the places that a job has in the queue, best first."""
@@ -56,7 +60,7 @@ class Ranking(NamedTuple):
         for level, priority, qos, partition in self._ranks(job):
             by_rank.setdefault((level, priority, qos), []).append(partition)
         return sorted(
-            JobOption(_sort_key(job, level, priority, number), qos, tuple(partitions))
+            JobOption(sort_key(job, level, priority, number), qos, tuple(partitions))
             for number, ((level, priority, qos), partitions) in enumerate(by_rank.items())
         )
 
@@ -78,7 +82,7 @@ class Ranking(NamedTuple):
         ranked = components if self.hetjob_priority else [job]
         levels, priorities = zip(*(min(rank[:2] for rank in self._ranks(each)) for each in ranked), strict=True)
         partitions = sorted({name for each in components for name in requested_partitions(each)})
-        key = _sort_key(job, self._combine(levels), self._combine(priorities), 0)
+        key = sort_key(job, self._combine(levels), self._combine(priorities), 0)
         return JobOption(key, job.spec.qos, tuple(partitions))
 
     def _combine(self, values: tuple[int, ...]) -> int:
@@ -99,10 +103,11 @@ def with_other_components(cluster: Cluster, ids: Iterable[int]) -> set[int]:
     return result.union(*[job.het_components for job in map(cluster.jobs.get, result) if job and job.het_components])
 
 
-def _sort_key(job: Job, level: int, priority: int, option_number: int) -> SortKey:
+def sort_key(job: Job, level: int, priority: int, option_number: int) -> SortKey:
     """Build the sort key of one option of a job."""
     if (array := job.array) is None:
-        return -level, -priority, job.record_start_s, job.id, 0, option_number, job.id
+        # The time is `Job.record_start_s`, without the cost of a property.
+        return -level, -priority, job.queued_s or job.submit_s, job.id, 0, option_number, job.id
     return -level, -priority, job.submit_s, array.job_id, next_task(array), option_number, job.id
 
 

@@ -22,7 +22,7 @@ from flurm.sched.availability.earliest_start import ClosedAt, Start, StartSearch
 from flurm.sched.availability.immediate_fit import ImmediateFit
 from flurm.sched.availability.node_profile import NEVER_S, BackfillReservation
 from flurm.sched.availability.profiles import Profiles
-from flurm.sched.expected_ends import is_waiting_to_resume, release_of
+from flurm.sched.expected_ends import is_suspended, is_waiting_to_resume, release_of
 from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
 
 __all__ = ["YEAR_S", "BackfillReservation", "ClosedAt", "Start", "Timeline", "has_unlimited_time"]
@@ -62,7 +62,7 @@ class Timeline:
         self.contested: set[int] = set()
         """Nodes on which cores are reserved for suspended jobs."""
         self.active_jobs = active_jobs or ActiveJobIndex(cluster)
-        for job in self.active_jobs.group_by(is_waiting_to_resume).get(True, {}).values():
+        for job in filter(is_waiting_to_resume, self.active_jobs.group_by(is_suspended).get(True, {}).values()):
             for share in job.allocation.shares if job.allocation else ():
                 free.block_cores(share.node, share.cores)
                 self.contested.add(share.node)

@@ -5,11 +5,13 @@ from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
 
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job, NodeShare
 
 K = TypeVar("K", bound=Hashable)
 JobsById = dict[int, Job]
 """The order is arbitrary."""
+_NO_FLAGS = JobFlag.NONE
 
 
 class ActiveJobIndex:
@@ -17,7 +19,8 @@ class ActiveJobIndex:
 
     def __init__(self, cluster: Cluster) -> None:
         """Index the jobs that now hold resources. Later changes must be reported by `add` and `remove`."""
-        self.jobs: JobsById = {job.id: job for job in cluster.active_jobs()}
+        ids = sorted(cluster.active)
+        self.jobs: JobsById = dict(zip(ids, map(cluster.jobs.__getitem__, ids), strict=True))
         self._groups: dict[Callable[[Job], Any], dict[Any, JobsById]] = {}
         self._caches: dict[Callable[[Job], Any], dict[Any, Any]] = {}
         self.usage_table: Any = None
@@ -34,7 +37,7 @@ class ActiveJobIndex:
         if self._shares is None:
             self._shares = defaultdict(dict)
             for job in self.jobs.values():
-                for share in _held_shares(job):
+                for share in job.allocation.shares if job.allocation and job.flags is _NO_FLAGS else _held_shares(job):
                     self._shares[share.node][job.id] = share
         return self._shares[node]
 

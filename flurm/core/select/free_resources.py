@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from copy import copy
+from functools import lru_cache
 from operator import attrgetter
 
 from flurm.core.compat.dispatch import versioned
@@ -25,6 +26,7 @@ from flurm.core.select.topology_tree import ResolvedSwitch, find_islands, resolv
 
 MAX_MEMORY_MASKS = 256
 """The number of memory sizes whose node masks are cached."""
+_flipped_positions = lru_cache(512)(bit_indexes)
 
 
 class FreeResources:
@@ -276,9 +278,8 @@ class FreeResources:
             planes, flipped = self._memory_planes, max(memory, 0) ^ max(old_memory, 0)
             while flipped >> len(planes):
                 planes.append(0)
-            while flipped:
-                planes[position := flipped.bit_length() - 1] ^= bit
-                flipped ^= 1 << position
+            for position in _flipped_positions(flipped):
+                planes[position] ^= bit
 
 
 class NodeLayout:

@@ -10,11 +10,9 @@ lower bound. A bounded number of times from that bound on are then tried.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from functools import cached_property
 from heapq import heappop, heappush
-from itertools import islice
 
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.jobs import Allocation
@@ -100,6 +98,8 @@ class StartSearch:
 
     def _reserved_in_advance(self, start_s: int) -> int:
         """Return the mask of the nodes that advance reservations close entirely to a run."""
+        if not self._constraints.others:
+            return 0
         nodes = 0
         for other in self._constraints.overlapping(start_s, start_s + self._duration_s):
             nodes |= 0 if other.cores else other.nodes
@@ -140,18 +140,22 @@ class StartSearch:
         An event for node -1 marks each advance of the time, so that the consumer can stop before further work is done.
         """
         duration_s, need, sharing, profile_of = self._duration_s, self._need, self._sharing, self._profiles.get
-        slots, first_end_s = self._profiles.slots(need, sharing, nodes), from_s + duration_s
+        slots, first_end_s = self._profiles.slots(need, sharing, nodes, stop_s), from_s + duration_s
         arrivals = (
             (start_s if start_s > from_s else from_s, node)
-            for start_s, end_s, node in islice(slots, bisect_left(slots, (stop_s,)))
+            for start_s, end_s, node in slots
             if end_s >= first_end_s and end_s - start_s >= duration_s and nodes >> node & 1
         )
         last = (stop_s, -1)
-        arrival, queue, seen, time_s = next(arrivals, last), [last], set[int](), from_s
+        arrival, queue, time_s = next(arrivals, last), [last], from_s
+        seen: dict[
+            int, tuple[NodeProfile, int]
+        ] = {}  # By node: its profile, and the last start found to meet the need.
         while time_s < stop_s:
             if queue[0][0] == time_s:
-                profile = profile_of(node := heappop(queue)[1], sharing)
-                if (next_s := profile.next_start_s(need, time_s, duration_s)) > time_s:
+                profile, met_s = seen[node := heappop(queue)[1]]
+                if met_s != time_s and (next_s := profile.next_start_s(need, time_s, duration_s)) > time_s:
+                    seen[node] = profile, next_s
                     yield time_s, node, 0, False
                 else:
                     step, next_s = profile.window(time_s, duration_s)
@@ -160,8 +164,9 @@ class StartSearch:
                 heappush(queue, (next_s, node))
             elif arrival[0] == time_s:
                 if (node := arrival[1]) not in seen:
-                    seen.add(node)
-                    heappush(queue, (profile_of(node, sharing).next_start_s(need, time_s, duration_s), node))
+                    profile = profile_of(node, sharing)
+                    seen[node] = profile, (next_s := profile.next_start_s(need, time_s, duration_s))
+                    heappush(queue, (next_s, node))
                 arrival = next(arrivals, last)
             else:
                 time_s = min(queue[0], arrival)[0]
@@ -194,11 +199,16 @@ class StartSearch:
         return cpus - cpus % demand.task_cpus if cpus >= demand.min_node_cpus else 0
 
     def _meets_totals(self, capacities: dict[int, int], time_s: int) -> bool:
-        """Return whether the best nodes, as many as the job may use, have its total CPUs and GRES."""
+        """Return whether the best nodes, as many as the job may use, have its total CPUs and GRES.
+
+        All nodes together must be known to have the CPUs.
+        """
         demand = self._demand
-        if sum(sorted(capacities.values())[-demand.max_nodes :]) < demand.cpus:
+        if len(capacities) > demand.max_nodes and sum(sorted(capacities.values())[-demand.max_nodes :]) < demand.cpus:
             return False
-        for request in (request for request in demand.gres if request.is_job_level):
+        for request in demand.gres:
+            if not request.is_job_level:
+                continue
             counts = [
                 free_count(profile.devices, profile.window(time_s, self._duration_s)[0][2], profile.held_gres, request)
                 for profile in map(self._profiles.get, capacities)

@@ -22,6 +22,7 @@ from flurm.sched.expected_ends import Release
 
 NEVER_S = 1 << 59
 """A time after all others."""
+_END = itemgetter(0)
 
 Step = tuple[int, int, Grants]
 """The mask of free cores, the free memory in MiB, and the GRES in use."""
@@ -66,11 +67,13 @@ class NodeProfile:
     releases: list[Release]
     """What active jobs hold, if any of them shares cores or counts against a partition's CPU limits."""
     reservations: list[NodeReservation]
+    has_counted_reservation: bool = False
+    """Whether any reservation counts against a partition's CPU limits."""
 
     @classmethod
     def from_releases(cls, free: FreeResources, node: int, releases: list[Release], sharing: Sharing) -> NodeProfile:
         """Build a profile from what is free now. With `sharing`, cores that can be oversubscribed count as free."""
-        releases.sort(key=itemgetter(0))
+        releases.sort(key=_END)
         still_held, is_plain = [0], True
         for release in reversed(releases):
             still_held.append(still_held[-1] | release.cores)
@@ -89,7 +92,8 @@ class NodeProfile:
             else:
                 times_s.append(end_s)
             steps.append((cores & ~still_held.pop(), memory, grants))
-        profile = cls([*times_s, NEVER_S], steps, record.devices, record.used_gres, [] if is_plain else releases, [])
+        times_s.append(NEVER_S)
+        profile = cls(times_s, steps, record.devices, record.used_gres, [] if is_plain else releases, [])
         if sharing is not None and not is_plain:
             for index, (cores, memory, grants) in enumerate(steps):
                 profile.load_shared_cores(shared := SharedCores(), node, times_s[index], NEVER_S)
@@ -98,12 +102,15 @@ class NodeProfile:
 
     def with_reservations(self, added: list[NodeReservation]) -> NodeProfile:
         """Return a profile from which further reservations are deducted. They may overlap anything."""
-        times_s, steps = self.times_s[:], self.steps[:]
-        for start_s, (end_s, taken, memory_mib, gres, _, _) in added:
+        times_s, steps, is_counted = self.times_s[:], self.steps[:], self.has_counted_reservation
+        for start_s, (end_s, taken, memory_mib, gres, _, counted_in) in added:
+            is_counted = is_counted or counted_in is not None
             for index in range(_split_at(times_s, steps, start_s), _split_at(times_s, steps, end_s)):
                 cores, memory, grants = steps[index]
                 steps[index] = cores & ~taken, memory - memory_mib, _sum_grants(grants + gres) if gres else grants
-        return NodeProfile(times_s, steps, self.devices, self.held_gres, self.releases, self.reservations + added)
+        return NodeProfile(
+            times_s, steps, self.devices, self.held_gres, self.releases, self.reservations + added, is_counted
+        )
 
     def window(self, start_s: int, duration_s: int) -> tuple[Step, int]:
         """Return what is free throughout a run, and the next start time for which that may differ."""

@@ -5,15 +5,16 @@ Each cycle has its own `Profiles`, but few nodes differ from one cycle to the ne
 those of the previous user, and discards the entries of the nodes that differ.
 
 The cache also indexes free slots: for a class of similar needs, the intervals in which a node meets the smallest of
-them, sorted by start. A search reads these in order and never visits the nodes that become free too late.
+them, sorted by start. A search reads these in order and never visits the nodes that become free too late. Their
+profiles are not even built, because a full node cannot become free before its first job ends.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Callable, Container
-from itertools import compress, count
+from collections.abc import Callable, Container, Iterable, Iterator
+from itertools import chain, compress, count, islice
 from operator import is_not
 
 from flurm.core.policy.active_job_index import ActiveJobIndex
@@ -38,6 +39,8 @@ MAX_UNINDEXED_NODES = 16
 """A search among this few nodes visits them all, which is faster than skipping the slots of the other nodes."""
 MAX_SLOT_INDEXES = 32
 """The number of classes of needs whose free slots are kept. The least recently used one is dropped."""
+INDEX_BATCH_NODES = 32
+"""A search indexes deferred nodes in batches of this size, as it reaches them."""
 
 Slot = tuple[int, int, int]
 """The start, the end and the node index of an interval with free resources."""
@@ -49,6 +52,10 @@ class _SlotIndex:
     def __init__(self, node_count: int) -> None:
         self.slots: list[Slot] = []
         self.stale = -1
+        self.unseen = -1
+        """The mask of the nodes that no search has asked for yet."""
+        self.deferred: list[tuple[int, int]] = []
+        """Sorted (lower bound of the first slot, node) for the nodes whose first indexing was put off."""
         self._by_node: list[tuple[Slot, ...]] = [()] * node_count
 
     def replace(self, node: int, slots: tuple[Slot, ...]) -> None:
@@ -59,6 +66,10 @@ class _SlotIndex:
             for slot in slots:
                 insort(self.slots, slot)
             self._by_node[node] = slots
+
+    def starting_in(self, from_s: int, stop_s: int) -> Iterable[Slot]:
+        """Return the slots that start from `from_s` and before `stop_s`."""
+        return islice(self.slots, bisect_left(self.slots, (from_s,)), bisect_left(self.slots, (stop_s,)))
 
 
 class _ProfileCache:
@@ -183,22 +194,49 @@ class Profiles:
         profile = cached[node] = profile.with_reservations(wanted[len(profile.reservations) :])
         return profile
 
-    def slots(self, need: Need, sharing: Sharing, nodes: int) -> list[Slot]:
+    def slots(self, need: Need, sharing: Sharing, nodes: int, stop_s: int) -> Iterable[Slot]:
         """Return slots in order of their start that cover all times at which a node in the mask meets a need.
 
-        The list may also have slots of other nodes.
+        Slots that start at or after `stop_s` are left out. The result may also have slots of other nodes.
         """
         if nodes.bit_count() <= MAX_UNINDEXED_NODES:
             return [(-NEVER_S, NEVER_S, node) for node in bit_indexes(nodes)]
         self._index_reservations()
         indexes, need = self._cache.slot_indexes, _class_of(need)
-        index = indexes[need, sharing] = indexes.pop((need, sharing), None) or _SlotIndex(len(self.free.cores))
+        cached = indexes.pop((need, sharing), None)
+        index = indexes[need, sharing] = cached or _SlotIndex(len(self.free.cores))
         if len(indexes) > MAX_SLOT_INDEXES:
             del indexes[next(iter(indexes))]
+        if (unseen := index.unseen & nodes) and sharing is None:
+            index.deferred += [(self._lower_bound_s(node, need[0]), node) for node in bit_indexes(unseen)]
+            index.deferred.sort()
+            index.unseen, index.stale = index.unseen & ~unseen, index.stale & ~unseen
+        # This includes deferred nodes that have changed, because their bounds may no longer hold.
         for node in bit_indexes(index.stale & nodes):
             index.replace(node, self.get(node, sharing).slots(need, node))
         index.stale &= ~nodes
-        return index.slots
+        return chain.from_iterable(self._slot_batches(index, need, stop_s))
+
+    def _slot_batches(self, index: _SlotIndex, need: Need, stop_s: int) -> Iterator[Iterable[Slot]]:
+        """Yield the slots that no deferred node can precede, index the next batch of these nodes, and so on."""
+        from_s, deferred = -NEVER_S, index.deferred
+        while deferred and (until_s := deferred[0][0]) < stop_s:
+            yield index.starting_in(from_s, until_s)
+            for _, node in deferred[:INDEX_BATCH_NODES]:
+                index.replace(node, self.get(node).slots(need, node))
+            del deferred[:INDEX_BATCH_NODES]
+            from_s = until_s
+        yield index.starting_in(from_s, stop_s)
+
+    def _lower_bound_s(self, node: int, cores: int) -> int:
+        """Return a time before which a node lacks this many free cores, or -NEVER_S to have it indexed at once."""
+        cache, jobs, first_s = self._cache, self._jobs.jobs, NEVER_S
+        if node in cache.unreserved[None] or node in cache.extra_releases or self.free.core_counts[node] >= cores:
+            return -NEVER_S
+        for job_id in self._jobs.shares_on(node):
+            if (end_s := jobs[job_id].end_s) < first_s:
+                first_s = end_s
+        return first_s
 
     def _index_reservations(self) -> None:
         """Invalidate the slots of the nodes whose reservations have changed since the last search."""
@@ -248,7 +286,7 @@ class RunWindow:
             free.set_node(node, cores, memory)
             if profile.devices:
                 free.set_granted(node, grants)
-            if profile.releases or (profile.reservations and any(held.counted_in for _, held in profile.reservations)):
+            if profile.releases or profile.has_counted_reservation:
                 self._load_core_uses(profile, node, start_s)
         return free
 

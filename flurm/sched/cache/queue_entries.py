@@ -64,7 +64,7 @@ class JobGroup(msgspec.Struct, gc=False, eq=False):
 
 def insert_entries(entries: list[QueueEntry], added: Collection[QueueEntry]) -> None:
     """Add entries to a list that is sorted by rank."""
-    if len(added) > _MAX_SINGLE_MOVES:
+    if not entries or len(added) > _MAX_SINGLE_MOVES:
         entries += added
         entries.sort(key=RANK)
     else:

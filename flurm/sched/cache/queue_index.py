@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import Any
 
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
 from flurm.sched.backfill_table import BackfillTable
 from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.cache.queue_entries import RANK, JobGroup, QueueEntry, insert_entries, remove_entries
@@ -64,20 +64,25 @@ class QueueIndex:
         self._rekey(self._refresh(cluster, now_s, ids, changes), changes)
         new_ids = filterfalse(excluded.__contains__, filterfalse(self.entries.__contains__, ids))
         jobs = [job for job in map(cluster.jobs.get, new_ids) if job and is_ready(job, now_s)]
-        self._insert(self._create_entries(cluster, [(best_key(cluster, job), job) for job in jobs]), changes)
+        self._insert(self._create_entries(cluster, now_s, ((best_key(cluster, job), job) for job in jobs)), changes)
         return changes
 
     def follow_order(self, cluster: Cluster, now_s: int, ids: Sequence[int], order: Sequence[int]) -> QueueChanges:
         """Update the jobs in `ids`, and make the queue hold the ready jobs of `order`, in that order."""
         changes, entries = QueueChanges(), self.entries
-        positions = dict(zip(dict.fromkeys(order), count()))
+        if len(positions := dict(zip(order, count()))) < len(
+            order
+        ):  # A job that is listed twice keeps its first place.
+            positions = dict(zip(dict.fromkeys(order), count()))
         self._remove([*filterfalse(positions.__contains__, entries)], changes)
         self._refresh(cluster, now_s, ids, changes)
         keys: dict[QueueEntry, Any] = dict(zip(entries.values(), map(positions.get, entries), strict=True))
-        jobs = map(cluster.jobs.get, filterfalse(entries.__contains__, positions))
-        added = self._create_entries(
-            cluster, [(positions[job.id], job) for job in jobs if job and is_ready(job, now_s)]
+        new = (
+            {job_id: positions[job_id] for job_id in filterfalse(entries.__contains__, positions)}
+            if entries
+            else positions
         )
+        added = self._create_entries(cluster, now_s, zip(new.values(), [*map(cluster.jobs.get, new)], strict=True))
         if self.further_entries:
             keys |= self._further_positions(cluster, positions)
         self._rekey(keys, changes)
@@ -130,20 +135,35 @@ class QueueIndex:
         groups = [self.groups[entry.group_key] for entry in entries]
         return [(group.qos, group.partitions) for group in groups] == [option[1:] for option in options]
 
-    def _create_entries(self, cluster: Cluster, jobs: list[tuple[Any, Job]]) -> dict[JobGroup, list[QueueEntry]]:
-        """Register new jobs with the keys of their best entries. Return the entries to insert into each group."""
+    def _create_entries(
+        self, cluster: Cluster, now_s: int, jobs: Iterable[tuple[Any, Job | None]]
+    ) -> dict[JobGroup, list[QueueEntry]]:
+        """Register the new jobs that are ready, with the keys of their best entries. Return the entries by group."""
         added: dict[JobGroup, list[QueueEntry]] = defaultdict(list)
         key_cache, entries, groups = get_key_cache(len(cluster.pending)), self.entries, self.groups
+        # The spec alone determines the group of a plain job.
+        by_spec: dict[JobSpec, tuple[Hashable, list[QueueEntry]]] = {}
         for key, job in jobs:
-            spec = job.spec
-            group_key: Hashable = key_cache[spec].group or job.id
+            if job is None or not is_ready(job, now_s):
+                continue
+            spec, is_plain = job.spec, job.array is None and not job.het_components
+            if is_plain and (known := by_spec.get(spec)):
+                group_key, members = known
+                entry = entries[job.id] = QueueEntry(key, job, group_key)
+                members.append(entry)
+                continue
+            shared_key = key_cache[spec].group
+            group_key = shared_key or job.id
             if job.array is not None and job.array.max_running:
                 group_key = group_key, job.array.job_id
             if _has_one_option(job):
                 entry = entries[job.id] = QueueEntry(key, job, group_key)
-                added[groups.get(group_key) or self._group(group_key, spec.qos, spec.partitions)].append(entry)
+                members = added[groups.get(group_key) or self._group(group_key, spec.qos, spec.partitions)]
+                members.append(entry)
+                if is_plain and shared_key:
+                    by_spec[spec] = group_key, members
                 continue
-            own = []
+            own: list[QueueEntry] = []
             for option in self.ranking.options_of(cluster, job):
                 option_key = job.id if job.het_components else group_key, option.qos, option.partitions
                 own.append(QueueEntry(option.key if own else key, job, option_key))

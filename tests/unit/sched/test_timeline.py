@@ -131,6 +131,8 @@ def check_earliest_start(rng, timeline, oracle, shape):
 @pytest.mark.parametrize("seed", range(12))
 def test_successive_timelines_agree_with_brute_force(seed, monkeypatch):
     monkeypatch.setattr(profiles, "MAX_UNINDEXED_NODES", 1)
+    if seed % 2:
+        monkeypatch.setattr(profiles, "INDEX_BATCH_NODES", 1)
     if seed % 4 == 3:
         monkeypatch.setattr(earliest_start, "MAX_ATTEMPTS", 0)
     rng, site, earlier, outcomes = Random(seed), GpuSite(*CLUSTER_LINES), [], Counter()
@@ -210,6 +212,32 @@ def cost_of_a_later_cycle(nodes):
 
 def test_search_does_not_visit_nodes_that_become_free_later():
     assert cost_of_a_later_cycle(400) < 1.2 * cost_of_a_later_cycle(20)
+
+
+def test_first_search_builds_only_the_profiles_that_it_reaches():
+    cluster = cluster_of(nodes=200)
+    for number in range(1, 201):
+        cluster.run(f"n{number}", cores=4, minutes=300 - number)
+    timeline = Timeline(cluster.state, 0, FreeResources.from_cluster(cluster.state))
+    assert timeline.earliest_start(FOUR_CPUS, -1, 60)[0] == 100 * 60
+    assert len(timeline.active_jobs.node_cache.unreserved[None]) == profiles.INDEX_BATCH_NODES
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_indexing_in_batches_changes_no_placement(seed, monkeypatch):
+    def reservations(batch_nodes):
+        monkeypatch.setattr(profiles, "INDEX_BATCH_NODES", batch_nodes)
+        rng, cluster = Random(seed), cluster_of(nodes=120)
+        for number in range(1, 121):
+            cluster.run(f"n{number}", cores=rng.choice((3, 4, 4)), minutes=rng.randint(1, 3))
+        timeline = Timeline(cluster.state, 0, FreeResources.from_cluster(cluster.state))
+        for job_id in range(20):
+            demand = rng.choice((FOUR_CPUS, Demand(cpus=rng.randint(1, 200), max_nodes=120)))
+            start_s, allocation, _ = timeline.earliest_start(demand, -1, 90)
+            timeline.reserve(job_id, start_s, 90, allocation)
+        return timeline.reservations
+
+    assert reservations(batch_nodes=3) == reservations(batch_nodes=120)
 
 
 def test_known_shortages_are_not_looked_up_again():
