@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from flurm.client.errors import RpcError
+from flurm.util.deferred_imports import load_deferred_modules
 
 __all__ = ["TIMEOUT_S", "retry_while_busy"]
 
@@ -38,6 +39,7 @@ def retry_while_busy(
                 raise
         if delay_s == INITIAL_DELAY_S:
             log(RETRY_MESSAGE)
+            load_deferred_modules()
         # jitter spreads out a burst of retries
         sleep_s = min(timeout_s, delay_s * random.uniform(0.5, 1))  # noqa: S311
         (sleep or time.sleep)(sleep_s)

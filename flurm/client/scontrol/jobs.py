@@ -22,6 +22,7 @@ from flurm.core.jobs.targets import MAX_ARRAY_TASKS, parse_tasks
 from flurm.core.records.bits import bit_indexes
 from flurm.storage import trusted_paths
 from flurm.storage.files import overwrite_in_place
+from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import (
     ALLOC_SID_USER_HOLD,
     INFINITE,
@@ -335,6 +336,7 @@ def _wait_job(args: list[str], controller: ControllerClient) -> int:
         if ready & ReadyBit.NODE_STATE:
             print(f"scontrol: Nodes are ready for job {job_id}", file=sys.stderr)
             return 0
+        load_deferred_modules()
         time.sleep(next(delays, _POLL_S[-1]))
 
 

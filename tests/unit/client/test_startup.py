@@ -1,18 +1,24 @@
 """Deferred imports and the other shortcuts that commands take at their start."""
 
+import errno
 import pkgutil
 import re
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from types import ModuleType
+from unittest.mock import Mock
 
 import pytest
 
+from flurm.client.errors import RpcError
+from flurm.client.scontrol.jobs import _wait_job
 from flurm.client.startup import DEFERRED_MODULES, SHADOWED_MODULES
+from flurm.client.submit_retry import retry_while_busy
 from flurm.config.from_slurm import parse_node_line
 from flurm.util.deferred_imports import defer_imports, is_deferred, load_deferred_modules
 from flurm.util.lazy_pattern import lazy_pattern
+from protocol.constants import ReadyBit
 
 SOURCES = {
     "__init__": "from deferred_sample.load import load",
@@ -63,6 +69,21 @@ def test_broken_module_fails_at_every_use(package):
 def test_loading_everything_ends_deferral(package):
     load_deferred_modules()
     assert not any(map(is_deferred, (package, import_module("deferred_sample.slow"))))
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda: retry_while_busy(Mock(side_effect=RpcError(errno.EAGAIN)), print),
+        lambda: _wait_job(["1"], Mock(fetch=lambda *_: Mock(return_code=ReadyBit.JOB_STATE))),
+    ],
+    ids=["busy_controller", "wait_job"],
+)
+def test_modules_are_loaded_before_a_long_wait(package, monkeypatch, wait):
+    monkeypatch.setattr("time.sleep", Mock(side_effect=InterruptedError))
+    with pytest.raises(InterruptedError):
+        wait()
+    assert not is_deferred(package)
 
 
 def test_deferred_modules_exist_and_their_shadowed_submodules_are_listed():
