@@ -18,6 +18,7 @@ from flurm.bridge.context import Context, LocalNameResolver
 from flurm.bridge.info.job_templates import JobEncoder
 from flurm.core import snapshot
 from flurm.core.records import encoding
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from protocol.chunked_body import Body, make_body
 from protocol.codec import unpack
@@ -31,11 +32,23 @@ BATCH_SIZE = 256
 _MARKER = b"\xff\xff\xff\xff"
 """Stands where an ordinary body has its job count."""
 _LENGTH_BYTES = 4
-_OMITTED_TABLES = ("jobs", "steps", "replies", "reply_order", "reply_times_s", "sibling_outbox", "crontabs", "programs")
+_CLUSTER_FIELDS = (
+    "accounting",
+    "copied_registry",
+    "federation",
+    "machine_version",
+    "node_order",
+    "nodes",
+    "own_registry",
+    "partitions",
+    "scheduling",
+    "settings",
+)
+"""What `JobEncoder` needs besides the jobs."""
 
 
 class _Header(msgspec.Struct):
-    """The parameters of a listing, and a snapshot of the cluster without its largest tables."""
+    """The parameters of a listing, and a snapshot of the cluster with only `_CLUSTER_FIELDS`."""
 
     show_flags: int
     now_s: int
@@ -54,7 +67,7 @@ class _Batch(msgspec.Struct):
 def export_jobs(context: Context, jobs: list[Job], show_flags: int) -> Body:
     """Serialize the listing of exactly these jobs, in order."""
     cluster, encode = context.cluster, encoding.make_encoder().encode
-    state = snapshot.dump(cluster.with_(**dict.fromkeys(_OMITTED_TABLES, Map[object, object]())))
+    state = snapshot.dump(Cluster(**{name: getattr(cluster, name) for name in _CLUSTER_FIELDS}))
     sections = [encode(_Header(show_flags, context.now_s, context.counters.backfill.last_s, state))]
     active = dict(cluster.active.items())
     for start in range(0, len(jobs), BATCH_SIZE):

@@ -167,6 +167,13 @@ def test_exported_rest_listing_matches_direct_conversion(api_version, seed, monk
         assert repr(data) == repr(JOB.write(info, request))
 
 
+@pytest.mark.parametrize("table", ["join_tokens", "revoked_logins", "triggers", "usage", "qos_usage"])
+def test_export_omits_unrelated_tables(table):
+    cluster = request_helpers.make_recorded_cluster()
+    cluster = cluster.with_(**{table: getattr(cluster, table).set(1, "unrelated")})
+    assert b"unrelated" not in bytes(job_export.export_jobs(Context(cluster, max(Version), ROOT, ROOT, NOW_S), [], 0))
+
+
 def test_every_field_of_a_job_is_varied():
     assert {*JOB_FIELD_VALUES, "id", "script"} == set(Job.__struct_fields__)
 
