@@ -147,6 +147,11 @@ class Upgrader:
         """The running release."""
         return self.generations[0]
 
+    @property
+    def loader(self) -> Loader:
+        """The code loader, which has the running source of each module."""
+        return self._loader
+
     def dry_run(self, directory: Path) -> tuple[Instruction, ...]:
         """Test an upgrade to the release in `directory` without applying it, and return its instructions.
 

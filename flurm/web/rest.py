@@ -13,7 +13,9 @@ separate process (`flurm.rest.worker`).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
+import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -76,6 +78,7 @@ _NOT_FOUND_ERRORS = (
 )
 """Errors that give 404 for a GET request."""
 _FLUSH_POLL_S = 0.05
+_JOB_LISTING_PATH = re.compile(r"/+slurm/+[^/]+/+jobs/*")
 
 log = structlog.get_logger(__name__)
 
@@ -144,8 +147,11 @@ class RestApp:
                 is_small_change = request.method != "GET" and len(body) <= CHUNK_BYTES
                 responder = _Responder(exchange, request, send, self._threads)
                 try:
+                    if request.method == "GET" and _JOB_LISTING_PATH.fullmatch(scope["path"]):
+                        await self._workers.acquire_export_slot(responder.export_slot)
                     await self._respond(responder, self._update_threads if is_small_change else self._threads)
                 finally:
+                    responder.export_slot.close()
                     exchange.close()
         except PersistentRpcError as refusal:
             await _error_response(refusal)(scope, receive, send)
@@ -166,6 +172,12 @@ class RestApp:
         """Answer a request in this process, or through the REST worker if it turns out to be a large listing."""
         if await responder.respond_in_process(threads, may_hand_over=TRANSPORT in responder.connection_state):
             return
+        with self._workers.admit(responder.reply_bytes):
+            if self._workers.is_backing_off or not await self._try_worker(responder):
+                await responder.respond_in_process(threads, may_hand_over=False)
+
+    async def _try_worker(self, responder: _Responder) -> bool:
+        """Answer a request through the REST worker. Return False if none can be started."""
         for _ in range(2):  # The first worker may have been dying when it got the request.
             try:
                 await responder.respond_through_worker(self._workers, self._system.env.config)
@@ -174,9 +186,10 @@ class RestApp:
                 if responder.has_worker_answered:
                     raise PersistentRpcError(Errno.SLURM_ERROR, f"the REST worker process {error}; try again") from None
             else:
-                return
-        log.warning("REST worker process is unavailable; converting a large listing in the controller")
-        await responder.respond_in_process(threads, may_hand_over=False)
+                return True
+        log.warning("REST worker process is unavailable; converting large listings in the controller")
+        self._workers.back_off()
+        return False
 
 
 class _Responder:
@@ -187,6 +200,13 @@ class _Responder:
         self._exchange, self._request, self._send, self._threads = exchange, request, send, threads
         self.connection_state = request.scope.get("state", {})
         self.has_worker_answered = False
+        self.export_slot = contextlib.ExitStack()
+        """Held by a job listing until its conversion begins, so never while waiting for the client."""
+
+    @property
+    def reply_bytes(self) -> int:
+        """The size of the RPC replies that await conversion."""
+        return self._exchange.reply_bytes
 
     async def respond_in_process(self, threads: anyio.CapacityLimiter, *, may_hand_over: bool) -> bool:
         """Execute the request in one of `threads` and send the response. Return False if the REST worker should."""
@@ -199,6 +219,7 @@ class _Responder:
         response, chunk = await anyio.to_thread.run_sync(execute, limiter=threads)
         if response is None:
             return False
+        self.export_slot.close()
         await self._send_header(response.error, len(chunk) if response.is_finished else None)
         await self._until_disconnect(partial(self._stream, response, chunk))
         return True
@@ -208,7 +229,7 @@ class _Responder:
         settings = config.cluster_name, config.accounting_storage_type
         is_chunked = self._request.scope["http_version"] >= "1.1"
         task = messages.Task(self._exchange.api_request, *settings, is_chunked, CHUNK_BYTES, CLIENT_TIMEOUT_S)
-        with workers.open_channel(self._exchange.reply_bytes) as channel:
+        with workers.open_channel() as channel:
             await channel.send(task)
             started, body = await self._serve_worker(channel)
             await self._send_header(started.error, len(body) if started.is_complete else None)
@@ -263,6 +284,8 @@ class _Responder:
             self.has_worker_answered = True
             if isinstance(message, Rpc):
                 await self._answer_rpc(channel, message)
+                if not self.reply_bytes:
+                    self.export_slot.close()
             elif not isinstance(message, messages.Progress):
                 return message, payload
 

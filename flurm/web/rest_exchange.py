@@ -62,6 +62,8 @@ class RestExchange:
         from flurm.rest.execution import ApiRequest, ApiResponse, check_route
 
         user, method, path = self._user, self._request.method, self._request.scope["path"]
+        if upgrader := user.system.env.upgrader:
+            upgrader.loader.cache_sources()  # A REST worker's code is compared with what was imported above.
         check_route(method, path)
         query, body, source = _parse_query(self._request), self._decode_body(), "{}:{}".format(*user.peer)
         self.api_request = ApiRequest(method, path, query, body, self.media_type == YAML, source, user.uid, user.gid)

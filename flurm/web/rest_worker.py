@@ -15,6 +15,7 @@ import os
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -32,9 +33,15 @@ __all__ = ["WorkerChannel", "WorkerError", "WorkerManager"]
 IDLE_TIMEOUT_S = 120.0
 SILENCE_TIMEOUT_S = 300.0
 """A worker that makes no progress on a request for this long is killed."""
+START_BACKOFF_S = 60.0
 MAX_REQUESTS = 64
 MAX_REPLY_BYTES = 2 << 30
-"""No further request is accepted while the RPC replies under conversion add up to this size."""
+"""No further large request is accepted while the RPC replies under conversion add up to this size."""
+MODERATE_REPLY_BYTES, RESERVED_REQUESTS = 2 << 20, 192
+"""Requests with replies below this size have additional slots, which slow downloads of large listings cannot fill."""
+MAX_EXPORTS = 2
+EXPORT_WAIT_S = 30.0
+_BUSY_MESSAGE = "too many large responses are being sent; try again shortly"
 
 log = structlog.get_logger(__name__)
 
@@ -51,39 +58,75 @@ class WorkerManager:
         self._env = env
         self._worker: _Worker | None = None
         self._reply_sizes: list[int] = []
+        self._export_slots = asyncio.Semaphore(MAX_EXPORTS)
+        self._next_start_s = 0.0
+
+    @property
+    def is_backing_off(self) -> bool:
+        """Whether a worker has failed to start too recently to try again."""
+        return time.monotonic() < self._next_start_s
+
+    def back_off(self) -> None:
+        """Record that no worker could be started."""
+        self._next_start_s = time.monotonic() + START_BACKOFF_S
+
+    async def acquire_export_slot(self, holder: contextlib.ExitStack) -> None:
+        """Wait for the right to hold a job export until `holder` is closed. Raises PersistentRpcError on a timeout."""
+        try:
+            async with asyncio.timeout(EXPORT_WAIT_S):
+                await self._export_slots.acquire()
+        except TimeoutError:
+            raise PersistentRpcError(errno.EAGAIN, _BUSY_MESSAGE) from None
+        holder.callback(self._export_slots.release)
 
     @contextlib.contextmanager
-    def open_channel(self, reply_bytes: int) -> Iterator[WorkerChannel]:
-        """Open a channel for one request whose RPC replies have this size. Leaving the block cancels the request.
+    def admit(self, reply_bytes: int) -> Iterator[None]:
+        """Count a request whose RPC replies have this size against the limits, or raise PersistentRpcError."""
+        sizes = self._reply_sizes
+        if reply_bytes < MODERATE_REPLY_BYTES:
+            is_full = len(sizes) >= MAX_REQUESTS + RESERVED_REQUESTS
+        else:
+            is_full = len(sizes) >= MAX_REQUESTS or sum(sizes) >= MAX_REPLY_BYTES
+        if is_full:
+            raise PersistentRpcError(errno.EAGAIN, _BUSY_MESSAGE)
+        sizes.append(reply_bytes)
+        try:
+            yield
+        finally:
+            sizes.remove(reply_bytes)
 
-        Raises PersistentRpcError if the worker is fully loaded, and WorkerError if it is unavailable.
-        """
-        if len(self._reply_sizes) >= MAX_REQUESTS or sum(self._reply_sizes) >= MAX_REPLY_BYTES:
-            raise PersistentRpcError(errno.EAGAIN, "too many large responses are being sent; try again shortly")
+    @contextlib.contextmanager
+    def open_channel(self) -> Iterator[WorkerChannel]:
+        """Open a channel for one request. Leaving the block cancels the request. Raises WorkerError."""
         with contextlib.ExitStack() as stack:
             try:
                 channel = stack.enter_context(self._current_worker().open_channel())
             except OSError as error:
                 raise WorkerError(f"could not be started: {error}") from error
-            self._reply_sizes.append(reply_bytes)
-            stack.callback(self._reply_sizes.remove, reply_bytes)
             yield channel
 
     def _current_worker(self) -> _Worker:
         """Return a running worker with the current code and configuration. Raises OSError."""
         upgrader, worker = self._env.upgrader, self._worker
         code = (upgrader.current, upgrader.reload_count) if upgrader else None
-        if worker is None or worker.code != code or worker.config is not self._env.config or not worker.is_running:
+        if worker is None or worker.code != code or worker.config is not self._env.config or not worker.is_usable:
             if worker is not None:
                 worker.retire()
-            worker = self._worker = _Worker(code, self._env.config)
+            worker = self._worker = _Worker(code, self._env.config, self._source_checksums())
         return worker
+
+    def _source_checksums(self) -> dict[str, int]:
+        """Return the checksum of each loaded module's running source, by module name."""
+        if self._env.upgrader is None:
+            return {}
+        loader = self._env.upgrader.loader
+        return {name: boot.source_checksum(source) for name in loader.modules() if (source := loader.source(name))}
 
 
 class _Worker:
     """A REST worker process. `code` and `config` identify what the controller ran when it was started."""
 
-    def __init__(self, code: object, config: object) -> None:
+    def __init__(self, code: object, config: object, checksums: dict[str, int]) -> None:
         """Start the process, and a task that stops it when it is no longer needed. Raises OSError."""
         self.code, self.config = code, config
         self._control, stdin = socket.socketpair()
@@ -92,20 +135,21 @@ class _Worker:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", f"-Xutf8={sys.flags.utf8_mode}", boot.__file__],
                 stdin=stdin.fileno(),
-                env=os.environ | _package_variables(),
+                env=os.environ | _package_variables() | {boot.CHECKSUMS_VARIABLE: json.dumps(checksums)},
                 process_group=0,
             )
             on_failure.pop_all()
         self._control.setblocking(False)
         self._channel_count, self._idle_timeout_s = 0, IDLE_TIMEOUT_S
+        self._is_retired = False
         self._changed = asyncio.Event()
         self._task = asyncio.create_task(self._wait_until_idle())
         self._task.add_done_callback(lambda _: self.stop())  # The task is cancelled when the HTTP server stops.
 
     @property
-    def is_running(self) -> bool:
+    def is_usable(self) -> bool:
         """Whether the process has not exited and is not being stopped."""
-        return self._control.fileno() >= 0 and not self._task.done() and self._process.poll() is None
+        return not self._is_retired and not self._task.done() and self._process.poll() is None
 
     @contextlib.contextmanager
     def open_channel(self) -> Iterator[WorkerChannel]:
@@ -123,8 +167,8 @@ class _Worker:
                 self._changed.set()
 
     def retire(self) -> None:
-        """Stop the process as soon as it has no requests."""
-        self._idle_timeout_s = 0
+        """Stop the process as soon as it has no requests, and give it no new ones."""
+        self._is_retired, self._idle_timeout_s = True, 0
         self._changed.set()
 
     def stop(self) -> None:
@@ -201,7 +245,8 @@ class WorkerChannel:
             async with asyncio.timeout(SILENCE_TIMEOUT_S):
                 yield
         except OSError as error:
-            self._worker.stop()
+            self._worker.retire()  # If only this channel has failed, the other responses can still finish.
             if isinstance(error, TimeoutError):
+                self._worker.stop()
                 raise WorkerError(f"was killed after {SILENCE_TIMEOUT_S:g} s without progress") from None
-            raise WorkerError("exited unexpectedly") from error
+            raise WorkerError("exited or dropped the request") from error

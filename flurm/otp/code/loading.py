@@ -62,6 +62,8 @@ class PreparedChanges(NamedTuple):
 
     steps: tuple[ModuleChange, ...]
     bindings: tuple[ImportBinding, ...]
+    equivalent_sources: tuple[tuple[str, str], ...] = ()
+    """The name and new source of each loaded module that differs at most in comments and layout."""
 
 
 class AppliedChanges:
@@ -146,12 +148,18 @@ class Loader:
             path, source = sources[name]
             code = compile(differences[name].execute, str(path), "exec", dont_inherit=True)
             steps.append(ModuleChange(name, path, source, differences[name], code))
-        return PreparedChanges(tuple(steps), tuple(self._find_import_bindings(differences)))
+        equivalent = tuple(
+            (name, new) for name, (_, new) in sources.items() if name not in differences and self.source(name)
+        )
+        return PreparedChanges(tuple(steps), tuple(self._find_import_bindings(differences)), equivalent)
 
     def apply(self, prepared: PreparedChanges) -> AppliedChanges:
         """Apply prepared changes to the running modules. On failure, undo them and raise CodeError."""
         load = AppliedChanges()
         load.add_undo(refresh_aliases)
+        old_sources = {name: self._sources[name] for name, _ in prepared.equivalent_sources}
+        load.add_undo(lambda: self._sources.update(old_sources))
+        self._sources.update(prepared.equivalent_sources)
         try:
             for step in prepared.steps:
                 self._apply_module_change(step, load)

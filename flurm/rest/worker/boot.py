@@ -2,6 +2,10 @@
 
 After a hot upgrade, that code is not where FLURM is installed. Each environment variable FLURM_PACKAGE_<n>
 therefore holds a JSON list of a package's name and the directories of its `__path__` in the controller.
+
+A package upgrade may also have replaced the files, including this one. FLURM_SOURCE_CHECKSUMS therefore holds a JSON
+object with the checksum of each module that the controller runs, and the worker exits if it has imported other code.
+Later releases must keep the format of both variables.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import zlib
 from importlib.machinery import ModuleSpec
 from importlib.util import spec_from_file_location
 from pathlib import Path
@@ -16,6 +21,7 @@ from pathlib import Path
 NICE_INCREMENT = 5
 """Leaves the worker a quarter of a CPU that it shares with a busy process, so that clients do not time out."""
 PACKAGE_VARIABLE = "FLURM_PACKAGE_"
+CHECKSUMS_VARIABLE = "FLURM_SOURCE_CHECKSUMS"
 
 
 class _PackageFinder:
@@ -33,6 +39,19 @@ class _PackageFinder:
         return None
 
 
+def source_checksum(source: str) -> int:
+    """Return the checksum of a module's source."""
+    return zlib.crc32(source.encode())
+
+
+def _check_sources() -> None:
+    """Exit if an imported module differs from the one that the controller runs."""
+    for name, checksum in json.loads(os.environ.get(CHECKSUMS_VARIABLE, "{}")).items():
+        path = getattr(sys.modules.get(name), "__file__", None)
+        if path and source_checksum(Path(path).read_text()) != checksum:
+            sys.exit(f"REST worker: {path} differs from the code that the controller runs; restart the controller")
+
+
 def main() -> None:
     """Lower this process's priority, then import and run the worker."""
     os.nice(NICE_INCREMENT)
@@ -40,6 +59,7 @@ def main() -> None:
     sys.meta_path.insert(0, _PackageFinder({name: path for name, *path in packages}))
     from flurm.rest.worker.server import serve
 
+    _check_sources()
     serve()
 
 

@@ -29,6 +29,7 @@ __all__ = ["serve"]
 
 MAX_MEMORY_BYTES = 4 << 30
 PROGRESS_INTERVAL_S = 1.0
+_DISCARD_BYTES = 64 << 10
 _GC_THRESHOLD = 100_000
 """Higher than the number of objects in a chunk of converted records, which reference counting frees."""
 
@@ -42,7 +43,11 @@ def serve() -> NoReturn:
     control = socket.socket(fileno=0)
     with contextlib.suppress(ConnectionError):
         while True:
-            background_thread("converts a REST listing", _Conversation(_receive_socket(control)).run).start()
+            channel = _receive_socket(control)
+            try:
+                background_thread("converts a REST listing", _Conversation(channel).run).start()
+            except (MemoryError, RuntimeError):  # The controller logs the closed channel and tries a new worker.
+                channel.close()
     os._exit(0)
 
 
@@ -73,6 +78,9 @@ class _Conversation:
             except Exception:  # The controller logs it.
                 text = "the REST worker process failed to convert the response; see the controller's log"
                 self._send(m.Failed(Errno.SLURM_ERROR, text, traceback.format_exc()))
+            # After a failure, the controller may still have to finish sending a reply before it reads the error.
+            while self._channel.recv(_DISCARD_BYTES):
+                pass
 
     def _answer(self, task: m.Task) -> None:
         """Execute the request, and return a short body to the controller or stream a long one to the client."""

@@ -7,7 +7,10 @@ import re
 import socket
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -16,7 +19,7 @@ from flurm.bridge.info import job_export
 from flurm.client.connection import client_from_config
 from flurm.config.discovery import REST_SOCKET
 from flurm.rest import operations, responses, tables
-from flurm.rest.worker import boot
+from flurm.rest.worker import boot, messages
 from flurm.web import rest, rest_exchange, rest_worker
 from flurm.web.auth import HttpUser
 from protocol.constants import MessageType
@@ -53,6 +56,8 @@ def server(tmp_path_factory):
 def _hand_everything_over(server, monkeypatch):
     set_threshold(monkeypatch, 0)
     monkeypatch.setattr(rest, "CHUNK_BYTES", 2000)
+    monkeypatch.setattr(rest_worker, "MODERATE_REPLY_BYTES", 0)
+    monkeypatch.setattr(rest_worker, "START_BACKOFF_S", 0)
 
 
 def set_threshold(monkeypatch, size):
@@ -126,6 +131,7 @@ def test_request_without_token_is_refused(server):
 def test_small_reply_stays_in_the_controller(server, monkeypatch):
     monkeypatch.undo()
     monkeypatch.setattr(rest_worker, "MAX_REQUESTS", 0)
+    monkeypatch.setattr(rest_worker, "RESERVED_REQUESTS", 0)
     assert server.client().request("GET", f"{SLURM}/nodes").status == 200
 
 
@@ -185,6 +191,60 @@ def test_full_worker_refuses_requests_until_a_client_disconnects(server, monkeyp
     wait_until(lambda: local_client(server).request("GET", JOBS).status == 200)
 
 
+@pytest.mark.parametrize("limit", ["MAX_REQUESTS", "MAX_REPLY_BYTES"])
+def test_moderate_replies_have_reserved_slots(server, monkeypatch, limit):
+    monkeypatch.setattr(rest_worker, "MODERATE_REPLY_BYTES", 100_000)
+    monkeypatch.setattr(rest_worker, limit, 0)
+    assert [server.client(user).request("GET", JOBS).status for user in (USER, OTHER)] == [503, 200]
+
+
+def test_no_export_is_built_while_too_many_await_the_worker(server, monkeypatch):
+    server.client().request("GET", JOBS)
+    waiting, resume, fetch = [], threading.Event(), rest_exchange.RestExchange.fetch
+
+    def delay_handover(exchange, rpc):
+        if exchange.reply_bytes and len(waiting) < rest_worker.MAX_EXPORTS:
+            waiting.append(rpc)
+            resume.wait(60)
+        return fetch(exchange, rpc)
+
+    monkeypatch.setattr(rest_exchange.RestExchange, "fetch", delay_handover)
+    monkeypatch.setattr(job_export, "export_jobs", export := Mock(wraps=job_export.export_jobs))
+    monkeypatch.setattr(rest_worker, "EXPORT_WAIT_S", 0.01)
+    with ThreadPoolExecutor() as pool:
+        admitted = [pool.submit(server.client().request, "GET", JOBS) for _ in range(rest_worker.MAX_EXPORTS)]
+        wait_until(lambda: len(waiting) == len(admitted))
+        status = server.client().request("GET", JOBS).status
+        resume.set()
+    assert (status, export.call_count) == (503, len(admitted))
+    assert {future.result().status for future in admitted} == {200}
+
+
+def test_stalled_clients_hold_no_export_slot(server):
+    with contextlib.ExitStack() as stack:
+        for _ in range(rest_worker.MAX_EXPORTS):
+            stack.enter_context(stalled_listing(server))
+        assert local_client(server).request("GET", JOBS).status == 200
+
+
+def test_memory_error_fails_only_its_own_request(server, monkeypatch):
+    encode = messages.encode
+    with stalled_listing(server) as stalled:
+        monkeypatch.setattr(messages, "encode", lambda message, size: encode(message, size and 1 << 60))
+        response = local_client(server).request("GET", JOBS)
+        assert response.status == 503 and "out of memory" in response.text
+        assert stalled.read().endswith(b"}\n")
+
+
+def test_broken_channel_fails_only_its_own_request(server, monkeypatch):
+    with stalled_listing(server) as stalled:
+        before_second_rpc(
+            monkeypatch, lambda: monkeypatch.setattr(messages, "encode", Mock(side_effect=BrokenPipeError))
+        )
+        assert local_client(server).request("GET", f"{SLURM}/nodes").status == 500
+        assert stalled.read().endswith(b"}\n")
+
+
 def test_stalled_client_is_disconnected(server, monkeypatch):
     monkeypatch.setattr(rest, "CLIENT_TIMEOUT_S", 0.2)
     with stalled_listing(server) as stalled:
@@ -225,12 +285,49 @@ def test_controller_converts_if_the_worker_cannot_start(server, monkeypatch, int
     assert len(server.client(USER).request("GET", JOBS).json["jobs"]) == JOB_COUNT
 
 
+def test_failed_start_is_retried_only_after_the_backoff(server, monkeypatch):
+    kill_workers()
+    monkeypatch.setattr(rest_worker, "START_BACKOFF_S", 1)
+    monkeypatch.setattr(rest_worker, "_Worker", start := Mock(side_effect=OSError))
+    # Stay in the past, so that no backoff remains for later tests.
+    monkeypatch.setattr(rest_worker, "time", clock := Mock())
+    attempts = []
+    for now_s in (0, 0.5, 1):
+        clock.monotonic.return_value = now_s
+        assert local_client(server).request("GET", JOBS).status == 200
+        attempts.append(start.call_count)
+    assert attempts == [2, 2, 4]
+
+
+def install_other_code(monkeypatch, directory):
+    source = Path(tables.jobs.__file__).read_text().replace('Row("wckey", TEXT)', 'Row("upgraded", TEXT, "wckey")')
+    (directory / "jobs.py").write_text(source)
+    monkeypatch.setattr(tables, "__path__", [str(directory), *tables.__path__])
+    return source
+
+
+def test_controller_converts_if_other_code_is_installed(server, monkeypatch, tmp_path):
+    kill_workers()
+    install_other_code(monkeypatch, tmp_path)
+    assert "wckey" in server.client().request("GET", JOBS).json["jobs"][0]
+
+
+def test_worker_starts_after_a_hot_upgrade_that_changes_only_a_comment(server, monkeypatch, tmp_path, request):
+    kill_workers()
+    (path := tmp_path / "jobs.py").write_text(source := Path(tables.jobs.__file__).read_text() + "# A comment.\n")
+    monkeypatch.setattr(tables, "__path__", [str(tmp_path), *tables.__path__])
+    request.addfinalizer(
+        server.application.system.env.upgrader.loader.load({tables.jobs.__name__: (path, source)}).undo
+    )
+    monkeypatch.delattr(responses, "response_entries")
+    assert server.client().request("GET", JOBS).status == 200
+
+
 def test_new_code_gets_a_new_worker_that_exits_when_idle(server, monkeypatch, tmp_path):
     kill_workers()
     with stalled_listing(server) as stalled:
-        source = Path(tables.jobs.__file__).read_text()
-        (tmp_path / "jobs.py").write_text(source.replace('Row("wckey", TEXT)', 'Row("upgraded", TEXT, "wckey")'))
-        monkeypatch.setattr(tables, "__path__", [str(tmp_path), *tables.__path__])
+        source = install_other_code(monkeypatch, tmp_path)
+        monkeypatch.setitem(server.application.system.env.upgrader.loader._sources, tables.jobs.__name__, source)
         monkeypatch.setattr(server.application.system.env.upgrader, "reload_count", 1)
         monkeypatch.setattr(rest_worker, "IDLE_TIMEOUT_S", 0.01)
         assert "upgraded" in local_client(server).request("GET", JOBS).json["jobs"][0]
