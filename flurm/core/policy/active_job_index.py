@@ -22,7 +22,6 @@ class ActiveJobIndex:
         ids = sorted(cluster.active)
         self.jobs: JobsById = dict(zip(ids, map(cluster.jobs.__getitem__, ids), strict=True))
         self._groups: dict[Callable[[Job], Any], dict[Any, JobsById]] = {}
-        self._caches: dict[Callable[[Job], Any], dict[Any, Any]] = {}
         self.usage_table: Any = None
         """The jobs' usage against limits, which `flurm.core.policy.running_usage` keeps here."""
         self.replaced: dict[int, Job | None] = {}
@@ -62,17 +61,8 @@ class ActiveJobIndex:
                     groups[key] = {job.id: job}
                 else:
                     group[job.id] = job
-            self._groups[key_func], self._caches[key_func] = groups, {}
+            self._groups[key_func] = groups
         return self._groups[key_func]
-
-    def group_cache(self, key_func: Callable[[Job], K]) -> dict[K, Any]:
-        """Return a cache for values derived from each group. An entry is dropped when its group changes."""
-        self.group_by(key_func)
-        return self._caches[key_func]
-
-    def clear_caches(self) -> None:
-        """Discard the cached values of all groups."""
-        self._caches = {key_func: {} for key_func in self._groups}
 
     def add(self, job: Job) -> None:
         """Add a job that now holds resources."""
@@ -83,8 +73,7 @@ class ActiveJobIndex:
                 self._shares[share.node][job.id] = share
                 self._changed_nodes.add(share.node)
         for key_func, groups in self._groups.items():
-            groups.setdefault(key := key_func(job), {})[job.id] = job
-            self._caches[key_func].pop(key, None)
+            groups.setdefault(key_func(job), {})[job.id] = job
 
     def remove(self, job_id: int) -> None:
         """Remove a job that has released its resources or is being replaced by a newer record."""
@@ -96,7 +85,6 @@ class ActiveJobIndex:
                 self._changed_nodes.add(share.node)
         for key_func, groups in self._groups.items():
             del groups[key := key_func(job)][job_id]
-            self._caches[key_func].pop(key, None)
             if not groups[key]:
                 del groups[key]
 

@@ -72,8 +72,6 @@ class CycleCache:
         if all(map(is_, _NODE_CONFIG(cluster), _NODE_CONFIG(before))):
             names = changed_nodes(before, cluster)
             free = self.free.updated(cluster, names) if names or active_changed else self.free
-        if free is None or not all(map(is_, scheduling_config_of(cluster), scheduling_config_of(before))):
-            self.active_jobs.clear_caches()
         self.free = free or FreeResources.from_cluster(cluster)
         if free is None or free.usable != self.idle.usable or self.idle.size > 2 * len(cluster.pending) + 1000:
             self.idle = IdleCluster(self.free)

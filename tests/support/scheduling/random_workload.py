@@ -31,7 +31,7 @@ JOB_OPTIONS = (
     {"memory_per_cpu_mib": 400}, {"tres_per_node": "gres/gpu:3"}, {"time_min_min": 2}, {"min_nodes": 2},
     {"partitions": ("high",)}, {"partitions": ("shared",)}, {"partitions": ("part",)},
     {"requested_priority": 0}, {"nice": 50}, {"reservation": "r1"}, {"prefer": "fast"},
-    {"partitions": ("high", "debug")},
+    {"partitions": ("high", "debug")}, {"qos": "thin,urgent"},
 )  # fmt: skip
 RARE_JOB_OPTIONS = {"exclusive": 2}, {"partitions": ("own",)}
 LIMITS = (

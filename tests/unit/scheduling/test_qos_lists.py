@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from msgspec.structs import astuple
 
 from flurm.bridge.federation.descriptions import build_partial_description
 from flurm.bridge.info.job_templates import JobEncoder
@@ -17,8 +18,10 @@ from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import Resources
-from protocol.codec import pack
+from protocol.codec import pack, unpack
+from protocol.constants import MessageType
 from protocol.dbd_constants import QosFlag
+from protocol.messages import PriorityFactorsRequest, PriorityFactorsResponse
 from protocol.versions import NEWEST
 from tests.support.scheduling.site import ALICE, SchedulingSite, reconfigure
 
@@ -126,6 +129,29 @@ def test_job_runs_and_is_charged_under_the_chosen_qos():
     assert (info_of(site, job).qos, site.job(job).priority, site.job(job).priorities) == ("low", 550, ())
     site.wait(600)
     assert list(site.cluster.qos_usage) == [LOW]
+
+
+def test_scheduler_falls_back_to_the_next_qos():
+    site = make_site()
+    change_qos(site, "high", limits={"priority": 10, "max_jobs_pu": 1})
+    site.run(qos="low,high", array=ArrayRequest(0b111))
+    assert sorted(job.spec.qos for job in site.cluster.active_jobs()) == ["high", "low", "low"]
+
+
+def test_job_starts_under_the_qos_with_which_it_preempted():
+    site = make_site("PreemptType=preempt/qos", "PreemptMode=CANCEL")
+    change_qos(site, "high", preempts=(1,))
+    site.run(4)
+    job = site.run(4, qos="low,high")
+    assert (site.states(job), site.job(job).spec.qos) == ("RUNNING", "high")
+
+
+def test_sprio_lists_each_partition_and_qos():
+    site = make_site()
+    submit(site)
+    _, body = site.send_rpc(MessageType.REQUEST_PRIORITY_FACTORS, PriorityFactorsRequest())
+    (rows,) = astuple(unpack(PriorityFactorsResponse, bytes(body), NEWEST))
+    assert [f"{row.partition}/{row.qos}" for row in rows] == ["a/high", "a/low", "b/high", "b/low"]
 
 
 def test_start_under_a_qos_outside_the_list_is_ignored():
