@@ -87,7 +87,7 @@ class _PlannerState:
         self._begin_times = BeginTimes(map(cluster.jobs.__getitem__, cluster.pending), now_s)
         self._sweep, self._waiting = Sweep(), WaitingGroups()
         self._work: dict[tuple[str, ...], PartitionWork] = defaultdict(PartitionWork)
-        self._effort = Effort.KEEP
+        self._effort, self._has_ended_early = Effort.KEEP, False
         self._order, self._last_plan = order, Plan()
         self._revisit: Iterable[JobGroup] = ()
         self._wake_s: int | None = None
@@ -175,8 +175,9 @@ class _PlannerState:
             sweep.start(index.groups.values())
             index.table.backfilled_jobs = 0
         walk = QueueWalk(cycle, self._work, sweep if has_slice else None, self._waiting, self._effort)
-        walk.run(clock, walk_budget_s)
-        self._revisit = walk.revisit
+        # Never twice in a row, or a stream of starts would keep the cycles from all other work.
+        walk.run(clock, walk_budget_s, may_end_early=not self._has_ended_early)
+        self._revisit, self._has_ended_early = walk.revisit, walk.has_ended_early
         if walk.postponed:
             self._list((*walk.postponed, *(index.groups[e.group_key] for e in index.table.entries_in(UNPLANNED))))
             self._effort = Effort.COMPLETE

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from heapq import heappop, heappush
+from math import inf
 from typing import Any
 
 from flurm.sched.backfill import Effort, UnplannedJobsAheadError
@@ -22,6 +23,8 @@ Clock = Callable[[], float]
 """Returns monotonic seconds."""
 MAX_BUDGETS_PER_CYCLE = 5
 """The total time of a cycle, in budgets of one set of partitions."""
+START_DELAY_SHARE = 0.1
+"""The share of a budget after which a cycle that finds no further start may end early."""
 _SWEEP: tuple[str, ...] = ()
 """The key under which the sweep's time is counted."""
 
@@ -37,6 +40,7 @@ class QueueWalk:
         self._cycle, self._work, self._sweep, self._waiting, self._effort = cycle, work, sweep, waiting, effort
         self._heap: list[tuple[Any, tuple[str, ...], QueueEntry]] = []
         self._stopped_nodes = 0
+        self.has_ended_early = False
         self.revisit: dict[JobGroup, None] = {}
         """The groups with decisions that hold for this cycle only."""
         self.postponed: list[JobGroup] = []
@@ -52,9 +56,13 @@ class QueueWalk:
         else:
             heappush(self._heap, (entry.key, partitions, entry))
 
-    def run(self, clock: Clock, budget_s: float) -> None:
-        """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`."""
+    def run(self, clock: Clock, budget_s: float, *, may_end_early: bool) -> None:
+        """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`.
+
+        With `may_end_early`, decided starts do not wait for evaluations that have stopped finding more.
+        """
         cycle, spent_s, total_s = self._cycle, defaultdict[tuple[str, ...], float](float), 0.0
+        start_count, last_start_s = 0, inf
         while total_s < MAX_BUDGETS_PER_CYCLE * budget_s:
             swept = self._sweep.worklist.first() if self._sweep and spent_s[_SWEEP] < budget_s else None
             is_quick = bool(self._heap) and (swept is None or self._heap[0][0] <= swept.key)
@@ -66,6 +74,11 @@ class QueueWalk:
                 self._stop(group, sweep)
                 continue
             start_s = clock()
+            if len(cycle.starts) > start_count:
+                start_count, last_start_s = len(cycle.starts), start_s
+            if may_end_early and start_s - last_start_s > START_DELAY_SHARE * budget_s:
+                self.has_ended_early = True
+                break
             # The first evaluation also builds the cycle's indexes, so its time says little about the others.
             if self._visit(group, entry, work, sweep) and cycle.considered > 1:
                 duration_s = clock() - start_s

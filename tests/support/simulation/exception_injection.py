@@ -105,6 +105,8 @@ EXTRA_MESSAGES = (
     ("call", "flurm_scheduler_engine", "status"),
     ("call", "flurm_scheduler_engine", m.RunCycle()),
     ("cast", "flurm_scheduler_engine", m.Reconfigured()),
+    ("info", "flurm_scheduler_engine", "continue"),
+    ("info", "flurm_scheduler_engine", "next priorities"),
     ("info", "flurm_scheduler_engine", ResponseDown("plan", "killed")),
     ("cast", "flurm_protocol_decoder", CodecCrashed(MessageType.REQUEST_PING, Version.V22_05, "a bug")),
     ("call", "flurm_protocol_decoder", "status"),

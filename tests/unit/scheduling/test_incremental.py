@@ -112,11 +112,22 @@ def test_throttled_array_continues_without_a_sweep():
 
 def test_flood_in_one_partition_does_not_delay_a_job_on_other_nodes():
     site = SchedulingSite(*OTHER_PARTITION)
+    site.run(4, partition="n")
     for minutes in range(10, 110):
         site.submit(4, minutes, partition="n")
     last, plan = site.submit(partition="x"), IncrementalDriver(site).plan()
     assert last in [start.job_id for start in plan.starts]
     assert plan.considered < 20 and plan.progress.resume_in_s == 0
+
+
+def test_decided_start_does_not_wait_for_the_rest_of_the_budget():
+    site = SchedulingSite()
+    for minutes in range(10, 110):
+        site.submit(4, minutes)
+    driver = IncrementalDriver(site, step_s=0.0003)
+    first, repeated = driver.plan(), driver.plan()
+    assert len(first.starts) == len(repeated.starts) == 1
+    assert first.considered < 5 and repeated.considered > 20
 
 
 def test_new_jobs_are_protected_before_the_next_sweep():
