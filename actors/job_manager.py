@@ -324,8 +324,10 @@ class JobManager(GenServer[ControllerEnvironment]):
     def _delete_unused_blobs(self) -> None:
         """Delete unused scripts and environments. This visits every job, so it runs on a background thread."""
         try:
+            blobs = self.system.env.store.blobs
+            generation = blobs.generation  # Read it before the state, which a snapshot may replace at any time.
             with throttled():
-                removed = self.system.env.store.blobs.collect(referenced_blobs(self._cluster()))
+                removed = blobs.collect(referenced_blobs(self._cluster()), generation)
         except Exception as error:
             is_bug = not isinstance(error, StorageError | OSError)
             log.error("cannot delete unused job scripts and environments", reason=str(error), exc_info=is_bug)

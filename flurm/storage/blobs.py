@@ -86,6 +86,9 @@ class BlobStore:
         self._sync_lock = threading.Lock()
         self._touched: dict[str, float] = {}
         self._lock = threading.Lock()
+        self._is_closed = False
+        self.generation = 0
+        """The number of calls to `cancel_collection`."""
         for shard in self._shard_directories() if not read_only else ():
             remove_leftovers(shard)
 
@@ -110,15 +113,16 @@ class BlobStore:
         return digests
 
     def find_new(self, contents: Iterable[bytes]) -> tuple[list[str], dict[str, bytes]]:
-        """Hash contents and return (all digests in order, the contents not yet stored by digest).
+        """Hash contents and return (all digests in order, the contents that the command must carry by digest).
 
-        Stores nothing, but restarts the period during which these blobs are safe from garbage collection.
+        Stores nothing. Each controller collects garbage on its own, and only content in the log renews the grace
+        period on all of them. A stored blob is therefore left out only during the first half of its grace period.
         """
         digests, new = [], {}
         for content in contents:
             digest = hashlib.sha256(content).hexdigest()
             digests.append(digest)
-            if not self._is_stored(digest, content):
+            if not (self._is_recent(digest, margin_s=self._grace_s / 2) and self._is_stored(digest, content)):
                 new[digest] = content
         return digests, new
 
@@ -127,6 +131,8 @@ class BlobStore:
 
         The keys are hexadecimal SHA-256 digests and are not verified. A disk error is raised by `sync`, not here.
         """
+        for digest in contents:
+            self._touch(digest)
         new = {digest: content for digest, content in contents.items() if not self._is_stored(digest, content)}
         if new:
             try:
@@ -220,14 +226,17 @@ class BlobStore:
             digest for digest in yielding(self._iter_digests()) if digest not in keep and not self._is_recent(digest)
         }
 
-    def collect(self, keep: Set[str]) -> set[str]:
+    def collect(self, keep: Set[str], generation: int | None = None) -> set[str]:
         """Delete the blobs that are neither in `keep` nor recently stored, and return their digests.
 
-        The pack files that hold small blobs are then compacted.
+        The pack files that hold small blobs are then compacted. `generation` is the value that this attribute had
+        before `keep` was computed. The collection stops once that changes or the store is closed.
         """
         collected = set()
         for digest in yielding(self.garbage(keep)):
             with self._lock:
+                if self._is_closed or generation not in (None, self.generation):
+                    return collected
                 if not self._is_recent(digest):
                     self._remove(digest)
                     collected.add(digest)
@@ -238,8 +247,15 @@ class BlobStore:
         self.packs.compact()
         return collected
 
+    def cancel_collection(self) -> None:
+        """Stop a running `collect` from deleting more blobs, because its `keep` is out of date."""
+        with self._lock:
+            self.generation += 1
+
     def close(self) -> None:
-        """Close the pack files, which hold the small blobs."""
+        """Close the pack files. A running `collect` changes no file after this returns."""
+        with self._lock:
+            self._is_closed = True
         self.packs.close()
 
     def _touch(self, digest: str) -> bool:
@@ -249,9 +265,9 @@ class BlobStore:
             return digest in self._durable or self.packs.is_durable(digest)
 
     def _is_stored(self, digest: str, content: bytes) -> bool:
-        """Renew a blob's protection from garbage collection; return whether it is stored, durably or not."""
+        """Return whether a blob is stored, durably or not."""
         if (
-            self._touch(digest)
+            digest in self._durable
             or self.packs.is_intact(digest)
             or digest in self._staged_files
             or digest in self._in_memory
@@ -293,10 +309,10 @@ class BlobStore:
         if path is not None:
             path.unlink(missing_ok=True)
 
-    def _is_recent(self, digest: str) -> bool:
-        """Return whether a blob was stored or reused too recently to be garbage collected."""
+    def _is_recent(self, digest: str, margin_s: float = 0.0) -> bool:
+        """Return whether a blob was stored too recently to be garbage collected, now or within `margin_s`."""
         touched = self._touched.get(digest)
-        return touched is not None and touched > self._clock() - self._grace_s
+        return touched is not None and touched > self._clock() + margin_s - self._grace_s
 
     def _remove(self, digest: str) -> None:
         """Remove a blob from memory, the pack index and its own files; the caller holds the store's lock."""

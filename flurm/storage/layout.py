@@ -154,8 +154,8 @@ class Store:
 
     def replace_snapshots(self, index: int, term: int, content: bytes, configuration: Configuration | None) -> None:
         """Write a snapshot and delete the older ones, which hold a wrong state. Raises StorageError."""
-        self.take_snapshot(index, term, [content], None, configuration)
-        self.snapshots.remove_before(index)
+        self.blobs.sync()
+        self.snapshots.write(index, term, [content], configuration, is_repair=True)
         self._outgoing.close()
 
     def read_chunk(self, index: int, offset: int, size: int) -> SnapshotChunk:

@@ -97,6 +97,8 @@ class PackFiles:
         self._index: dict[str, int] = {}
         """Each blob's encoded location, by digest."""
         self._is_closed = False
+        self._compaction_lock = threading.Lock()
+        """Held for each step of a compaction, because another process may own the directory after `close`."""
         self._fd = -1
         self._current_pack = 0
         self._end = 0
@@ -259,22 +261,22 @@ class PackFiles:
         current_pack = self._current_pack  # Read it first: earlier packs gain no blobs while the index is scanned.
         digests_by_pack, bytes_by_pack = self._usage_by_pack()
         for path in yielding(self._paths(), every=1):
-            if self._is_closed:  # Another process may own the directory by now.
-                return 0
-            number, size = _pack_number(path), path.stat().st_size
-            if number >= current_pack:
-                break
-            live, used = digests_by_pack[number], bytes_by_pack[number]
-            if live and used * 2 >= size:
-                continue
-            if live:
-                self.stage(self._read_existing(live))
+            with self._compaction_lock:
+                if self._is_closed or (number := _pack_number(path)) >= current_pack:
+                    break
+                live, used, size = digests_by_pack[number], bytes_by_pack[number], path.stat().st_size
+                if live and used * 2 >= size:
+                    continue
+                if live:
+                    self.stage(self._read_existing(live))
             emptied.append(path)
             freed += size - used
-        if emptied:
+        with self._compaction_lock:
+            if self._is_closed or not emptied:
+                return 0
             self.sync()
-        for path in emptied:
-            path.unlink()
+            for path in emptied:
+                path.unlink()
         return freed
 
     def _usage_by_pack(self) -> tuple[defaultdict[int, list[str]], Counter[int]]:
@@ -296,8 +298,9 @@ class PackFiles:
         return contents
 
     def close(self) -> None:
-        """Close the files without syncing."""
-        self._is_closed = True
+        """Close the files without syncing. A running compaction first finishes its current step, and then stops."""
+        with self._compaction_lock:
+            self._is_closed = True
         self._close_pack()
         while self._unsynced:
             os.close(self._unsynced.popitem()[1])

@@ -11,6 +11,7 @@ replaying the log between them. Files are streamed unless the caller asks for th
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import struct
 import threading
@@ -24,7 +25,7 @@ import msgspec
 
 from flurm.raft.records import Configuration
 from flurm.storage.errors import CorruptSnapshotError, from_os_error
-from flurm.storage.files import make_directory, remove_leftovers, sync_directory, write_atomically
+from flurm.storage.files import atomic_writer, make_directory, remove_leftovers, sync_directory, write_atomically
 
 RETAINED_SNAPSHOTS = 2
 _START = struct.Struct("<8sI")
@@ -82,6 +83,10 @@ class LatestSnapshotInfo(msgspec.Struct, frozen=True):
     damaged: tuple[CorruptSnapshotError, ...] = ()
 
 
+class _SupersededError(Exception):
+    """A repair has replaced the state that is being written as a snapshot."""
+
+
 class SnapshotStore:
     """The snapshot files in `directory`. Its methods raise StorageError."""
 
@@ -89,6 +94,7 @@ class SnapshotStore:
         """Create the snapshot directory if needed, and remove the temporary files that a crash left there."""
         self.directory = make_directory(directory)
         self._lock = threading.Lock()
+        self._repaired_index = -1
         remove_leftovers(directory)
 
     def write(
@@ -98,17 +104,27 @@ class SnapshotStore:
         chunks: Iterable[bytes],
         configuration: Configuration | bytes | None = None,
         compression: Compression = Compression.ZLIB,
+        *,
+        is_repair: bool = False,
     ) -> Path:
         """Durably write a snapshot of the state at (`index`, `term`), prune old ones, and return its path.
 
         `chunks` is streamed. `configuration` is the Raft configuration at that entry, and may already be encoded.
-        Raises StorageError.
+        With `is_repair`, all other snapshots up to `index` hold a wrong state: they are deleted, and those that finish
+        later are discarded. Raises StorageError.
         """
         if compression is Compression.ZLIB:
             chunks = _compress(chunks)
         path = self.path(index)
-        write_atomically(path, _file_chunks(_encode_header(index, term, configuration, compression), chunks))
-        self._drop_old()
+        with contextlib.suppress(_SupersededError), contextlib.ExitStack() as until_renamed:
+            with atomic_writer(path) as file:
+                file.writelines(_file_chunks(_encode_header(index, term, configuration, compression), chunks))
+                until_renamed.enter_context(self._lock)
+                if index <= self._repaired_index and not is_repair:
+                    raise _SupersededError
+            if is_repair:
+                self._repaired_index = index
+        self._drop_old(min_index=index if is_repair else 0)
         return path
 
     def install(self, path: Path, configuration: Configuration) -> SnapshotInfo:
@@ -161,10 +177,6 @@ class SnapshotStore:
     def newest_index(self) -> int:
         """Return the index of the newest snapshot file, or 0 if there is none."""
         return max(map(_index_of, self.paths()), default=0)
-
-    def remove_before(self, index: int) -> None:
-        """Delete the snapshots that are older than ``index``. Raises StorageError."""
-        self._drop_old(min_index=index)
 
     @staticmethod
     def read(path: Path) -> Snapshot:

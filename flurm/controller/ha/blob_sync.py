@@ -55,6 +55,7 @@ class BlobSync:
 
         Blocks for as long as there is progress. Raises StorageError if they cannot be made durable.
         """
+        self._blobs.cancel_collection()  # The new state may use blobs that were garbage in the previous one.
         transfer = BlobDownload(self._blobs, referenced_blobs(self._published.cluster))
         missing = len(transfer.next_requests(1 << 30))
         deadline_s = self._clock.monotonic() + STALL_TIMEOUT_S

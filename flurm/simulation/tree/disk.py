@@ -288,10 +288,19 @@ class SimStore(Store):
 
         Raises StorageFullError if the simulated disk is full.
         """
+        self._wait_for_disk()
+        super().take_snapshot(index, term, self._delay_chunks(chunks), writer, configuration)
+
+    def replace_snapshots(self, index: int, term: int, content: bytes, configuration: Configuration | None) -> None:
+        """Replace the snapshots of a diverged state, with simulated disk latency. Raises StorageFullError."""
+        self._wait_for_disk()
+        super().replace_snapshots(index, term, content, configuration)
+
+    def _wait_for_disk(self) -> None:
+        """Wait for the duration of one sync, and raise StorageFullError if there is no room for a snapshot."""
         self.disk.wait_for_sync()
         if self.disk.full:
             raise StorageFullError("writing a snapshot: no space left on device")
-        super().take_snapshot(index, term, self._delay_chunks(chunks), writer, configuration)
 
     def _delay_chunks(self, chunks: Iterable[bytes]) -> Iterable[bytes]:
         """Yield snapshot chunks, waiting for the duration of one sync before each."""

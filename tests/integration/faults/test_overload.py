@@ -152,12 +152,12 @@ def test_timer_commands_do_not_pile_up_when_consensus_lags(system, monkeypatch):
 def test_blob_collection_runs_beside_the_job_manager_and_reports_failure(system, monkeypatch):
     threads = queue.SimpleQueue()
 
-    def collect(keep):
+    def collect(keep, generation):
         threads.put(threading.current_thread().name)
         raise StorageError("disk failed")
 
     monkeypatch.setattr("actors.job_manager.BLOB_GC_INTERVAL_S", 0)
-    store = SimpleNamespace(blobs=SimpleNamespace(collect=collect))
+    store = SimpleNamespace(blobs=SimpleNamespace(collect=collect, generation=0))
     system.env = make_controller_env({"cluster": Cluster()}, store=store, proposed=queue.SimpleQueue(), config=Config())
     system.start(
         Supervisor(children=(Child("flurm_consensus", RecordingConsensus), Child("flurm_job_manager", JobManager)))

@@ -19,7 +19,7 @@ def test_script_fetch_continues_while_making_progress(monkeypatch):
         )
 
     monkeypatch.setattr(blob_sync, "referenced_blobs", lambda _: set(remote))
-    blobs = SimpleNamespace(missing=set, stage=local.update, sync=lambda: None)
+    blobs = SimpleNamespace(cancel_collection=lambda: None, missing=set, stage=local.update, sync=lambda: None)
     published = SimpleNamespace(cluster=None, leader="b", members=SimpleNamespace(members={"a", "b"}))
     blob_sync.BlobSync("a", SimpleNamespace(call=call), blobs, published, clock).fetch_missing()
     assert local == remote
