@@ -47,7 +47,7 @@ from flurm.raft.events import SnapshotTaken
 from flurm.raft.records import Configuration, Entry, EntryKind
 from flurm.storage.errors import BlobsLostError, StorageError
 from flurm.util.os_errors import describe_error
-from flurm.util.throttle import throttled
+from flurm.util.throttle import PauseTimer, throttled
 
 SNAPSHOT_RETRY = "snapshot retry"
 SNAPSHOT_COOLDOWN_ENDED = "snapshot cooldown ended"
@@ -57,7 +57,7 @@ SNAPSHOT_RETRY_DELAY_S = 30.0
 JOBS_PER_INTERVAL = 100_000
 """With n times this many jobs, snapshots are n intervals apart, so replay at startup takes about as long as loading."""
 SNAPSHOT_COOLDOWN_FACTOR = 25
-"""Under heavy load, a snapshot is followed by a cooldown of this multiple of its duration."""
+"""Under heavy load, a snapshot is followed by a cooldown of this multiple of its cost."""
 JOBS_PER_INTERVAL_IN_COOLDOWN = 10_000
 """Replaces JOBS_PER_INTERVAL during a cooldown. At this spacing, snapshots cost one written job per log entry."""
 MAX_REPLAY_S = 1.0
@@ -66,7 +66,7 @@ MAX_REPLAY_S = 1.0
 A restart repeats that work, and one entry can cost a thousand times as much as another.
 """
 REPLAY_FACTOR_IN_COOLDOWN = 3
-"""During a cooldown, the entries must also have taken this multiple of the last snapshot's duration."""
+"""During a cooldown, the entries must also have taken this multiple of the last snapshot's cost."""
 
 T = TypeVar("T")
 log = structlog.get_logger(__name__)
@@ -92,6 +92,8 @@ class State(msgspec.Struct):
     """The number of recent snapshots whose cooldown has not ended."""
     replay_s: float = 0.0
     """The time spent applying entries since the last snapshot began."""
+    snapshot_cost_s: float = 0.0
+    """The duration of the last snapshot without its throttling pauses."""
 
     @property
     def applied(self) -> PublishedState:
@@ -437,7 +439,9 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _maybe_snapshot(self, state: State) -> None:
         """Start a snapshot if the entries since the last one are numerous or slow to replay."""
-        if state.replay_s >= self._max_replay_s(state):
+        # The members' limits are spread over the upper half of the maximum replay time.
+        half_s = self._max_replay_s(state) / 2
+        if state.replay_s > half_s and state.replay_s >= half_s * (2 - self._stagger_fraction()):
             self._start_snapshot(state)
             return
         config = self.system.env.config
@@ -445,18 +449,23 @@ class StateManager(GenServer[ControllerEnvironment]):
         interval = config.raft_snapshot_interval * max(1, len(state.cluster.jobs) // jobs)
         if state.index - state.snapshot_index <= interval // 2:
             return
-        # Stagger the members' snapshots, because a controller is slower while it writes a large state.
-        members = sorted(self.system.env.published.members.members)
-        position = members.index(config.member_name) if config.member_name in members else 0
-        offset = interval * position // max(len(members), 1)
+        offset = int(interval * self._stagger_fraction())
         if (state.index + offset) // interval > (state.snapshot_index + offset) // interval:
             self._start_snapshot(state)
+
+    def _stagger_fraction(self) -> float:
+        """Return this controller's position among the members, from 0 to below 1.
+
+        The members take snapshots at different times, because a controller is slower while it writes a large state.
+        """
+        name, members = self.system.env.config.member_name, sorted(self.system.env.published.members.members)
+        return members.index(name) / len(members) if name in members else 0.0
 
     def _max_replay_s(self, state: State) -> float:
         """Return the time spent applying entries after which the next snapshot is due."""
         limit_s = MAX_REPLAY_S * max(1, len(state.cluster.jobs) // JOBS_PER_INTERVAL)
         if state.cooldowns:
-            return max(limit_s, REPLAY_FACTOR_IN_COOLDOWN * self.system.env.published.snapshots.took_s)
+            return max(limit_s, REPLAY_FACTOR_IN_COOLDOWN * state.snapshot_cost_s)
         return limit_s
 
     def _start_snapshot(self, state: State) -> None:
@@ -477,10 +486,11 @@ class StateManager(GenServer[ControllerEnvironment]):
         grows and startup slows down.
         """
         error, lost, started_s = None, None, self.monotonic_s()
+        pauses = PauseTimer(self.monotonic_s)
         try:
             if self.system.env.published.log_writer is None:
                 raise StorageError("the Raft log is being reopened")
-            with throttled():
+            with throttled(pauses=pauses):
                 write_snapshot(self.system.env, applied)
         except (StorageError, OSError) as problem:
             error, lost = str(problem), problem if isinstance(problem, BlobsLostError) else None
@@ -488,7 +498,8 @@ class StateManager(GenServer[ControllerEnvironment]):
             log.exception("unexpected error while taking a snapshot")
             error = describe_error(problem)
         duration_s = self.monotonic_s() - started_s
-        self.system.info(self.pid, m.SnapshotFinished(applied.index, applied.term, error, duration_s, lost))
+        result = m.SnapshotFinished(applied.index, applied.term, error, duration_s, lost, pauses.total_s)
+        self.system.info(self.pid, result)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         """Handle a finished snapshot, or the timer for a snapshot retry, cooldown or checkpoint."""
@@ -516,12 +527,13 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _on_snapshot_taken(self, result: m.SnapshotFinished, stats: m.SnapshotStats, state: State) -> None:
         """Record a successful snapshot, notify consensus, and start a cooldown."""
-        state.snapshot_in_progress, state.snapshot_index = False, result.index
+        state.snapshot_in_progress, state.snapshot_index = False, max(state.snapshot_index, result.index)
+        state.snapshot_cost_s = result.took_s - result.paused_s
         self.system.env.published.snapshots = m.SnapshotStats(stats.taken + 1, result.took_s, stats.failed)
         log.info("cluster state snapshot taken", index=result.index, took_s=round(result.took_s, 3))
         self.cast(CONSENSUS, SnapshotTaken(result.index, result.term))
         state.cooldowns += 1
-        self.send_after(SNAPSHOT_COOLDOWN_FACTOR * result.took_s, SNAPSHOT_COOLDOWN_ENDED)
+        self.send_after(SNAPSHOT_COOLDOWN_FACTOR * state.snapshot_cost_s, SNAPSHOT_COOLDOWN_ENDED)
 
     def _on_snapshot_failed(self, result: m.SnapshotFinished, reason: str, stats: m.SnapshotStats) -> None:
         """Record a failed snapshot and schedule a retry, or crash if job scripts were lost."""

@@ -24,12 +24,12 @@ from flurm.storage.errors import StorageError, StorageFullError
 from flurm.storage.files import TEMP_SUFFIX, make_directory
 from flurm.storage.state import AppliedState
 from flurm.util.os_errors import describe_error
-from flurm.util.throttle import throttled
+from flurm.util.throttle import PauseTimer, throttled
 
 __all__ = ["CheckpointSchedule", "CheckpointWriter", "CheckpointedState"]
 
 COOLDOWN_FACTOR = 100
-"""Checkpoints are spaced by at least this multiple of the time that the last one took."""
+"""Checkpoints are spaced by at least this multiple of the time that the last one took, without throttling pauses."""
 MAX_COOLDOWN_S = 900.0
 """A checkpoint that took an hour was waiting for its disk, which is no reason to write none for days."""
 POLL_INTERVAL_S = 5.0
@@ -59,17 +59,16 @@ class CheckpointSchedule:
     def __init__(self, now_s: float) -> None:
         """Start the schedule at `now_s`, so that the first checkpoint is due one interval later."""
         self._started_s = now_s
-        self._duration_s = 0.0
+        self._spacing_s = 0.0
 
     def is_due(self, now_s: float, interval_s: float) -> bool:
         """Return whether the next checkpoint may start now."""
-        return now_s - self._started_s >= max(
-            interval_s, min(self._duration_s * COOLDOWN_FACTOR, self._duration_s + MAX_COOLDOWN_S)
-        )
+        return now_s - self._started_s >= max(interval_s, self._spacing_s)
 
-    def record_attempt(self, started_s: float, now_s: float) -> None:
-        """Record the start time and duration of a finished checkpoint, successful or not."""
-        self._started_s, self._duration_s = started_s, now_s - started_s
+    def record_attempt(self, started_s: float, now_s: float, paused_s: float = 0.0) -> None:
+        """Record the start time and duration of a finished checkpoint, successful or not, and how long it slept."""
+        self._started_s, duration_s = started_s, now_s - started_s
+        self._spacing_s = min((duration_s - paused_s) * COOLDOWN_FACTOR, duration_s + MAX_COOLDOWN_S)
 
 
 class CheckpointedState:
@@ -128,11 +127,11 @@ class CheckpointWriter:
     def _take_checkpoint(self) -> None:
         """Write a checkpoint and record the outcome. Runs on a background thread."""
         failure, started_s = None, self._env.clock.monotonic()
-        failures = self._env.failures
+        failures, pauses = self._env.failures, PauseTimer(self._env.clock.monotonic)
         try:
             with (
                 failures.watch_for_stall("checkpoints", str(self.file.parent)),
-                throttled(lambda: failures.record_progress("checkpoints")),
+                throttled(lambda: failures.record_progress("checkpoints"), pauses),
             ):
                 self._write(self.file)
         except (StorageError, OSError) as error:
@@ -141,7 +140,7 @@ class CheckpointWriter:
             log.exception("unexpected error while writing a checkpoint (automatic backup)")
             failure = describe_error(error)
         now_s = self._env.clock.monotonic()
-        self._schedule.record_attempt(started_s, now_s)
+        self._schedule.record_attempt(started_s, now_s, pauses.total_s)
         self._publish_outcome(failure, now_s - started_s)
         self._is_busy = False
 

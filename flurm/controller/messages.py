@@ -167,6 +167,8 @@ class SnapshotFinished(msgspec.Struct, frozen=True):
     took_s: float = 0.0
     lost: BlobsLostError | None = None
     """Job scripts or environments that now exist only in the log."""
+    paused_s: float = 0.0
+    """The part of `took_s` spent in throttling pauses."""
 
 
 class ExecuteEffects(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
-__all__ = ["throttled", "yield_cpu", "yielding"]
+__all__ = ["PauseTimer", "throttled", "yield_cpu", "yielding"]
 
 SLICE_S = 0.002
 """The CPU time that a throttled thread may use between two pauses."""
@@ -23,10 +23,26 @@ MAX_PAUSE_S = 0.1
 T = TypeVar("T")
 
 
+class PauseTimer:
+    """The total time that throttled work has slept, which does not count toward its cost."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        """Measure pauses on `clock`, which must be the one that times the work. In a simulation it is virtual."""
+        self._clock = clock
+        self.total_s = 0.0
+
+    def sleep(self, duration_s: float) -> None:
+        """Sleep, and add the elapsed time to the total."""
+        started_s = self._clock()
+        time.sleep(duration_s)
+        self.total_s += self._clock() - started_s
+
+
 class _Throttle(threading.local):
     """The calling thread's current time slice. `on_progress` is None unless the thread is throttled."""
 
     on_progress: Callable[[], object] | None = None
+    pauses: PauseTimer | None = None
     start_cpu_s = 0.0
     start_s = 0.0
 
@@ -39,14 +55,15 @@ _throttle = _Throttle()
 
 
 @contextlib.contextmanager
-def throttled(on_progress: Callable[[], object] = lambda: None) -> Iterator[None]:
+def throttled(on_progress: Callable[[], object] = lambda: None, pauses: PauseTimer | None = None) -> Iterator[None]:
     """Limit this thread to CPU_SHARE of a core during the block, and call `on_progress` after each slice."""
-    outer, _throttle.on_progress = _throttle.on_progress, on_progress
+    outer = _throttle.on_progress, _throttle.pauses
+    _throttle.on_progress, _throttle.pauses = on_progress, pauses
     _throttle.begin_slice()
     try:
         yield
     finally:
-        _throttle.on_progress = outer
+        _throttle.on_progress, _throttle.pauses = outer
 
 
 def yield_cpu() -> None:
@@ -56,7 +73,8 @@ def yield_cpu() -> None:
     _throttle.on_progress()
     # Time spent waiting for the GIL or a disk counts as a pause.
     if (pause_s := used_s / CPU_SHARE - (time.monotonic() - _throttle.start_s)) > 0:
-        time.sleep(min(pause_s, MAX_PAUSE_S))
+        sleep = _throttle.pauses.sleep if _throttle.pauses else time.sleep
+        sleep(min(pause_s, MAX_PAUSE_S))
     _throttle.begin_slice()
 
 

@@ -23,7 +23,7 @@ from tests.support.simulation.regressions_helpers import RecordingActor
 class SnapshotHarness:
     """A state manager with `jobs` jobs, a snapshot interval of ten entries and one-second snapshots."""
 
-    def __init__(self, jobs, monkeypatch):
+    def __init__(self, jobs, monkeypatch, voters=("c1",), paused_s=0.0):
         world, self.snapshot_indexes, self._index = World(), [], 0
         for _ in range(jobs):
             world.submit()
@@ -34,11 +34,12 @@ class SnapshotHarness:
 
         def fake_snapshot(manager, applied):
             self.snapshot_indexes.append(applied.index)
-            manager.system.info(manager.pid, SnapshotFinished(applied.index, applied.term, None, 1.0))
+            result = SnapshotFinished(applied.index, applied.term, took_s=1.0 + paused_s, paused_s=paused_s)
+            manager.system.info(manager.pid, result)
 
         monkeypatch.setattr(state_manager.StateManager, "_take_snapshot", fake_snapshot)
         config = SimpleNamespace(raft_snapshot_interval=10, member_name="c1")
-        self.system = Simulation(make_controller_env({"members": Configuration(voters=("c1",))}, config=config))
+        self.system = Simulation(make_controller_env({"members": Configuration(voters=voters)}, config=config))
         self.system.spawn(Consensus, name="flurm_consensus")
         self._manager = self.system.spawn(state_manager.StateManager, name="flurm_state_manager")
 
@@ -68,9 +69,18 @@ def test_snapshots_are_deferred_during_burst_and_caught_up_afterwards(monkeypatc
     assert manager.snapshot_indexes == [10, 40, 80, 95]
 
 
-def test_slow_entries_bring_snapshot_forward_but_less_so_during_cooldown(monkeypatch):
+@pytest.mark.parametrize(("voters", "first_index"), [(("c1", "c2"), 4), (("c0", "c1"), 3)])
+def test_snapshots_after_slow_entries_are_staggered(monkeypatch, voters, first_index):
+    clock = itertools.count(step=state_manager.MAX_REPLAY_S / 4)
+    manager = SnapshotHarness(1, monkeypatch, voters)
+    monkeypatch.setattr(state_manager.StateManager, "monotonic_s", lambda _: next(clock))
+    assert manager.commit(4) == [first_index]
+
+
+@pytest.mark.parametrize("paused_s", [0.0, 2.0])
+def test_slow_entries_bring_snapshot_forward_but_less_so_during_cooldown(monkeypatch, paused_s):
     clock = itertools.count(step=state_manager.MAX_REPLAY_S / 2)
-    manager = SnapshotHarness(1, monkeypatch)
+    manager = SnapshotHarness(1, monkeypatch, paused_s=paused_s)
     monkeypatch.setattr(state_manager.StateManager, "monotonic_s", lambda _: next(clock))
     assert manager.commit(10) == [2, 8]
     manager.system.sleep(state_manager.SNAPSHOT_COOLDOWN_FACTOR + 1)

@@ -180,3 +180,20 @@ def test_slow_checkpoint_is_stalled_only_while_it_makes_no_progress(tmp_path, mo
     harness.pass_interval()
     harness.store.close()
     assert stalled == [["checkpoints"], []]
+
+
+def test_throttling_pauses_do_not_delay_the_next_checkpoint(controller, monkeypatch):
+    def pass_time(duration_s):
+        controller.now_s += duration_s
+
+    def work_for_half_a_second(writer, file):
+        for _ in range(50):
+            pass_time(0.01)
+            throttle.yield_cpu()
+
+    clock = controller.env.clock.monotonic
+    monkeypatch.setattr(throttle, "time", SimpleNamespace(monotonic=clock, thread_time=clock, sleep=pass_time))
+    monkeypatch.setattr(CheckpointWriter, "_write", work_for_half_a_second)
+    controller.pass_interval()
+    assert controller.env.published.checkpoints.took_s == pytest.approx(1.5)
+    assert controller.advance(60) == 1
