@@ -17,6 +17,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Literal
 
+import structlog
+
 from flurm.bridge import name_service
 from flurm.controller.agent import tree_forwarding
 from flurm.controller.agent.node_rpcs import AgentRpc, AgentTask, TaskKind, TaskResult, TaskRun, is_task_needed
@@ -43,6 +45,30 @@ MAX_IN_FLIGHT_PER_NODE = 16
 """The limit on concurrent `CREDENTIAL_KINDS` tasks for one node."""
 
 ResultCallback = Callable[[TaskResult], None]
+
+log = structlog.get_logger(__name__)
+
+
+class _ForwardedTasks:
+    """The tasks of one forwarded request that await a result. The node manager retries none until it has one."""
+
+    def __init__(self, tasks: Sequence[AgentTask], on_done: ResultCallback) -> None:
+        """Track `tasks`, and pass exactly one result for each to `on_done`."""
+        self._callbacks = dict.fromkeys(tasks, on_done)
+
+    def report(self, result: TaskResult) -> None:
+        """Pass on a result, unless its task already has one. Thread-safe."""
+        if (on_done := self._callbacks.pop(result.task, None)) is not None:
+            on_done(result)
+
+    def run_guarded(self, function: Callable[..., None], *args: object) -> None:
+        """Call `function`. If it raises, fail the remaining tasks, which are then retried without the tree."""
+        try:
+            function(*args)
+        except Exception as error:
+            log.exception("unexpected error while terminating a job through the forwarding tree")
+            for task in self._callbacks.copy():
+                self.report(TaskResult(task, 0, reached=True, done=False, error=repr(error), retry_after_s=1.0))
 
 
 class AgentPool:
@@ -78,23 +104,25 @@ class AgentPool:
     def start_forwarded(self, tasks: Sequence[AgentTask], cluster: Cluster, on_done: ResultCallback) -> None:
         """Start one job's termination on many nodes through the forwarding tree. `on_done` gets each result."""
         uid = cluster.jobs[tasks[0].job_id].spec.user_id
-        background_thread("terminates a job on many nodes", lambda: self._send_to_tree(tasks, uid, on_done)).start()
+        forwarded = _ForwardedTasks(tasks, on_done)
+        send = partial(forwarded.run_guarded, self._send_to_tree, tasks, uid, forwarded)
+        background_thread("terminates a job on many nodes", send).start()
 
-    def _send_to_tree(self, tasks: Sequence[AgentTask], uid: int, on_done: ResultCallback) -> None:
+    def _send_to_tree(self, tasks: Sequence[AgentTask], uid: int, forwarded: _ForwardedTasks) -> None:
         """Look up the job's user, then send one request for each branch of the nodes that still need it."""
         with contextlib.suppress(Exception):  # Each task hits the same error and reports it.
             name_service.identity_of(uid, uid)
         runs: dict[str, TaskRun] = {}
         requests: dict[str, AgentRpc] = {}
         for task in tasks:
-            if (cluster := self._revalidate(task, 0, on_done)) is not None:
-                runs[task.node] = TaskRun(task, 0, cluster, self._env, on_done)
+            if (cluster := self._revalidate(task, 0, forwarded.report)) is not None:
+                runs[task.node] = TaskRun(task, 0, cluster, self._env, forwarded.report)
                 if (request := runs[task.node].advance()) is not None:
                     requests[task.node] = request
         for names in tree_forwarding.branches_of(requests, self._env.config.tree_width):
-            self._send_to_branch([runs[name] for name in names], requests[names[0]], on_done)
+            self._send_to_branch([runs[name] for name in names], requests[names[0]], forwarded)
 
-    def _send_to_branch(self, runs: list[TaskRun], agent_rpc: AgentRpc, on_done: ResultCallback) -> None:
+    def _send_to_branch(self, runs: list[TaskRun], agent_rpc: AgentRpc, forwarded: _ForwardedTasks) -> None:
         """Send a request to the first task's node, which forwards it to the other tasks' nodes."""
 
         def finish(head: TaskRun, outcome: RpcOutcome) -> None:
@@ -103,8 +131,8 @@ class AgentPool:
             for run in runs:
                 if run.task.node in responses:
                     self._advance(run, responses[run.task.node])
-                elif (cluster := self._revalidate(run.task, 0, on_done)) is not None:
-                    self.start(run.task, 0, cluster, on_done)
+                elif (cluster := self._revalidate(run.task, 0, forwarded.report)) is not None:
+                    self.start(run.task, 0, cluster, forwarded.report)
 
         try:
             header = tree_forwarding.forward_header([run.task.node for run in runs[1:]], self._env.config.tree_width)
@@ -113,9 +141,8 @@ class AgentPool:
             for run in runs:
                 self._submit(self._advance, run, error)
             return
-        self._multiplexer.send(
-            agent_rpc.address, request, partial(self._submit, finish, runs[0]), timeout_s=tree_forwarding.TIMEOUT_S
-        )
+        on_outcome = partial(self._submit, partial(forwarded.run_guarded, finish), runs[0])
+        self._multiplexer.send(agent_rpc.address, request, on_outcome, timeout_s=tree_forwarding.TIMEOUT_S)
 
     def _resolve_user(self, uid: int) -> None:
         """Look up a user, then start the tasks that waited for the lookup and are still needed."""

@@ -29,6 +29,7 @@ MIN_NODES = 64
 TIMEOUT_S = 3.0
 """How long the controller waits for a branch, and so the longest that a dead node delays the nodes behind it."""
 _RELAY_TIMEOUT_MS = 2000
+"""flurmd divides this among all levels of a branch. A relay that waits longer only causes direct requests."""
 _DIRECT_ONLY = NodeFlag.NO_RESPOND | NodeFlag.CLOUD | NodeFlag.DYNAMIC_NORM | NodeFlag.DYNAMIC_FUTURE
 """Such a node would stall its branch, or other nodes may not know its address."""
 _CONFIRMING_CODES = (0, Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE)
@@ -40,6 +41,7 @@ def forwardable_tasks(tasks: Sequence[AgentTask], cluster: Cluster, tree_width: 
         return []
     job = cluster.jobs.get(tasks[0].job_id)
     # The controller cannot withdraw a request that is delayed in the tree, which could then kill the job's next run.
+    # A finished job can still be requeued, but a stalled relay is one of its nodes and so keeps it completing.
     if job is None or not job.state.is_finished or job.is_recurring:
         return []
     names = {node.name for node in cluster.nodes_in(job.completing) if node.facts and not node.flags & _DIRECT_ONLY}

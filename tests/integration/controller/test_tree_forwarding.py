@@ -22,7 +22,7 @@ from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.exchange import make_reply
-from protocol.forward import make_forward_failure
+from protocol.forward import FanOut, make_forward_failure
 from protocol.frame import RetItem, decode_frame
 from protocol.hostlist import expand
 from protocol.messages import ReturnCode
@@ -67,6 +67,14 @@ def forward_to_all(frame, replacement=None):
 
 def terminate(world, reply_as_head):
     """Terminate the job, check that every node is released once, and return the frames that were sent."""
+    frames, results = run_terminations(world, reply_as_head)
+    released = [command.node for result in results for command in result.commands]
+    assert sorted(released) == sorted(world.cluster.node_order)
+    return frames
+
+
+def run_terminations(world, reply_as_head):
+    """Run the job's termination tasks, and return the frames that were sent and the tasks' results."""
     frames, results = [], queue.SimpleQueue()
 
     class Daemons(socketserver.ThreadingTCPServer):
@@ -90,9 +98,7 @@ def terminate(world, reply_as_head):
         )  # fmt: skip
         agents = stack.enter_context(contextlib.closing(AgentPool(env)))
         agents.start_forwarded(terminations(world), world.cluster, results.put)
-        released = [command.node for _ in range(NODES) for command in results.get(timeout=30).commands]
-    assert sorted(released) == sorted(world.cluster.node_order)
-    return frames
+        return frames, [results.get(timeout=30) for _ in range(NODES)]
 
 
 @pytest.mark.keys("TreeWidth")
@@ -111,6 +117,20 @@ def test_node_that_does_not_confirm_is_contacted_directly(world, failure):
 def test_nodes_behind_a_failed_head_are_contacted_directly(world, monkeypatch, reply):
     monkeypatch.setattr(tree_forwarding, "TIMEOUT_S", 0.3)
     assert sum(frame.forward is None for frame in terminate(world, lambda _: reply)) == NODES
+
+
+@pytest.mark.parametrize("function", ["branches_of", "confirmed_responses"])
+def test_every_task_is_retried_after_an_unexpected_error(world, monkeypatch, function):
+    monkeypatch.setattr(tree_forwarding, function, lambda *_: 1 / 0)
+    _, results = run_terminations(world, forward_to_all)
+    assert {result.task for result in results if result.reached and not result.done} == set(terminations(world))
+
+
+def test_relay_of_a_deep_branch_replies_before_the_controller_gives_up():
+    names = [f"n{number}" for number in range(500)]
+    relay = FanOut(tree_forwarding.forward_header(names, 2), names, NEWEST, relay_name="head")
+    relay.start(now_s=0)
+    assert relay.deadline_s < tree_forwarding.TIMEOUT_S
 
 
 def test_daemons_of_different_releases_do_not_share_a_branch(world):
