@@ -36,6 +36,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
 from flurm.sched import partition_access
+from flurm.sched.pacing import CyclePacing
 from flurm.sched.plan_batches import split_plan
 from flurm.sched.plugin_chain import FIFO, PluginChain
 from flurm.sched.priority import decay
@@ -48,28 +49,6 @@ JOBS_PER_TIMEOUT = 100_000
 SITE_TIMEOUT_S = 3.0
 """The timeout of a site plugin, plus one millisecond per job."""
 MAX_CYCLE_S = 60
-SHORT_CYCLE_S = 0.005
-"""A shorter cycle that started jobs has no cooldown, which would leave CPUs idle while the next jobs wait."""
-COOLDOWN_FACTOR = 4.0
-"""The cooldown after a cycle, as a multiple of its duration. This limits scheduling to a fifth of the time."""
-MAX_IDLE_CREDIT_S = 0.1
-"""Up to this much earlier idle time counts towards the cooldown of a cycle that started jobs.
-
-On a busy host, one cycle in ten is delayed by unrelated work.
-"""
-TIMER_COOLDOWN_FACTOR = 49.0
-"""The cooldown factor for cycles that only the periodic timer triggers."""
-MAX_BATCH_DELAY_S = 0.1
-"""The timer's cooldown also applies, up to this limit, after a cycle that only updated pending reasons, while no node
-changes.
-
-This avoids a commit for every few submissions.
-"""
-BATCH_DELAY_PER_UPDATE_S = 0.01
-"""The batching delay after a short cycle grows with its updates, so that a single submission does not wait."""
-MAX_COOLDOWN_S = 10.0
-PRIORITY_BATCH_PAUSE_S = 0.1
-"""The pause between the batches of a priority recalculation, which leaves most of the time to other work."""
 RETRY_DELAY_S = 0.02
 BOUNDS_MS = (0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 5000)
 
@@ -116,12 +95,7 @@ class State(msgspec.Struct):
     rerun: bool = False
     cycle_scheduled: bool = False
     updating_priorities: bool = False
-    resume_s: float = 0.0
-    """The earliest start of the next cycle."""
-    timer_resume_s: float = 0.0
-    """The earliest start of a cycle that the periodic timer triggers."""
-    batch_until_s: float = 0.0
-    """The earliest start of the next cycle if no node has changed since `planned`."""
+    pacing: CyclePacing = msgspec.field(default_factory=CyclePacing)
     batch_timer: TimerRef | None = None
     """The timer of the scheduled cycle, if it was delayed until `batch_until_s`."""
     failure_streak: FailureStreak = msgspec.field(default_factory=FailureStreak)
@@ -189,14 +163,14 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                 if not state.proposing:
                     self._run_cycle(state)
             case "continue":
-                state.planned, state.batch_until_s, state.rerun = None, 0.0, state.proposing
+                state.planned, state.pacing.batch_until_s, state.rerun = None, 0.0, state.proposing
                 if not state.proposing:
                     self._request_cycle(state)
             case "timer":
                 self._sync_configuration(state)
                 state.timer = self.send_after(state.interval_s, "timer")
                 self._update_priorities(state)
-                if not state.proposing and self.monotonic_s() >= state.timer_resume_s:
+                if not state.proposing and self.monotonic_s() >= state.pacing.timer_resume_s:
                     self._run_cycle(state)
             case Response("plan", PlanChunkApplied(terms_version)) if state.remaining_plan is not None:
                 self._propose_next_chunk(
@@ -215,7 +189,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     # sprio already shows the new priorities, so update the first jobs now.
                     self._update_priorities(state)
             case Response("update priorities") | ResponseDown("update priorities"):
-                self.send_after(PRIORITY_BATCH_PAUSE_S, "next priorities")
+                self.send_after(state.pacing.priority_pause_s, "next priorities")
             case "next priorities":
                 state.updating_priorities = False
                 if self.system.env.published.cluster.priority_state.calculated_through is not None:
@@ -240,13 +214,13 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
     def _request_cycle(self, state: State) -> None:
         """Schedule a cycle for now, or for the end of the cooldown or batching delay."""
         is_full = state.planned is not None and state.planned.nodes is self.system.env.published.cluster.nodes
-        should_batch = is_full and state.batch_until_s > state.resume_s
+        should_batch = is_full and state.pacing.batch_until_s > state.pacing.resume_s
         if state.batch_timer is not None and not should_batch and self.cancel_timer(state.batch_timer) is not None:
             state.cycle_scheduled, state.batch_timer = False, None
         if state.cycle_scheduled:
             return
         state.cycle_scheduled = True
-        delay_s = (state.batch_until_s if should_batch else state.resume_s) - self.monotonic_s()
+        delay_s = (state.pacing.batch_until_s if should_batch else state.pacing.resume_s) - self.monotonic_s()
         if self.system.whereis(PLUGIN_SUP) is None:
             delay_s = RETRY_DELAY_S
         if delay_s > 0:
@@ -306,19 +280,11 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def _pace_next_cycle(self, state: State, plan: Plan, start_s: float) -> None:
         """Set the earliest times of the next cycle, and a timer if the plugin has work left."""
-        end_s, batch_delay_s = self.monotonic_s(), MAX_BATCH_DELAY_S
-        state.resume_s = next_cycle_time_s(state.resume_s, start_s, end_s, has_started=bool(plan.starts))
-        state.timer_resume_s = end_s + min(TIMER_COOLDOWN_FACTOR * (end_s - start_s), MAX_COOLDOWN_S)
         if state.continue_timer is not None:
             self.cancel_timer(state.continue_timer)
-            state.continue_timer = None
-        if plan.progress is not None:
-            state.resume_s = end_s if plan.starts else min(state.resume_s, end_s + plan.progress.budget_s)
-            batch_delay_s = min(batch_delay_s, BATCH_DELAY_PER_UPDATE_S * len(plan.outlooks))
-            if plan.progress.resume_in_s is not None:
-                state.continue_timer = self.send_after(plan.progress.resume_in_s, "continue")
-        only_reasons = plan.outlooks and not (plan.starts or plan.preemptions)
-        state.batch_until_s = min(state.timer_resume_s, start_s + batch_delay_s) if only_reasons else 0.0
+        state.pacing.measure_load(self.system.env.published.cluster.version, end_s := self.monotonic_s())
+        delay_s = state.pacing.record_cycle(plan, start_s, end_s)
+        state.continue_timer = None if delay_s is None else self.send_after(delay_s, "continue")
 
     def _propose_next_chunk(self, state: State, plan: ApplyPlan) -> None:
         """Propose the first chunk of a scheduling plan, and keep the remainder until that is committed."""
@@ -447,20 +413,6 @@ def _record_backfill(stats: BackfillStats, progress: Progress, plan: Plan, queue
     stats.is_active = progress.is_sweeping
     if (sweep := progress.finished_sweep) is not None:
         stats.add(int(sweep.duration_s * 1e6), queue_length, sweep.evaluated, queue_length, sweep.reserved, now_s)
-
-
-def next_cycle_time_s(allowed_s: float, start_s: float, end_s: float, *, has_started: bool) -> float:
-    """Return the earliest start of the next scheduling cycle, which may be in the past.
-
-    The pause is proportional to the duration of the finished cycle. `allowed_s` is the earliest time at which that
-    cycle could have started, and `has_started` is whether it started any job.
-    """
-    duration_s = end_s - start_s
-    cooldown_s = min(COOLDOWN_FACTOR * duration_s, MAX_COOLDOWN_S)
-    if not has_started:
-        return end_s + cooldown_s
-    credit_s = min(max(start_s - allowed_s, 0), MAX_IDLE_CREDIT_S)
-    return end_s - credit_s + (0 if duration_s < SHORT_CYCLE_S else cooldown_s)
 
 
 def _planning_timeout_s(cluster: Cluster) -> float:

@@ -151,6 +151,7 @@ async def idle(driver: Driver) -> None:
 async def requests(driver: Driver) -> None:
     """Measure the CPU time of each query alone: the first time, and the cheapest of up to three repetitions."""
     side, threads = driver.side, await driver.side.scheduler_threads()
+    await driver.wait_until_idle(20, window_s=1)  # Work that the backlog has caused must not count for a query.
     for name in driver.query_names():
         start, helpers_s = time.monotonic(), side.helpers_cpu_s()
         cpu_ms, error = await _query_cpu_ms(driver, name, threads)

@@ -7,18 +7,21 @@ import queue
 import pytest
 from immutables import Map
 
-from actors.scheduler_engine import SchedulerEngine, next_cycle_time_s
+from actors.scheduler_engine import SchedulerEngine
 from flurm.bridge.info.stats import Counters
 from flurm.config import Config
 from flurm.controller import messages as m
-from flurm.core.commands import DecayUsage, PendingUpdate, RecalculatePriorities
+from flurm.core.commands import DecayUsage, PendingUpdate, RecalculatePriorities, StartDecision
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
+from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Node
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, NoReply, Ok, Reply, Supervisor, System
 from flurm.raft.effects import RejectReason
+from flurm.sched.pacing import CyclePacing, next_cycle_time_s
 from flurm.sched.plan import Plan
+from flurm.sched.results import Progress
 from tests.support.controller_environment import make_controller_env
 from tests.support.scheduling.site import SchedulingSite
 from tests.support.waiting import wait_until
@@ -214,8 +217,8 @@ class RecordingPlugin(FakePlugin):
 
 
 def test_submissions_to_full_cluster_are_batched_until_node_changes(monkeypatch):
-    monkeypatch.setattr("actors.scheduler_engine.MAX_BATCH_DELAY_S", 3600)
-    monkeypatch.setattr("actors.scheduler_engine.MAX_COOLDOWN_S", 3600)
+    monkeypatch.setattr("flurm.sched.pacing.MAX_BATCH_DELAY_S", 3600)
+    monkeypatch.setattr("flurm.sched.pacing.MAX_COOLDOWN_S", 3600)
     env = make_controller_env(
         {"cluster": Cluster()},
         config=Config(scheduler_plugin="flurm_sched_fifo", schedule_interval=3_600_000),
@@ -269,6 +272,38 @@ def test_occasional_slow_cycle_causes_no_pause():
 def test_consistently_slow_or_unproductive_cycles_are_throttled():
     assert pauses_after_cycles_ms([50] * 4) == [100, 200, 200, 200]
     assert pauses_after_cycles_ms([2, 50], has_started=False) == [8, 200]
+
+
+@pytest.mark.parametrize(("commands", "start_count", "delay_s"), [(10, 0, 0.02), (300, 0, 0.1), (300, 1, 0.02)])
+def test_unfinished_work_makes_way_for_a_flood_of_commands_unless_it_starts_jobs(commands, start_count, delay_s):
+    pacing, starts = CyclePacing(), (StartDecision(1, Allocation(()), "debug"),) * start_count
+    pacing.measure_load(commands, 1.0)
+    assert pacing.record_cycle(Plan(starts, progress=Progress(0.02)), 0.99, 1.0) == pytest.approx(delay_s)
+
+
+class UnfinishedPlugin(FakePlugin):
+    """A plugin whose work takes three cycles."""
+
+    def handle_call(self, request, sender, state):
+        self.system.env.asked.put(count := (state or 0) + 1)
+        return Reply(Plan(progress=Progress(0.001 if count < 3 else None)), count)
+
+
+def test_unfinished_work_continues_without_any_change():
+    config = Config(scheduler_plugin="flurm_sched_fifo", schedule_interval=3_600_000)
+    env = make_controller_env(
+        {"cluster": Cluster()}, config=config, counters=Counters(), scheduler_plugins={}, asked=queue.Queue()
+    )
+    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", UnfinishedPlugin),))
+    children = Child("flurm_queue_manager", FakeQueueManager), Child("flurm_sched_plugin_sup", plugins)
+    system = System(env)
+    try:
+        system.start(Supervisor(children=(*children, Child("flurm_scheduler_engine", SchedulerEngine))))
+        assert [env.asked.get(timeout=10) for _ in range(3)] == [1, 2, 3]
+        with pytest.raises(queue.Empty):
+            env.asked.get(timeout=0.2)
+    finally:
+        system.stop()
 
 
 class ApplyingStateManager(GenServer):
