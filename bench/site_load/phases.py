@@ -87,7 +87,7 @@ async def node(driver: Driver) -> None:
 async def fill(driver: Driver) -> None:
     """Fill the nodes, queue the backlog, and time a burst of submissions into the full queue."""
     side, nodes, options = driver.side, driver.nodes, driver.options
-    settle_s = 10 * options.timeout_factor * options.nodes / 1000
+    settle_s = 45 * options.timeout_factor * options.nodes / 1000  # slurmctld may need a backfill cycle.
     driver.srun_job_id = int(await side.retry(as_user(0, _SBATCH_SLEEP)))
     await driver.submit_to_full_partition(FULL_PARTITION_JOBS)
 
