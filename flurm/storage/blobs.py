@@ -232,7 +232,7 @@ class BlobStore:
         The pack files that hold small blobs are then compacted. `generation` is the value that this attribute had
         before `keep` was computed. The collection stops once that changes or the store is closed.
         """
-        collected = set()
+        collected = set[str]()
         for digest in yielding(self.garbage(keep)):
             with self._lock:
                 if self._is_closed or generation not in (None, self.generation):

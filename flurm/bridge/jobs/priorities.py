@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from operator import attrgetter
+from typing import Any
 
 from msgspec.structs import astuple
 
@@ -114,7 +115,7 @@ def _build_factors_record(cluster: Cluster, job: Job, partition: Partition, qos:
             [tres_weights[name] for name in values.tres], NICE_OFFSET + spec.nice,
         )  # fmt: skip
     *leading, names, name_weights, nice = astuple(factors)  # 22.05 has the same fields inline, with a TRES count.
-    inline = [*leading, len(names), names, name_weights, nice]
+    inline: list[Any] = [*leading, len(names), names, name_weights, nice]
     return PriorityFactorsObject(
         spec.account, job.id, wire.StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL), partition.name, direct,
         factors, qos, spec.user_id, *inline,

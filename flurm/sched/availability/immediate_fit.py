@@ -85,7 +85,7 @@ class ImmediateFit:
             nodes &= self._free.nodes_with_cores(1)
         if not nodes:
             return self._free
-        view, loaded = self._views.pop(duration_s, None) or (self._free.copy(), 0)
+        view, loaded = self._views.pop(duration_s) if duration_s in self._views else (self._free.copy(), 0)
         self._views[duration_s] = view, loaded | nodes
         if len(self._views) > MAX_VIEWS:
             del self._views[next(iter(self._views))]
