@@ -23,10 +23,11 @@ DEFERRED_MODULES = {
     "flurm.config": ("auth", "burst_buffer", "lint", "mcs", "suggestions", "toml_lines"),
     "flurm.core": ("policy.tres", "records.cluster", "records.nodes", "select.licenses"),
     "flurm.node": ("daemon_startup", "launch.spec"),
-    "protocol": ("auth", "compiler", "credential", "messages"),
-    "protocol.auth": ("authenticator", "jwt", "slurm_token"),
-    "protocol.messages": ("config", "credentials", "dbd_cond"),
-}
+    "protocol": (
+        "auth", "compiler", "credential", "messages", "auth.authenticator", "auth.jwt", "auth.slurm_token",
+        "messages.config", "messages.credentials", "messages.dbd_cond",
+    ),
+}  # fmt: skip
 """FLURM's deferred modules, by package."""
 SHADOWED_MODULES = ("flurm.config.load",)
 """The submodules whose package exports a function of the same name."""
@@ -40,7 +41,9 @@ def prepare_command(name: str) -> None:
     """Set up a process that runs nothing but the client command `name`."""
     gc.set_threshold(GC_THRESHOLD)
     modules = [f"{package}.{module}" for package, modules in DEFERRED_MODULES.items() for module in modules]
-    modules += [f"flurm.{module}" for module in modules if module.startswith("protocol.")]  # As named when installed.
+    modules += [
+        ".".join(("flurm", "protocol", name)) for name in DEFERRED_MODULES["protocol"]
+    ]  # As named when installed.
     defer_imports([*DEFERRED_LIBRARIES, *(() if name in LONG_RUNNING_COMMANDS else modules)], SHADOWED_MODULES)
     _import_msgspec()
 
