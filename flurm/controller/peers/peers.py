@@ -241,6 +241,8 @@ class Peers:
         """Dispatch an inbound frame. Raises FrameError if it is not allowed on this connection."""
         if self._closed:
             raise FrameError("this controller closed the connection")
+        if name not in self._peers:  # Its connections are closed asynchronously.
+            raise FrameError("the other controller is no longer a member of the cluster")
         match frame:
             case RaftFrame(message) if lane is not Lane.CALL:
                 if message.sender != name:
