@@ -13,6 +13,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.state_diff import iter_changed_jobs
+from flurm.util.throttle import backing_off
 
 __all__ = ["JobCount", "JobCountCache"]
 
@@ -41,7 +42,7 @@ class JobCountCache:
         with self._lock:
             jobs, counts = self._cached
             counts = counts.copy()
-            for _, old, new in iter_changed_jobs(jobs, cluster.jobs):
+            for _, old, new in backing_off(iter_changed_jobs(jobs, cluster.jobs)):
                 _add(counts, old, -1)
                 _add(counts, new, 1)
             self._cached, self._idle_sweeps = (cluster.jobs, counts), 0

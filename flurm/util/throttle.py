@@ -13,12 +13,14 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
-__all__ = ["PauseTimer", "throttled", "yield_cpu", "yielding"]
+__all__ = ["PauseTimer", "backing_off", "throttled", "yield_cpu", "yielding"]
 
 SLICE_S = 0.002
 """The CPU time that a throttled thread may use between two pauses."""
 CPU_SHARE = 1 / 3
 MAX_PAUSE_S = 0.1
+BACKOFF_SLICE_S = 0.02
+"""The time after which a long query checks whether it competes with other threads."""
 
 T = TypeVar("T")
 
@@ -84,3 +86,18 @@ def yielding(items: Iterable[T], every: int = 100) -> Iterator[T]:
         yield item
         if count % every == 0:
             yield_cpu()
+
+
+def backing_off(items: Iterable[T]) -> Iterator[T]:
+    """Iterate for a long query, at full speed unless the thread waits for the GIL longer than it computes.
+
+    It then sleeps for as long as it has waited. Otherwise several such queries would slow every handoff between the
+    other threads, until short requests pile up and Raft heartbeats are late.
+    """
+    start_s, start_cpu_s = time.monotonic(), time.thread_time()
+    for item in items:
+        if (elapsed_s := time.monotonic() - start_s) >= BACKOFF_SLICE_S:
+            if (waited_s := elapsed_s - (time.thread_time() - start_cpu_s)) > elapsed_s / 2:
+                time.sleep(min(waited_s, MAX_PAUSE_S))
+            start_s, start_cpu_s = time.monotonic(), time.thread_time()
+        yield item

@@ -20,6 +20,7 @@ from flurm.core import snapshot
 from flurm.core.records import encoding
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.util.throttle import backing_off
 from protocol.chunked_body import Body, make_body
 from protocol.codec import unpack
 from protocol.messages import JobInfo, JobInfoResponse
@@ -70,7 +71,7 @@ def export_jobs(context: Context, jobs: list[Job], show_flags: int) -> Body:
     state = snapshot.dump(Cluster(**{name: getattr(cluster, name) for name in _CLUSTER_FIELDS}))
     sections = [encode(_Header(show_flags, context.now_s, context.counters.backfill.last_s, state))]
     active = dict(cluster.active.items())
-    for start in range(0, len(jobs), BATCH_SIZE):
+    for start in backing_off(range(0, len(jobs), BATCH_SIZE)):
         batch = jobs[start : start + BATCH_SIZE]
         component_ids = {job_id for job in batch if job.het_components for job_id in job.het_components}
         components = [cluster.jobs[job_id] for job_id in component_ids if job_id in cluster.jobs]

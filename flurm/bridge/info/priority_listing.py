@@ -14,6 +14,7 @@ from typing import NamedTuple
 from flurm.bridge.info.job_pages import JobPage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.util.throttle import backing_off
 from protocol.chunked_body import Body, Chunk, make_body
 
 __all__ = ["PriorityListing", "factors_body"]
@@ -54,7 +55,9 @@ class PriorityListing:
         if not self.is_valid_for(cluster):
             self._pages = {}
         self._inputs, self.idle_sweeps = _INPUTS(cluster), 0
-        self._pages = {page.number: _update(self._pages.get(page.number), page, now_s, encode) for page in pages}
+        self._pages = {
+            page.number: _update(self._pages.get(page.number), page, now_s, encode) for page in backing_off(pages)
+        }
         encoded = self._pages.values()
         return factors_body([page.records for page in encoded], [page.size for page in encoded])
 
