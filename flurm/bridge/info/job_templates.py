@@ -174,7 +174,7 @@ class JobEncoder:
             record = fill(
                 template.encoding or template.info, job_id, job_id,
                 array.job_id if array else 0, NO_VAL if array is None or array.task_id is None else array.task_id,
-                job.priority if template.shows_priority else 0,
+                info_jobs.shown_priority(job) if job.priorities else job.priority if template.shows_priority else 0,
                 job.resubmitted_s if job.queued_s else job.submit_s,  # Equivalent, but avoids the property call.
                 eligible_s, eligible_s and (job.accrue_s if job.eligible_s < job.accrue_s else job.eligible_s),
                 start_s, job.end_s if template.expected_s is None else start_s and start_s + template.expected_s,

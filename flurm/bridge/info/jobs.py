@@ -118,7 +118,7 @@ def shared_job_info(
     info.job_id = job.id
     info.bitflags = _bitflags(job)
     info.mail_user = spec.mail_user or spec.user_name or user_name(spec.user_id)
-    info.priority = 0 if job.suspension.is_manual else job.priority
+    info.priority = shown_priority(job)
     if (spec.qos_choices or job.priorities) and job.state is JobState.PENDING:
         _fill_alternatives(info, job)
     info.restart_cnt = min(job.restarts, 0xFFFF)
@@ -337,6 +337,11 @@ def _fill_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
 def expected_duration_s(limit_min: int) -> int:
     """Return the expected run time of a pending job with this time limit, capped at one year."""
     return 60 * min(limit_min, 365 * 24 * 60)
+
+
+def shown_priority(job: Job) -> int:
+    """Return the priority that squeue shows: that in the job's first partition and QOS, or 0 if it is suspended."""
+    return 0 if job.suspension.is_manual else priority_in(job, job.partition, job.spec.qos)
 
 
 def has_unknown_eligible_time(job: Job) -> bool:

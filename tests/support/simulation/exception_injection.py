@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from actors.node_manager import HeldRegistration, Retry, StepDebounce
+from actors.node_manager import HeartbeatSlice, HeldRegistration, Retry, StepDebounce
 from actors.protocol_decoder import CodecCrashed
 from actors.tracer import GetRecentSpans
 from flurm.controller import messages as m
@@ -26,7 +26,8 @@ from flurm.controller.agent.node_probes import ProbeNodes, ProbeResult
 from flurm.controller.ha.discovery import MembershipInfo
 from flurm.controller.scripts.runner import ScriptdExited
 from flurm.core import commands as c
-from flurm.core.effects import RequestRegistrationLater
+from flurm.core.effects import PingNodes, RequestRegistrationLater
+from flurm.core.nodes.heartbeats.events import HeartbeatDue
 from flurm.core.nodes.reachability import ReachabilitySurvey
 from flurm.core.records.nodes import NodeFacts, Partition
 from flurm.core.records.steps import NO_STEPS
@@ -92,6 +93,8 @@ EXTRA_MESSAGES = (
     ("cast", "flurm_node_manager", ProbeNodes(frozenset({"n1"}), lambda _: None)),
     ("info", "flurm_node_manager", ProbeResult(ReachabilitySurvey(("n1",), ()), "c2", None)),
     ("info", "flurm_node_manager", RequestRegistrationLater("n1", 1)),
+    ("info", "flurm_node_manager", PingNodes(("n1",))),
+    ("info", "flurm_node_manager", HeartbeatSlice(HeartbeatDue(), ["n1"], [])),
     ("info", "flurm_node_manager", StepDebounce(1, NO_STEPS)),
     (
         "info",
@@ -111,6 +114,8 @@ EXTRA_MESSAGES = (
     ("cast", "flurm_protocol_decoder", CodecCrashed(MessageType.REQUEST_PING, Version.V22_05, "a bug")),
     ("call", "flurm_protocol_decoder", "status"),
     ("call", "flurm_protocol_encoder", "status"),
+    ("info", "flurm_protocol_encoder", "sweep"),
+    ("info", "flurm_protocol_encoder", "reset"),
     ("call", "flurm_tracer", "status"),
     ("call", "flurm_tracer", GetRecentSpans()),
     ("call", "flurm_health_checker", "health"),
