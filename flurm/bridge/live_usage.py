@@ -25,7 +25,7 @@ _HELD = attrgetter("held", "gres")
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Rate:
-    """What each of several jobs of the same size, user, account, QOS and partition holds and is charged."""
+    """The resources and charges of one job, shared by jobs of the same size, user, account, QOS and partition."""
 
     limit_key: object
     association_id: int | None

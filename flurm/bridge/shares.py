@@ -37,7 +37,7 @@ _MAX_WIRE_VALUE = 1 << 63
 
 
 class _Accounts:
-    """What `sshare` derives from the registry alone: the association tree, its order and the TRES."""
+    """The data that `sshare` derives from the registry alone: the association tree, its order and the TRES."""
 
     def __init__(self, cluster: Cluster, dampening: int) -> None:
         """Build and sort the cluster's association tree. `dampening` is FairShareDampeningFactor."""

@@ -26,7 +26,7 @@ UNPLANNED = "unplanned"
 
 
 class Claim(msgspec.Struct, gc=False):
-    """What a blocked entry holds against the entries behind it."""
+    """The reservations, blocked queues and limit counts by which a blocked entry restricts later entries."""
 
     generation: int = 0
     """The table's generation when its reservations were last searched for."""

@@ -45,7 +45,7 @@ _CLUSTER_FIELDS = (
     "scheduling",
     "settings",
 )
-"""What `JobEncoder` needs besides the jobs."""
+"""The inputs that `JobEncoder` needs besides the jobs."""
 
 
 class _Header(msgspec.Struct):

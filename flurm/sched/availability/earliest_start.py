@@ -3,9 +3,9 @@
 Node selection is expensive, so a sweep over the free slots first finds the times at which enough nodes meet the job's
 per-node minimums for its whole run. For most jobs, selection succeeds at the first such time.
 
-The sweep does not know every constraint (switches, --contiguous, exclusive users and so on). If it keeps proposing
-times in vain, the search falls back to probing. Without backfill reservations resources only grow, so bisection gives a
-lower bound. A bounded number of times from that bound on are then tried.
+The sweep does not know every constraint (switches, --contiguous, exclusive users and so on). If it proposes too many
+unusable times, the search falls back to probing. Without backfill reservations resources only grow, so bisection gives
+a lower bound. A bounded number of times from that bound on are then tried.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class StartSearch:
                     yield time_s, node, 0, False
                 else:
                     step, next_s = profile.window(time_s, duration_s)
-                    cpus = self._most_cpus(node, profile, step, time_s)
+                    cpus = self._max_cpus(node, profile, step, time_s)
                     yield time_s, node, cpus, cpus > 0 and (time_s == from_s or time_s in profile.times_s)
                 heappush(queue, (next_s, node))
             elif arrival[0] == time_s:
@@ -180,7 +180,7 @@ class StartSearch:
             return False
         return any(not nodes & ~group for group in self._layout.by_weight)
 
-    def _most_cpus(self, node: int, profile: NodeProfile, step: Step, time_s: int) -> int:
+    def _max_cpus(self, node: int, profile: NodeProfile, step: Step, time_s: int) -> int:
         """Return an upper bound for the CPUs that a node can give to the job."""
         demand, layout, (cores, memory, _) = self._demand, self._layout, step
         if demand.quota is not None:

@@ -56,7 +56,7 @@ class _GrowingMask:
 
 
 class ImmediateFit:
-    """What reservations leave for jobs that start now. It must be replaced when a reservation is removed."""
+    """The resources that reservations leave for jobs that start now. Replace it when a reservation is removed."""
 
     def __init__(self, profiles: Profiles) -> None:
         """Follow the reservations in `profiles`."""

@@ -65,7 +65,7 @@ class NodeProfile:
     devices: Devices
     held_gres: Grants
     releases: list[Release]
-    """What active jobs hold, if any of them shares cores or counts against a partition's CPU limits."""
+    """The resources of the active jobs, if any of them shares cores or counts against a partition's CPU limits."""
     reservations: list[NodeReservation]
     has_counted_reservation: bool = False
     """Whether any reservation counts against a partition's CPU limits."""

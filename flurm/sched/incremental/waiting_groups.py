@@ -1,4 +1,4 @@
-"""What each group of pending jobs waits for, so that an event finds the few groups that it could help.
+"""An index of pending job groups by the resources they wait for, to find the groups that an event could help.
 
 A group waits for nodes, or for a *counted resource*: usage under an association or QOS limit, a license, or a slot of a
 throttled array. Any other obstacle is left to the sweep.

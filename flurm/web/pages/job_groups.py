@@ -25,7 +25,7 @@ from flurm.web.viewer import filter_visible_jobs
 __all__ = ["JobGroup", "JobGroupCache", "squeue_key"]
 
 _MERGE_FRACTION = 0.05
-"""A group in which more than this fraction of the jobs has changed is merged anew."""
+"""A group in which more than this fraction of the jobs has changed is rebuilt by merging."""
 _SORT_CHUNK_SIZE = 2048
 """A sort blocks all other threads, so longer lists are sorted in parts."""
 
