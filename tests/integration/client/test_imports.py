@@ -1,4 +1,4 @@
-"""What client commands import, which decides how quickly they start."""
+"""The imports of client commands, which decide how quickly they start."""
 
 import os
 import subprocess
