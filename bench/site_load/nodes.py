@@ -54,6 +54,12 @@ class EmulatedNodes:
         """Start answering the controller's requests."""
         self._server = await asyncio.start_server(self._serve, "0.0.0.0", NODE_PORT, backlog=4096)
 
+    def resume(self, running: dict[int, RunningJob], start_s: int) -> None:
+        """Continue with the jobs of an earlier run, whose node daemons started at `start_s`."""
+        self.running, self._start_s = running, start_s
+        for job_id, job in running.items():
+            self._jobs_by_node[job.node].add(job_id)
+
     @property
     def is_reporting(self) -> bool:
         """Whether the controller has yet to accept a registration, job end or epilog completion."""

@@ -45,6 +45,7 @@ class Options:
     timeout_factor: float = 1.0
     backlog_timeout: float | None = None
     output: Path | None = None
+    resume: Path | None = None
     report: Sequence[Path] = ()
     py_spy: Path | None = None
     py_spy_rate: int = 10
@@ -68,7 +69,7 @@ class Options:
             if (value := getattr(self, name)) and value != getattr(Options, name):
                 text = ", ".join(value) if isinstance(value, list | tuple) else value
                 parts.append(f"`--{name.replace('_', '-')} {text}`")
-        return ", ".join(parts)
+        return ", ".join(parts + ["resumed"] * bool(self.resume))
 
 
 def parse_options(argv: Sequence[str]) -> Options:
@@ -84,6 +85,10 @@ def parse_options(argv: Sequence[str]) -> Options:
         parser.error("the phases requests, churn, busy and cancel need the phase fill")
     if options.sched_min_interval[1:] and options.phases[-1] != "busy":
         parser.error("with several values of --sched-min-interval, the last phase must be busy: use --phases fill,busy")
+    if options.resume and (options.only, options.controllers, options.phases[0]) != ("flurm", 1, "fill"):
+        parser.error("--resume needs --only flurm, one controller, and --phases that begin with fill")
+    if options.resume and not (options.resume / "raft").is_dir():
+        parser.error(f"--resume: {options.resume} is not a controller's state directory")
     if options.py_spy and not options.output:
         parser.error("--py-spy needs --output")
     if options.output and options.output.exists():
@@ -144,6 +149,7 @@ def _build_parser() -> argparse.ArgumentParser:
     add("--timeout-factor", type=float, help="multiply all timeouts, which already grow with the site")
     add("--backlog-timeout", type=float, metavar="SECONDS", help="stop submitting the backlog after this time")
     add("--output", type=_absolute_path, metavar="DIR", help="keep everything in a new directory that all can reach")
+    add("--resume", type=_absolute_path, metavar="DIR", help="fill from OUTPUT/run1/flurm/ctl1 of a run of this size")
     add("--report", type=Path, nargs="+", metavar="DIR", help="only report on the results saved in these directories")
     add("--py-spy", type=_absolute_path, metavar="PATH", help="profile each phase of FLURM with this py-spy")
     add("--py-spy-rate", type=int, metavar="HZ", help=f"samples per second (default: {Options.py_spy_rate})")

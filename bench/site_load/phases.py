@@ -18,7 +18,7 @@ from bench.site_load.workload import Job, generate_batches
 BACKLOG_CLIENTS, BURST_CLIENTS = 32, 8
 CLIENT_SAMPLES = 9
 IDLE_S = 30  # One round of backfill and of heartbeats.
-_SBATCH_SLEEP = "sbatch --parsable -p real -t 999 -o /dev/null --wrap 'exec sleep 99999'"
+SBATCH_SLEEP = "sbatch --parsable -p real -t 999 -o /dev/null --wrap 'exec sleep 99999'"
 
 
 async def setup(driver: Driver) -> None:
@@ -77,7 +77,7 @@ async def node(driver: Driver) -> None:
     """Measure the real node's daemons while a job starts on each core. The jobs keep running for the phase `idle`."""
     side = driver.side
     empty_mib, cpu_s = total_pss_mib(side.node_processes()), total_cpu_s(side.node_processes())
-    await side.retry(as_user(0, f"{_SBATCH_SLEEP} -a 1-{CORES}"))
+    await side.retry(as_user(0, f"{SBATCH_SLEEP} -a 1-{CORES}"))
     await side.retry(f"sh -c '[ $(pgrep -cx sleep) = {CORES} ]'")
     driver.record("memory without jobs", empty_mib, "MiB")
     driver.record("memory per job", (total_pss_mib(side.node_processes()) - empty_mib) / CORES, "MiB")
@@ -88,7 +88,7 @@ async def fill(driver: Driver) -> None:
     """Fill the nodes, queue the backlog, and time a burst of submissions into the full queue."""
     side, nodes, options = driver.side, driver.nodes, driver.options
     settle_s = 45 * options.timeout_factor * options.nodes / 1000  # slurmctld may need a backfill cycle.
-    driver.srun_job_id = int(await side.retry(as_user(0, _SBATCH_SLEEP)))
+    driver.srun_job_id = int(await side.retry(as_user(0, SBATCH_SLEEP)))
     await driver.submit_to_full_partition(FULL_PARTITION_JOBS)
 
     # The first jobs fit and are submitted in order, so that both sides begin with nearly the same running jobs.

@@ -10,7 +10,7 @@ import signal
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from bench.site_load import phases
+from bench.site_load import phases, resume
 from bench.site_load.driver import Driver
 from bench.site_load.isolation import set_up_namespaces
 from bench.site_load.options import Options
@@ -29,6 +29,9 @@ def plan_phases(side: str, options: Options) -> dict[str, Phase]:
         if (name, side) == ("busy", "slurmctld"):
             for value in options.sched_min_interval[1:]:
                 plan[f"busy@{value}"] = functools.partial(phases.repeat_busy, sched_min_interval=value)
+    if options.resume:
+        del plan["setup"]
+        plan["fill"] = resume.settle
     return plan
 
 
@@ -81,6 +84,8 @@ async def run_side(driver: Driver) -> None:
     await driver.nodes.listen()
     side.write_slurm_config(options.sched_min_interval[0])
     await side.prepare()
+    if options.resume:
+        resume.load_saved_site(driver, options.resume)
     await asyncio.wait_for(side.start_controllers(), timeout_s)
     sampler, elections = asyncio.create_task(driver.sample_children_memory()), ElectionCounter(driver)
     for name, phase in plan_phases(results.side, options).items():
