@@ -12,7 +12,6 @@ The reporter stores nothing durably. After a crash, the steps actor resends all 
 from __future__ import annotations
 
 from collections import deque
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import msgspec
@@ -24,7 +23,7 @@ from flurm.flurmd.environment import NodeEnvironment
 from flurm.flurmd.step_completion_tree import PARENT_TIMEOUT_S, StepCompletionTree
 from flurm.net import rpc
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
-from flurm.util.threads import create_thread_pool
+from flurm.util.linked_pool import LinkedPool
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -70,7 +69,7 @@ class State(msgspec.Struct):
     """
 
     controllers: ControllerClient
-    senders: ThreadPoolExecutor
+    senders: LinkedPool
     waiting: dict[int, deque[m.Report]] = msgspec.field(default_factory=dict)
     failed: dict[int, int] = msgspec.field(default_factory=dict)
 
@@ -82,7 +81,7 @@ class Reporter(GenServer[NodeEnvironment]):
 
     def init(self, args: dict[str, Any]) -> Ok:
         """Create the threads that send job reports to the controller, and queue a request for old reports."""
-        senders = create_thread_pool("sends job status reports to the controller", SENDERS)
+        senders = LinkedPool("sends job status reports to the controller", SENDERS)
         return Ok(State(self.system.env.controllers, senders), continue_="ask")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:

@@ -25,7 +25,7 @@ from flurm.config.machine import Machine, detect_machine
 from flurm.node import daemon_startup, spool
 from flurm.portable.kernel import set_process_file_limit
 from flurm.storage import trusted_paths
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import ServiceThread
 
 __all__ = ["EmbeddedNode", "machine_with_previous_name"]
 
@@ -51,9 +51,10 @@ class EmbeddedNode:
         self._config, self._config_path, self._nofile_limits = config, config_path, nofile_limits
         self._stopped = threading.Event()
         self._process = self._start()
+        ServiceThread("restarts the embedded node daemon if it fails", self._restart_on_failure).start()
 
     def _start(self) -> subprocess.Popen[bytes]:
-        """Start the daemon and a monitor thread. It exits at once if an earlier daemon still owns the spool."""
+        """Start the daemon. It exits at once if an earlier daemon still owns the spool."""
         config = self._config()
         with _open_node_log(Path(config.log_dir)) as log_file:
             process = subprocess.Popen(
@@ -64,17 +65,16 @@ class EmbeddedNode:
                 start_new_session=True,
             )
         set_process_file_limit(process.pid, self._nofile_limits)
-        background_thread(
-            "restarts the embedded node daemon if it fails", lambda: self._restart_on_failure(process)
-        ).start()
         return process
 
-    def _restart_on_failure(self, process: subprocess.Popen[bytes]) -> None:
-        """Wait for the daemon to exit, and restart it if it failed and no stop was requested."""
-        status = process.wait()
-        if not self._stopped.wait(RESTART_DELAY_S) and status != 0:
+    def _restart_on_failure(self) -> None:
+        """Restart the daemon each time that it fails, until it exits normally or a stop is requested."""
+        while (status := self._process.wait()) != 0 and not self._stopped.wait(RESTART_DELAY_S):
             log.warning("embedded node daemon exited; restarting it", status=status)
-            self._process = self._start()
+            try:
+                self._process = self._start()
+            except OSError as error:
+                log.error("cannot start the embedded node daemon; will retry", reason=str(error))
 
     def reopen_log(self) -> None:
         """Signal the daemon to reopen its log file after rotation."""

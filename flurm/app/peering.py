@@ -34,7 +34,7 @@ from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.rpc.forwarding import ForwardedConnection
 from flurm.raft.events import Received
 from flurm.raft.messages import Message
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import ServiceThread
 
 MONITOR_INTERVAL_S = 0.2
 NOT_READY_INTERVAL_S = 0.02
@@ -103,7 +103,7 @@ class Peering:
             MembershipBootstrap(system, self.peers),
         )
         readiness.tick()
-        background_thread(
+        ServiceThread(
             "monitors whether this controller is ready for clients", lambda: self._run_monitors(monitors)
         ).start()
 

@@ -98,7 +98,10 @@ def _build_tree(row: dict[str, Any], parent: Tree | None) -> Tree:
     text = _format_process(row)
     branch = Tree(text) if parent is None else parent.add(text)
     for purpose, number in row.get("threads", {}).items():
-        branch.add(f"[dim]{escape(purpose)}{f' x{number}' if number > 1 else ''}[/dim]")
+        label = f"{purpose} x{number}" if number > 1 else purpose
+        if (restarts := row.get("thread_restarts", {}).get(purpose)) is not None:
+            label += f"  restarts {restarts}"
+        branch.add(f"[dim]{escape(label)}[/dim]")
     for child in row["children"]:
         _build_tree(child, branch)
     return branch

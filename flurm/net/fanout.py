@@ -18,7 +18,8 @@ from typing import Literal, NamedTuple
 from flurm.net.hosts import connect_any, is_ip_address, resolve_host
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, NotConnectedError, PortClosedError, SlowUploadError, UnreachableError
 from flurm.portable.sockets import unacknowledged_bytes
-from flurm.util.threads import background_thread, create_thread_pool
+from flurm.util.linked_pool import LinkedPool
+from flurm.util.supervised_threads import LinkedThread, call_if_killed
 from protocol.errors import ProtocolError
 from protocol.frame import FrameReader
 
@@ -107,7 +108,7 @@ class RpcFanout:
         At most `max_throttled` of the requests that are marked as throttled run at once.
         """
         self._loop = asyncio.new_event_loop()
-        self._loop.set_default_executor(create_thread_pool("resolves host names", RESOLVER_THREADS))
+        self._resolvers = LinkedPool("resolves host names", RESOLVER_THREADS, expected=(OSError,))
         self._throttle = asyncio.Semaphore(max_throttled)
         self._is_closed = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -115,7 +116,8 @@ class RpcFanout:
         """Maps a host to its addresses and their expiry time."""
         self._lookups: dict[str, asyncio.Future[list[str]]] = {}
         self._next_prune_s = 0.0
-        background_thread(purpose, self._run).start()
+        LinkedThread(purpose, self._run).start()
+        call_if_killed(self.close)
 
     def send(
         self,
@@ -154,8 +156,9 @@ class RpcFanout:
 
     def _stop_loop(self) -> None:
         """Refuse new RPCs and stop the asyncio event loop, which abandons those pending. Runs on that loop."""
-        self._is_closed = True
-        self._loop.stop()
+        if not self._is_closed:
+            self._is_closed = True
+            self._loop.stop()
 
     def _start_task(self, deliver: Callable[[], asyncio._CoroutineLike[None]]) -> None:
         """Run the RPC coroutine `deliver()` as a task on the event loop, unless the loop is stopping."""
@@ -224,7 +227,7 @@ class RpcFanout:
         if (remaining_s := expires_s - self._loop.time()) > DNS_TTL_S / 2:
             return cached
         if (lookup := self._lookups.get(host)) is None:
-            lookup = self._lookups[host] = self._loop.run_in_executor(None, resolve_host, host)
+            lookup = self._lookups[host] = self._loop.run_in_executor(self._resolvers, resolve_host, host)
             lookup.add_done_callback(lambda done: self._on_resolved(host, done))
         return cached if remaining_s > 0 else await asyncio.shield(lookup)
 
@@ -241,11 +244,15 @@ class RpcFanout:
     def _run(self) -> None:
         """Run the RPC event loop on this thread until it is stopped, then cancel the pending requests."""
         asyncio.set_event_loop(self._loop)
-        self._loop.run_forever()
-        for task in self._tasks:
-            task.cancel()
-        self._loop.run_until_complete(asyncio.gather(*self._tasks, return_exceptions=True))
-        self._loop.close()
+        try:
+            self._loop.run_forever()
+        finally:
+            self._is_closed = True
+            self._resolvers.shutdown(wait=False, cancel_futures=True)
+            for task in self._tasks:
+                task.cancel()
+            with contextlib.closing(self._loop):
+                self._loop.run_until_complete(asyncio.gather(*self._tasks, return_exceptions=True))
 
 
 async def _open_socket(address: str, port: int) -> socket.socket:

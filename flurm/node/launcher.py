@@ -55,6 +55,7 @@ from flurm.node.stepd.step_socket import remove_stale_socket
 from flurm.node.stepd_connection import StepdConnection, connect_to_stepd
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
+from flurm.util.supervised_threads import LinkedThread, call_if_killed
 from flurm.util.threads import background_thread
 from protocol.step_socket import format_socket_name
 
@@ -117,9 +118,10 @@ class Launcher:
         self._selector.register(self._wakeup, selectors.EVENT_READ, None)
         with self._lock:
             self.zygote.start()
-        thread = background_thread("receives events from step daemons", self._run_event_loop)
+        thread = LinkedThread("receives events from step daemons", self._run_event_loop)
         thread.start()
         self._thread = thread
+        call_if_killed(self.stop)
         if records := private_dirs.pending_removals(self.spool_dir):
             _remove_private_dirs(records)
 
@@ -139,6 +141,8 @@ class Launcher:
             for step in self._steps.values():
                 self._release_connection(step)
             self._steps.clear()
+            for resource in (self._selector, self._wakeup, self._waker):
+                resource.close()
 
     def launch(
         self,

@@ -27,7 +27,7 @@ from flurm.storage.hard_state import HardStateFile
 from flurm.storage.segments import SegmentLog
 from flurm.storage.snapshot_transfer import SnapshotReceiver
 from flurm.storage.snapshots import SnapshotInfo
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import LinkedThread
 
 MAX_QUEUED = 65_536
 MAX_GROUP_BYTES = 4 * 1024 * 1024
@@ -97,7 +97,7 @@ class LogWriter:
         self._queue: queue.SimpleQueue[_Request] = queue.SimpleQueue()
         self._epoch = 0
         self._crash: Exception | None = None
-        self._thread = background_thread("writes the Raft log", self._run)
+        self._thread = LinkedThread("writes the Raft log", self._run)
 
     def start(self) -> None:
         """Start the writer thread."""

@@ -8,6 +8,7 @@ import os
 import stat
 import sys
 import syslog
+import threading
 from collections.abc import MutableMapping
 from pathlib import Path
 from typing import Any, Protocol
@@ -22,6 +23,7 @@ from flurm.console.sanitize import sanitize_text
 from flurm.storage import trusted_paths
 from flurm.util.log_levels import LEVELS, NamedLogger, filter_by_module_level
 from flurm.util.output_errors import write_all
+from flurm.util.supervised_threads import handle_uncaught_exception
 
 EXIT_FLUSH_TIMEOUT_S = 2.0
 """How long an exiting daemon waits for queued log lines to be written."""
@@ -214,6 +216,7 @@ def start_logging(level: str, sink: LogSink | None = None, *, also_stderr: bool 
     sinks: list[LogSink] = [StderrSink()] if sink is None else [sink, StderrSink()] if also_stderr else [sink]
     fan_out = FanOutSink(*sinks)
     atexit.register(fan_out.finish)
+    threading.excepthook = handle_uncaught_exception
     configure(level, fan_out, terminal=sink is None and os.isatty(2))
 
 

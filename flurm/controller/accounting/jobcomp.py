@@ -26,7 +26,7 @@ from flurm.config import Config
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.core.records.cluster import Cluster
 from flurm.node.run_program import run_site_program
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import ServiceThread
 
 __all__ = ["JobCompWriter"]
 
@@ -107,7 +107,7 @@ class JobCompWriter:
                 return
             self._queue.append(fields)
             if len(self._queue) == 1:
-                background_thread("writes job completion records", self._drain_queue).start()
+                ServiceThread("writes job completion records", self._drain_queue).start()
 
     def _drain_queue(self) -> None:
         """Write the queued job completion records in order, retrying failures, until none is left."""

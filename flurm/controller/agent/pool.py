@@ -27,7 +27,8 @@ from flurm.controller.ha.staleness import STALL_THRESHOLD_S
 from flurm.core.records.cluster import Cluster
 from flurm.net import rpc
 from flurm.net.fanout import InFlightRequest, RpcFanout, RpcOutcome, try_inline_rpc
-from flurm.util.threads import background_thread, create_thread_pool
+from flurm.util.linked_pool import LinkedPool
+from flurm.util.threads import background_thread
 from protocol.exchange import make_request
 from protocol.frame import Forward
 
@@ -80,8 +81,8 @@ class AgentPool:
     def __init__(self, env: BaseEnvironment) -> None:
         """Create the thread pools that send RPCs to nodes, and the multiplexer that waits for replies."""
         self._env = env
-        self._pool = create_thread_pool("sends requests to nodes", AGENT_THREADS)
-        self._routine_pool = create_thread_pool("sends periodic pings to nodes", ROUTINE_THREADS)
+        self._pool = LinkedPool("sends requests to nodes", AGENT_THREADS)
+        self._routine_pool = LinkedPool("sends periodic pings to nodes", ROUTINE_THREADS)
         self._multiplexer = RpcFanout("waits for replies from nodes")
         self._queued_by_uid: dict[int, list[tuple[AgentTask, int, ResultCallback]]] = {}
         """Tasks that wait for a user lookup."""

@@ -38,7 +38,8 @@ from flurm.controller.rpc.admission_control import AdmissionControl
 from flurm.core.records.jobs import Job
 from flurm.otp import Overloaded
 from flurm.util.os_errors import describe_error
-from flurm.util.threads import APPLICATION, background_thread, format_thread_name
+from flurm.util.supervised_threads import ServiceThread
+from flurm.util.threads import format_thread_name
 from protocol.errno import Errno
 from protocol.messages import JobDescription
 from protocol.versions import Version
@@ -214,7 +215,7 @@ class _Worker:
         self._plugins = _load_plugins(config)
         self._limit_s = limit_s
         self._queue: SimpleQueue[_WorkItem | None] = SimpleQueue()
-        self._thread = background_thread("runs job submit plugins", self._run, owner=APPLICATION)
+        self._thread = ServiceThread("runs job submit plugins", self._run)
         self._thread.start()
 
     @property

@@ -37,6 +37,7 @@ from flurm.net.ports import listen_on_families
 from flurm.otp import OtpError
 from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError
 from flurm.tls.issuing import DAY_S
+from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import background_thread
 
 MAX_CONNECTIONS = 64
@@ -97,7 +98,7 @@ class JoinServer:
         self._sockets = listen_on_families(config.slurmctld_host, config.join_port, in_each_family=uses_ipv6(config))
         self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
         for sock in self._sockets:
-            background_thread("accepts connections from joining nodes", partial(self._accept, sock)).start()
+            ServiceThread("accepts connections from joining nodes", partial(self._accept, sock)).start()
 
     def close(self) -> None:
         """Stop accepting connections."""
@@ -117,7 +118,12 @@ class JoinServer:
                     time.sleep(0.1)
                 continue
             self._slots.acquire(sock, peer[0])
-            background_thread("handles a node's join request", partial(self._serve, sock, peer[0])).start()
+            try:
+                background_thread("handles a node's join request", partial(self._serve, sock, peer[0])).start()
+            except RuntimeError as error:  # The system cannot start another thread.
+                self._slots.release(sock)
+                sock.close()
+                log.warning("cannot accept a connection on join_port", reason=str(error))
 
     def _serve(self, sock: socket.socket, peer: str) -> None:
         """Perform the TLS handshake with a joining node, answer its one request, and close the connection."""

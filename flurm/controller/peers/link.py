@@ -33,7 +33,7 @@ from flurm.controller.peers.frames import (
 from flurm.controller.peers.identity import TlsIdentity, UntrustedPeerError
 from flurm.controller.peers.outbox import Outbox, QueuedFrame
 from flurm.controller.peers.rate_limited_log import RateLimitedLog
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import ServiceThread
 
 MIN_BACKOFF_S, MAX_BACKOFF_S = 0.05, 1.0
 """Bounds of the reconnect delay. It doubles after each failure, and jitter reduces it by up to half."""
@@ -74,7 +74,7 @@ class Link:
         self._failures = 0
         self._failed_s = 0.0
         self._retry_now = threading.Event()
-        self._thread = background_thread(f"maintains the {lane.value} connection to controller {name}", self._run)
+        self._thread = ServiceThread(f"maintains the {lane.value} connection to controller {name}", self._run)
 
     def start(self) -> None:
         """Start the thread that connects to the peer."""
@@ -140,6 +140,7 @@ class Link:
     def _run(self) -> None:
         """Keep a connection to the other controller open, reconnecting with backoff until closed."""
         while not self._closed:
+            self._in_backoff = False
             try:
                 tls = self._connect()
             except (OSError, FrameError, UntrustedPeerError, ValueError) as error:
@@ -160,12 +161,15 @@ class Link:
         self._connection = connection
         if self._closed:
             connection.close("this controller closed the connection")
-        reason = connection.run(self._receive)
-        self._connection = None
-        self.outbox.max_frames = self._offline_queue_limit
-        if time.monotonic() - start_s >= STABLE_AFTER_S:
-            self._failures = 0
-        self._on_failure(reason)
+        reason = "the connection's thread failed"
+        try:
+            reason = connection.run(self._receive)
+        finally:
+            self._connection = None
+            self.outbox.max_frames = self._offline_queue_limit
+            if time.monotonic() - start_s >= STABLE_AFTER_S:
+                self._failures = 0
+            self._on_failure(reason)
 
     def _on_failure(self, reason: str, *, is_certificate_error: bool = False) -> None:
         """Record a connection failure, drop queued frames, and fail pending calls immediately."""
@@ -192,7 +196,6 @@ class Link:
         delay_s = min(MIN_BACKOFF_S * 2 ** min(self._failures - 1, 10), MAX_BACKOFF_S)
         self._retry_now.wait(delay_s * random.uniform(0.5, 1.0))  # noqa: S311  # Jitter spreads the retries.
         self._retry_now.clear()
-        self._in_backoff = False
 
     def _connect(self) -> ssl.SSLSocket:
         """Connect to the other controller and authenticate it.

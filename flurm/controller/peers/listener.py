@@ -22,6 +22,7 @@ from flurm.controller.peers.frames import OLDEST, VERSION, FrameError, Hello, La
 from flurm.controller.peers.identity import UntrustedPeerError
 from flurm.controller.peers.link import PeerContext
 from flurm.net.ports import listen_on_families
+from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import background_thread
 
 MAX_UNAUTHENTICATED = 32
@@ -58,7 +59,7 @@ class PeerListener:
         self._sockets = listen_on_families(host, port, in_each_family=in_each_family, backlog=BACKLOG)
         self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
         self._threads = [
-            background_thread("accepts connections from other controllers", partial(self._run, sock))
+            ServiceThread("accepts connections from other controllers", partial(self._run, sock))
             for sock in self._sockets
         ]
 

@@ -85,7 +85,8 @@ CompletionCommand = ProgramDone | BufferCallDone
 class ScriptdClient:
     """A handle to the process that runs the controller's site programs, like slurmscriptd.
 
-    It has a reader and a writer thread. The simulator's stand-in has the same methods.
+    It has a reader and a writer thread. If either fails, the process ends and its owner receives ScriptdExited instead
+    of crashing, because one user's job may be the cause. The simulator's stand-in has the same methods.
     """
 
     def __init__(self, generation: int, on_event: EventCallback) -> None:
@@ -119,21 +120,25 @@ class ScriptdClient:
         """Write queued requests to the script runner's stdin as JSON lines, and close it when asked to stop."""
         assert self._process.stdin is not None
         try:
-            while (request := self._requests.get()) is not None:
-                self._process.stdin.write(json.dumps(request).encode() + b"\n")
-                self._process.stdin.flush()
-            self._process.stdin.close()
+            with self._process.stdin as stdin:
+                while (request := self._requests.get()) is not None:
+                    stdin.write(json.dumps(request).encode() + b"\n")
+                    stdin.flush()
         except OSError as error:
             log.debug("cannot write to the script runner process", reason=str(error))
 
     def _read(self) -> None:
         """Pass each result from the script runner's stdout to the callback, and finally report its exit."""
         assert self._process.stdout is not None
-        for line in self._process.stdout:
-            self._on_event(msgspec.json.decode(line, type=ProgramResult))
-        self._requests.put(None)
-        self._process.wait()
-        self._on_event(ScriptdExited(self._generation))
+        with self._process.stdout as stdout:
+            try:
+                for line in stdout:
+                    self._on_event(msgspec.json.decode(line, type=ProgramResult))
+            finally:
+                self._requests.put(None)
+                stdout.read()  # The process cannot exit while it is blocked on a full pipe.
+                self._process.wait()
+                self._on_event(ScriptdExited(self._generation))
 
 
 class ProgramRunner:

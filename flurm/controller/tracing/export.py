@@ -17,7 +17,7 @@ from flurm.controller.tracing.job_spans import JobStageTracker, TracedSpan, job_
 from flurm.controller.tracing.spans import Span
 from flurm.core.change_set import ChangeSet
 from flurm.util.os_errors import describe_error
-from flurm.util.threads import APPLICATION, background_thread
+from flurm.util.supervised_threads import ServiceThread
 
 __all__ = ["SpanExporter", "SpansRejectedError"]
 
@@ -53,9 +53,7 @@ class SpanExporter:
         self._lock, self._closed = threading.Lock(), threading.Event()
         self._is_collector_down = False
         self.sent = self.dropped = 0
-        self._thread = background_thread(
-            "sends trace spans to the OpenTelemetry collector", self._run, owner=APPLICATION
-        )
+        self._thread = ServiceThread("sends trace spans to the OpenTelemetry collector", self._run)
         self._thread.start()
 
     def add(self, spans: Sequence[Span]) -> None:

@@ -32,7 +32,7 @@ import structlog
 from flurm.net.server.peer_credentials import peer_credentials
 from flurm.portable.files import chmod_socket
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES, NO_SIGNAL
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import ServiceThread
 from protocol.auth.message_reader import SingleMessageReader
 from protocol.errors import DecodeError
 
@@ -160,7 +160,7 @@ class CredentialSocket(ABC):
         self._selector.register(self._socket, selectors.EVENT_READ)
         self._selector.register(self._wakeup_reader, selectors.EVENT_READ)
         self._closed = False
-        self._thread = background_thread(f"serves the {self.NAME} socket", self._serve)
+        self._thread = ServiceThread(f"serves the {self.NAME} socket", self._serve)
         self._thread.start()
 
     @abstractmethod
@@ -253,6 +253,9 @@ class CredentialSocket(ABC):
             self._drop(session, MALFORMED, str(error))
         except OSError as error:
             self._drop(session, TRUNCATED, error.strerror or str(error))
+        except Exception as error:  # One client's request must not count against the thread's restart intensity.
+            log.exception(f"{self.NAME.lower()} socket: request failed")
+            self._drop(session, FAILED, repr(error))
 
     def _receive(self, session: _ClientSession) -> None:
         """Read more of a client's request, storing it once complete. Close the session at end of stream."""

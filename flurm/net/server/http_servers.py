@@ -19,7 +19,7 @@ from starlette.responses import JSONResponse
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from flurm.net.server.peer_credentials import peer_credentials
-from flurm.util.threads import adopt_library_threads, background_thread
+from flurm.util.supervised_threads import LinkedThread, link_library_threads
 
 __all__ = [
     "PEER",
@@ -107,8 +107,8 @@ def start_http_server(
         limit_concurrency=MAX_CONNECTIONS + 1,  # Also limits requests, which can outlive their connections.
     )
     server = uvicorn.Server(config)
-    thread = background_thread("serves HTTP", lambda: server.run([listening]))
-    adopt_library_threads("AnyIO worker thread", "answers HTTP requests")
+    thread = LinkedThread("serves HTTP", lambda: server.run([listening]))
+    link_library_threads("AnyIO worker thread", "answers HTTP requests")
     thread.start()
     return HttpServer(server, thread, [listening])
 

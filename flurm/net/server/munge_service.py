@@ -20,7 +20,7 @@ from flurm.net.server.credential_socket import (
     UnsafeSocketPathError,
 )
 from flurm.net.server.munge_socket import MungeSocket
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import ServiceThread
 from protocol.auth.munge import CredentialError, MungeKey, inspect_credential
 from protocol.auth.munged import EncodeRequest, EncodeResponse
 from protocol.errors import DecodeError
@@ -56,7 +56,7 @@ class MungeService:
             self._serve()
         except SocketInUseError:
             self._check_existing_server()
-            self._thread = background_thread("waits to take over the MUNGE socket", self._stand_by)
+            self._thread = ServiceThread("waits to take over the MUNGE socket", self._stand_by)
             self._thread.start()
         except (NotASocketError, UnsafeSocketPathError, SocketPathTooLongError, OSError) as error:
             advice = (

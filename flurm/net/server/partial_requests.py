@@ -13,7 +13,7 @@ from typing import Protocol
 
 from flurm.net.server.request_memory import MemoryAccount, RequestMemory
 from flurm.portable.polling import POLL_ONESHOT, create_poller
-from flurm.util.threads import background_thread
+from flurm.util.supervised_threads import ServiceThread
 from protocol.frame import FrameReader
 
 __all__ = ["DROP_REASONS", "MEMORY", "OVERSIZED", "TRUNCATED", "PartialRequest", "PartialRequestWatcher"]
@@ -80,7 +80,7 @@ class PartialRequestWatcher:
         self._epoll = create_poller()
         self._closed = False
         self._lock = threading.Lock()
-        self._thread = background_thread("reads partially received requests", self._run)
+        self._thread = ServiceThread("reads partially received requests", self._run)
         self._thread.start()
 
     def add(self, partial: PartialRequest) -> None:
@@ -152,8 +152,11 @@ class PartialRequestWatcher:
 
     def _read(self, partial: PartialRequest) -> None:
         """Read more of an incomplete request, and pass it to the listener once it is complete."""
-        if not partial.closed and (frame := self._listener.read(partial)) is not None:
-            self._listener.on_frame_complete(partial, frame)
+        try:
+            if not partial.closed and (frame := self._listener.read(partial)) is not None:
+                self._listener.on_frame_complete(partial, frame)
+        except Exception as error:  # One client's request must not count against the thread's restart intensity.
+            self._listener.drop_connection(partial, TRUNCATED, f"unexpected error: {error!r}")
 
     def _run(self) -> None:
         """Read the watched connections as data arrives, and drop those that time out, until closed."""

@@ -23,7 +23,8 @@ import structlog
 
 from flurm.otp.runtime.switch_interval import next_interval_s
 from flurm.portable.polling import POLL_EXCLUSIVE, POLL_ONESHOT, WakeupFd, create_poller
-from flurm.util.threads import APPLICATION, ProcessThread, background_thread, format_thread_name
+from flurm.util.supervised_threads import ServiceThread
+from flurm.util.threads import ProcessThread
 
 __all__ = ["RunQueue"]
 
@@ -40,7 +41,7 @@ Work = Callable[[], object]
 _log = structlog.get_logger(__name__)
 
 
-class _Runner(ProcessThread):
+class _Runner(ServiceThread, ProcessThread):
     """An actor dispatcher thread: the one serving the run queue, one replaced while blocked, or a spare."""
 
     def __init__(self, main: Callable[[_Runner], None], replace_runner: Callable[[_Runner], None]) -> None:
@@ -48,7 +49,7 @@ class _Runner(ProcessThread):
 
         `replace_runner` moves the run queue to another thread when this one is about to block.
         """
-        super().__init__(target=main, args=(self,), name=format_thread_name(RUNNER_PURPOSE, APPLICATION), daemon=True)
+        super().__init__(RUNNER_PURPOSE, lambda: main(self))
         self.callbacks_run = 0
         self.is_polling = False
         """Whether the thread is waiting for file descriptors."""
@@ -135,18 +136,23 @@ class RunQueue:
             if self._runner is None:
                 self._runner = _Runner(self._thread_main, self._replace_runner)
                 self._runner.start()
-                background_thread(
-                    "replaces the dispatcher thread when a callback blocks", self._run_watchdog, owner=APPLICATION
-                ).start()
+                ServiceThread("replaces the dispatcher thread when a callback blocks", self._run_watchdog).start()
 
     def _thread_main(self, thread: _Runner) -> None:
         """Alternate between running the queue and waiting as a spare, until the thread is not needed."""
-        while True:
-            while self._runner is thread and self._run_batch(thread):
-                pass
-            self._wake_successor()
-            if not self._wait_as_spare(thread):
-                return
+        try:
+            while True:
+                while self._runner is thread and self._run_batch(thread):
+                    pass
+                self._wake_successor()
+                if not self._wait_as_spare(thread):
+                    return
+        except BaseException:
+            with self._lock:  # The thread restarts in the state of a new one.
+                if thread in self._spares:
+                    self._spares.remove(thread)
+                thread.activation.acquire(blocking=False)
+            raise
 
     def _wake_successor(self) -> None:
         """Wake the thread that took over the queue, in case this one consumed its only wake-up."""

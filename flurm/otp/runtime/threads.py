@@ -22,6 +22,8 @@ from flurm.otp.runtime.process import CAST, Process
 from flurm.otp.runtime.sender import Outcome, Sender
 from flurm.otp.runtime.system import DEFAULT_PURPOSE, SystemCore
 from flurm.otp.runtime.timers import Timers
+from flurm.otp.specs import Child, Supervisor
+from flurm.util.supervised_threads import count_service_restarts, link_service_threads, release_actor
 from flurm.util.threads import ProcessThread, ThreadCounts, background_thread, count_threads_by_owner
 
 KILLED_THREAD_PURPOSE = "still runs a callback of a killed process"
@@ -78,6 +80,12 @@ class ThreadProcess(Process, pykka.ThreadingActor):
             thread_state.process = None
             self._release_memory()
 
+    def finish(self, reason: Any, tell_parent: bool = True) -> bool:
+        """Mark the process as exited, like `Process.finish`, and stop its threads if it was killed."""
+        if is_first := super().finish(reason, tell_parent):
+            release_actor(self, is_killed=reason == "killed")
+        return is_first
+
 
 class System(SystemCore[E]):
     """An actor system that runs each process on its own thread. All methods are thread-safe."""
@@ -112,6 +120,23 @@ class System(SystemCore[E]):
     ) -> Process:
         """Create a threaded process without starting it."""
         return ThreadProcess(self, module, args, pid, name, parent)
+
+    def start(self, spec: Supervisor | Child | str, name: str | None = None) -> Pid:
+        """Start a root supervisor, wait for its whole tree, and link the program's service threads to it.
+
+        Raises StartError if a child fails to start.
+        """
+        pid = super().start(spec, name)
+        if (root := self.find(pid)) is not None:
+            link_service_threads(root)
+        return pid
+
+    def tree(self) -> list[dict[str, Any]]:
+        """Return the running supervision trees. The first root also has the restart counts of the service threads."""
+        roots = super().tree()
+        if roots:
+            roots[0]["thread_restarts"] = count_service_restarts()
+        return roots
 
     def beside(self, function: Callable[[], Any], purpose: str = DEFAULT_PURPOSE) -> None:
         """Run `function` on a background thread. `purpose` labels it in the supervision tree."""

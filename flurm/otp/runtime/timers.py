@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from flurm.util.threads import APPLICATION, background_thread
+from flurm.util.supervised_threads import ServiceThread
 
 
 class TimerRef:
@@ -54,7 +54,7 @@ class Timers:
                 return ref
             heapq.heappush(self._heap, ref)
             if self._thread is None:
-                thread = background_thread("delivers timer messages", self._run, owner=APPLICATION)
+                thread = ServiceThread("delivers timer messages", self._run)
                 thread.start()
                 self._thread = thread
             elif self._heap[0] is ref:
