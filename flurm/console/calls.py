@@ -238,7 +238,7 @@ def _resolve_module_name(system: ControllerSystem, name: str) -> str:
     """Return the Python module that a process name, short name or module name refers to."""
     process = system.find(name)
     if process is not None:
-        return type(process.module).__module__
+        return process.module.code_class().__module__
     short = name.removeprefix("flurm_")
     if "." in short:
         return nesting.resolve_module_name(short)

@@ -123,8 +123,8 @@ class Recon:
             "pid": str(process.pid),
             "status": status.status,
             "module": status.module,
-            "vsn": process.module.vsn,
-            "file": getattr(sys.modules.get(type(process.module).__module__), "__file__", None),
+            "vsn": process.module.code_vsn(),
+            "file": getattr(sys.modules.get(process.module.code_class().__module__), "__file__", None),
             "parent": status.parent,
             "threads": dict(self._system.background_threads().get(process.label, {})),
             "links": sorted(repr(item) for item in process.links),
@@ -161,7 +161,7 @@ def _short_repr(value: Any) -> str:
 
 def _display_name(process: Any) -> str:
     """Return an actor's registered name, or else the name of the class that implements it."""
-    return process.name or type(process.module).__name__
+    return process.name or process.module.code_class().__name__
 
 
 def _cpu_by_thread() -> dict[str, float]:

@@ -1,9 +1,9 @@
 """GenServer, the behaviour that every process in a FLURM supervision tree implements.
 
 A subclass corresponds to an OTP callback module. It has no attributes other than those that the runtime sets (`system`,
-`name`, `pid`). The state is passed to each handler and returned in its result. The handlers of a process run one at a
-time. An exception in a handler ends the process: waiting callers get `ProcessDown`, and the supervisor starts a
-replacement.
+`name`, `pid` and pykka's). The state is passed to each handler and returned in its result. The handlers of a process
+run one at a time. An exception in a handler ends the process: waiting callers get `ProcessDown`, and the supervisor
+starts a replacement.
 
 `terminate` runs on every exit except a kill. On a supervisor's shutdown, OTP runs it only for processes that trap
 exits, because Erlang ports close with their owner. Python's sockets and files do not.
@@ -12,7 +12,9 @@ exits, because Erlang ports close with their owner. Python's sockets and files d
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final, Generic, NoReturn, TypeVar
+
+import pykka
 
 from flurm.otp.messages import Ignore, MonitorRef, NoReply, Ok, Pid, Reply, Stop, StopInit
 from flurm.otp.ports import ProcessPort, SystemPort
@@ -25,10 +27,11 @@ E = TypeVar("E")
 """The type of the process's environment."""
 
 
-class Behaviour(Generic[E]):
+class Behaviour(pykka.ThreadingActor, Generic[E]):
     """Base class that gives every process messaging, timers, links and monitors.
 
-    The runtime sets `system`, `name` and `pid` before `init` runs.
+    An instance is a pykka actor. The runtime sets `system`, `name`, `pid` and `actor_ref` before `init` runs. It calls
+    `on_start` after `init`, and `on_stop` or `on_failure` after `terminate`.
     """
 
     vsn: ClassVar[int] = 1
@@ -46,6 +49,16 @@ class Behaviour(Generic[E]):
     name: str | None
     pid: Pid
     _process: ProcessPort
+    actor_urn = "not started"
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        """Skip pykka's constructor, which the runtime calls once the process has a mailbox."""
+        super(pykka.Actor, self).__init__(*args, **kwargs)
+
+    @classmethod
+    def start(cls, *args: Any, **kwargs: Any) -> NoReturn:
+        """Raise TypeError, because a process cannot run outside an actor system."""
+        raise TypeError(f"{cls.__name__} needs an actor system: start it with System.spawn or as a supervisor's Child")
 
     def coalesce(self, waiting: Any, arrived: Any) -> Any:
         """Merge a queued and a new message of a coalesced type, and return the message to handle.
@@ -54,9 +67,13 @@ class Behaviour(Generic[E]):
         """
         return arrived
 
-    def code_class(self) -> type[Behaviour[Any]]:
+    def code_class(self) -> type[pykka.Actor]:
         """Return the class that implements the process's callbacks."""
         return type(self)
+
+    def code_vsn(self) -> Any:
+        """Return the `vsn` of the callback class. A plain pykka actor that declares none has version 1."""
+        return getattr(self.code_class(), "vsn", Behaviour.vsn)
 
     def module_name(self) -> str:
         """Return the callback class as `module:ClassName`, for use in reports."""
@@ -206,6 +223,15 @@ class GenServer(Behaviour[E]):
     def format_status(self, state: Any) -> Any:
         """Return a short view of the state, without secrets, for status and crash reports."""
         return state
+
+    def system_actor(self, state: Any) -> pykka.Actor:
+        """Return the object that pykka knows as the actor. An adapter returns the object that it wraps."""
+        return self
+
+    def system_attach_actor(self) -> None:
+        """Run pykka's constructor and attach the actor to the process, just before `init`."""
+        actor = self.system_actor(None)
+        self._process.attach_actor(actor, lambda: pykka.ThreadingActor.__init__(actor))
 
     def system_get_state(self, state: Any) -> Any:
         """Return the state as `debug.get_state` reports it."""

@@ -313,6 +313,10 @@ class StatemServer(GenServer[Any]):
         """Return the state machine's status for reports."""
         return self.module.format_status(state.state, state.data)
 
+    def system_actor(self, state: StatemState | None) -> GenStatem[Any]:
+        """Return the state machine, which is the pykka actor."""
+        return self.module
+
     def system_get_state(self, state: StatemState) -> Any:
         """Return the state machine's state and data."""
         return state.state, state.data

@@ -6,7 +6,10 @@ implement the same services.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
+
+import pykka
 
 from flurm.aliases import install_aliases
 from flurm.otp.messages import MonitorRef, Pid
@@ -33,6 +36,7 @@ class ProcessPort(Protocol):
     epoch: int
     handled: int
     module: Any
+    actor: Any
     started_s: float
 
     @property
@@ -53,6 +57,9 @@ class ProcessPort(Protocol):
 
     def ensure_alive(self) -> None:
         """Raise ProcessExit if the process has been killed."""
+
+    def attach_actor(self, actor: pykka.Actor, construct: Callable[[], None]) -> None:
+        """Make `actor` the pykka actor of the process. `construct` must run pykka's constructor."""
 
     def trace_event(self, event: tuple[Any, ...]) -> None:
         """Record a debug event if debugging is enabled for the process."""
@@ -137,6 +144,10 @@ class SystemPort(Protocol[E_co]):
 
     def is_alive(self, target: Target) -> bool:
         """Return whether a live actor has this name or pid."""
+        ...
+
+    def actor_ref(self, target: Target, timeout_s: float = 5.0) -> pykka.ActorRef[Any]:
+        """Return the pykka reference of a process. Raises NoProcess."""
         ...
 
     def whereis(self, name: str) -> Pid | None:

@@ -3,11 +3,15 @@
 A `Child` names its code with a string (`"actors.acceptor:AcceptorPool"`), so that every start runs the newest code. By
 convention, an upper-case attribute (`"supervisors.core_sup:SPEC"`) is a `Supervisor`. `start` may also be a `GenServer`
 subclass, a `Supervisor`, or a function that builds a `Supervisor` from the child's arguments.
+
+A plain `pykka.ThreadingActor` subclass gets the child's arguments as keywords of its constructor. To pass positional
+arguments, wrap the class in `functools.partial`.
 """
 
 from __future__ import annotations
 
 import importlib
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -79,7 +83,8 @@ class Child(msgspec.Struct, frozen=True):
             return self.type
         if isinstance(self.start, str):
             return SUPERVISOR if self.start.partition(":")[2].isupper() else WORKER
-        return WORKER if isinstance(self.start, type) else SUPERVISOR
+        start = self.start.func if isinstance(self.start, partial) else self.start
+        return WORKER if isinstance(start, type) else SUPERVISOR
 
     @property
     def deadline_ms(self) -> int | str:

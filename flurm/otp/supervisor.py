@@ -6,17 +6,20 @@ the description of a running supervision tree.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import msgspec
+import pykka
 import structlog
 
 import flurm.otp.reports as reports
 from flurm.otp.errors import Crash, OtpError, Refused, SpecError, StartError
-from flurm.otp.gen_server import GenServer
+from flurm.otp.gen_server import Behaviour, GenServer
 from flurm.otp.gen_statem import GenStatem, StatemServer
 from flurm.otp.messages import Exit, Ignore, NoReply, Ok, Pid, Reply, Stop, StopInit
 from flurm.otp.ports import ProcessPort, SystemPort
+from flurm.otp.pykka_child import PykkaChild
 from flurm.otp.specs import BRUTAL, INFINITY, SUPERVISOR, WORKER, Child, Supervisor, resolve_start
 from flurm.otp.supervision import (
     ErrorResult,
@@ -96,7 +99,7 @@ class SupervisorServer(GenServer[Any]):
         return module
 
     @property
-    def start(self) -> Any:
+    def spec_source(self) -> Any:
         """The source of the specification: `module:NAME`, or the specification itself."""
         return self._source[0]
 
@@ -108,12 +111,19 @@ class SupervisorServer(GenServer[Any]):
             raise Refused(self.name or self.pid, changed.reason)
         return changed
 
+    def children(self) -> list[tuple[str, pykka.ActorRef[Any]]]:
+        """Return the ID and pykka reference of each running child, in start order. Call this through a proxy."""
+        children = [(id, self._handles.get(pid)) for id, pid, _ in self._process.state.which_children()]
+        return [(id, process.actor.actor_ref) for id, process in children if process and not process.exited]
+
     def format_status(self, state: Supervision) -> Any:
         """Return a summary of the children for reports."""
         return {"strategy": state.flags.strategy, "children": state.which_children() if not state.simple else "dynamic"}
 
     def handle_call(self, request: Any, sender: Any, state: Supervision) -> Reply:
         """Serve a request to manage or inspect the children."""
+        if not isinstance(request, AdminRequest):
+            raise NotImplementedError(f"a supervisor does not handle the call {request!r}")
         if request.method == "get_callback_module":
             return Reply(self._source[0], state)
         result = getattr(state, request.method)(*request.args)
@@ -121,6 +131,8 @@ class SupervisorServer(GenServer[Any]):
 
     def handle_cast(self, message: Any, state: Supervision) -> NoReply | Stop:
         """Retry a restart that failed."""
+        if not isinstance(message, RetryLater):
+            raise NotImplementedError(f"a supervisor does not handle the cast {message!r}")
         return self._continue_or_stop(self._run_plan(state.retry(message.key, self.monotonic_s())), state)
 
     def handle_info(self, message: Any, state: Supervision) -> NoReply | Stop:
@@ -256,6 +268,9 @@ def instantiate_server(start: Any, args: dict[str, Any]) -> tuple[GenServer[Any]
         return target(), args
     if isinstance(target, type) and issubclass(target, GenStatem):
         return StatemServer(target()), args
+    cls = target.func if isinstance(target, partial) else target
+    if isinstance(cls, type) and issubclass(cls, pykka.Actor) and not issubclass(cls, Behaviour):
+        return PykkaChild(partial(target, **args)), args
     if isinstance(target, Supervisor) or callable(target):
         server = SupervisorServer()
         server._source = (start, args)  # An upgrade may read this before `init` runs.

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pykka
 import structlog
 
 from flurm.otp import debug
@@ -86,7 +87,7 @@ class _SuspendedProcess(msgspec.Struct):
         """Save the suspended process's server instance, state and version."""
         self.module, self.state = self.process.module, self.process.state
         # Save the version separately, because a class with subclasses is patched in place.
-        self.vsn = self.module.code_class().vsn
+        self.vsn = self.module.code_vsn()
 
     def restore(self) -> None:
         """Restore the saved server instance and state, unless the process has exited."""
@@ -475,12 +476,12 @@ class Upgrader:
         # A process that has exited needs no migration, because it restarts with the new code.
         if process.exited or entry.module is None:
             return
-        old_class: type[Behaviour[Any]] = entry.module.code_class()
+        old_class: type[pykka.Actor] = entry.module.code_class()
         new_class = load.swapped.get(old_class)
         if new_class is None and not _modules_used_by(process) & load.changed.keys():
             return
         target_class: Any = new_class or old_class
-        vsn = Downgrade(target_class.vsn) if downgrade else entry.vsn
+        vsn = Downgrade(getattr(target_class, "vsn", Behaviour.vsn)) if downgrade else entry.vsn
         name = process.name or process.pid
         try:
             migrate(entry, new_class, vsn)
@@ -555,9 +556,9 @@ def _check_environment(env: Any) -> None:
 
 def _modules_used_by(process: Any) -> set[str]:
     """Return the modules that define a process's class, bases, state and supervisor specification."""
-    modules = {cls.__module__ for cls in process.module.code_class().__mro__ if issubclass(cls, Behaviour)}
-    if isinstance(process.module, SupervisorServer) and isinstance(process.module.start, str):
-        modules.add(process.module.start.partition(":")[0])
+    modules = {cls.__module__ for cls in process.module.code_class().__mro__ if issubclass(cls, pykka.Actor)}
+    if isinstance(process.module, SupervisorServer) and isinstance(process.module.spec_source, str):
+        modules.add(process.module.spec_source.partition(":")[0])
     state = process.state
     if state is not None:  # There is no state before `init` or after exit.
         modules.update(process.module.runs_code_of(state))

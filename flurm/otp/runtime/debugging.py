@@ -21,7 +21,7 @@ from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import Pid
 
 _log = structlog.get_logger(__name__)
-_KINDS = ("call", "cast", "info", "coalesced")
+_KINDS = ("call", "cast", "info", "coalesced", "pykka")
 DONE = "done"
 
 
@@ -161,7 +161,7 @@ class SysRequestsMixin:
             self.debug.record(self, event)
 
     def _trace_incoming(self, kind: int, message: Any, sender: Any) -> None:
-        """Record an actor's incoming message as a debug event; `kind` is CALL, CAST, INFO or COALESCED."""
+        """Record an actor's incoming message as a debug event; `kind` is that of its inbox item."""
         self.trace_event(("in", _KINDS[kind], message, sender.pid if sender is not None else None))
 
     def _sys_get_state(self, _payload: Any) -> Any:

@@ -86,11 +86,11 @@ class DispatchedProcess(ThreadProcess):
         self.actor_inbox.schedule = lambda: add(turn)
 
     @staticmethod
-    def _create_actor_inbox() -> Any:
-        """Give pykka a non-blocking mailbox that schedules the actor when a message arrives."""
+    def _create_inbox() -> Any:
+        """Create a non-blocking mailbox that schedules the actor when a message arrives."""
         return _Inbox()
 
-    def _start_actor_loop(self) -> None:
+    def run(self) -> None:
         """Queue the actor's first turn on the shared run queue instead of starting a thread."""
         self.actor_inbox.schedule()
 

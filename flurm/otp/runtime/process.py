@@ -2,7 +2,7 @@
 
 A runtime decides only how the process waits. It supplies an inbox (`put`, `get`, `qsize`, `empty`) and an
 `actor_stopped` event, and runs `_init_and_run` on a thread (threads.py), in a dispatcher turn (dispatcher.py) or in a
-greenlet (sim.py). The attribute names come from pykka, on which the first two are built.
+greenlet (sim.py). pykka_actor.py connects the process to pykka's API.
 
 The inbox holds `(kind, message, sender)` tuples. Exit signals and `sys` requests go into the `signals` queue, which has
 priority, and a `WAKE` in the inbox makes an idle process check it. A non-blocking inbox returns `PAUSE`, and
@@ -16,6 +16,7 @@ calls `finish` from outside. A thread cannot be stopped, so it is only marked `e
 from __future__ import annotations
 
 import queue
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -28,6 +29,7 @@ from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import NO_REPLY, TIMEOUT, Exit, Ignore, MonitorRef, NoReply, Ok, Pid, Reply, Stop, StopInit
 from flurm.otp.ports import SystemPort
 from flurm.otp.runtime.debugging import DebugState, SysRequestsMixin
+from flurm.otp.runtime.pykka_actor import HANDLED, PYKKA, ExcInfo, PykkaActorMixin
 from flurm.otp.runtime.sender import DOWN, EXITING, REPLIED, Sender
 
 CALL: Final = 0
@@ -41,7 +43,7 @@ IGNORED: Final = ("ignored",)
 MAILBOX_CHECK_INTERVAL: Final = 1024  # In messages. Must be a power of two.
 
 
-class Process(SysRequestsMixin):
+class Process(SysRequestsMixin, PykkaActorMixin):
     """A running GenServer with its inbox, state, links and monitors."""
 
     actor_inbox: Any
@@ -110,7 +112,7 @@ class Process(SysRequestsMixin):
     @property
     def label(self) -> str:
         """The registered name, or else the class name and pid. Also used as the thread name."""
-        return self.name or f"{type(self.module).__name__} {self.pid}"
+        return self.name or f"{self.module.code_class().__name__} {self.pid}"
 
     @property
     def status(self) -> str:
@@ -173,6 +175,7 @@ class Process(SysRequestsMixin):
                 return False
             self.reason = reason
             self.exited = True
+            self._detach_actor()
             self.system.unregister_process(self)
             links, self.links = self.links, {}
             monitors, self.monitors = self.monitors, {}
@@ -213,15 +216,18 @@ class Process(SysRequestsMixin):
         """Run the message loop until it pauses, and terminate the process if it stops or crashes."""
         try:
             if init_result is not None:
+                self.ensure_alive()
+                self._start_actor()
                 self._apply_timeout_and_continue(init_result)
             self._serve()
         except ProcessExit as stop:
-            reason = stop.reason
+            failure, reason = None, stop.reason
         except BaseException as error:
-            reason = Crash.of(error)
+            failure, reason = sys.exc_info(), Crash.of(error)
         else:
             return
-        self._terminate(reason)
+        self._terminate(reason, failure=failure)
+        del failure  # Its traceback refers to this frame, and the cycle would keep the handler's state in memory.
 
     def _release_memory(self) -> None:
         """Drop the state and queued messages of an exited process."""
@@ -235,6 +241,7 @@ class Process(SysRequestsMixin):
     def _initialise(self) -> Ok | None:
         """Run `init` and report the result to the starter. Return None if it failed or returned Ignore."""
         try:
+            self.module.system_attach_actor()
             result = self.module.init(self.args)
             match result:
                 case Ok():
@@ -261,8 +268,13 @@ class Process(SysRequestsMixin):
         self.finish(reason, tell_parent=False)
         return None
 
-    def _terminate(self, reason: Any, before_finish: Callable[[], None] | None = None) -> None:
-        """Run the `terminate` callback, log an abnormal exit and finish. Do nothing if already killed."""
+    def _terminate(
+        self, reason: Any, before_finish: Callable[[], None] | None = None, failure: ExcInfo | None = None
+    ) -> None:
+        """Run `terminate` and pykka's hook, log an abnormal exit and finish. Do nothing if already killed.
+
+        `failure` is the exception that a handler of this process raised, if any.
+        """
         if self.exited:
             return
         self.exiting = None
@@ -272,6 +284,7 @@ class Process(SysRequestsMixin):
             reason = stop.reason
         except BaseException as error:
             reason = Crash.of(error)
+        self._stop_actor(failure)
         if not self.exited and not is_normal_exit(reason):
             reports.log_termination(self, reason)
             reports.log_crash(self, reason)
@@ -304,7 +317,6 @@ class Process(SysRequestsMixin):
                 self.handled += 1
                 if not self.handled & (MAILBOX_CHECK_INTERVAL - 1):
                     self.check_overload()
-                self._deadline_s = None
                 self._dispatch(item)
         except BaseException:
             self.last_message = item
@@ -312,10 +324,7 @@ class Process(SysRequestsMixin):
 
     def _dispatch(self, item: Any) -> None:
         """Pass one inbox item to the matching handler and apply the result."""
-        try:
-            kind, message, sender = item
-        except TypeError:  # A pykka envelope, sent through the actor's pykka reference.
-            kind, message, sender = INFO, item.message, None
+        kind, message, sender = item
         if self.debug is not None:
             self._trace_incoming(kind, message, sender)
         if kind == CALL:
@@ -324,8 +333,13 @@ class Process(SysRequestsMixin):
             result = self.module.handle_cast(message, self.state)
         elif kind == INFO:
             result = self.module.handle_info(message, self.state)
+        elif kind == PYKKA:
+            result = self._handle_pykka_message(message, sender)
+            if result is HANDLED:  # No OTP handler could renew the idle timeout, so it keeps running.
+                return
         else:
             result = self._handle_coalesced(message)
+        self._deadline_s = None
         self._apply_result(result, sender)
 
     def _handle_coalesced(self, key: tuple[int, type]) -> Any:
@@ -386,6 +400,11 @@ class Process(SysRequestsMixin):
         else:
             self.handle_sys_request(kind, *args)
 
+    def _sys_resume(self, _payload: Any) -> None:
+        """Resume the process. Only now is it certain whether a hot upgrade has succeeded or been undone."""
+        super()._sys_resume(_payload)
+        self._refresh_actor()
+
     def _handle_exit_signal(self, pid: Pid | None, reason: Any, from_parent: bool) -> None:
         """Exit on an abnormal exit signal, or deliver it as an `Exit` message if exits are trapped.
 
@@ -400,7 +419,6 @@ class Process(SysRequestsMixin):
             self._deferred.append(message)
             return
         self.handled += 1
-        self._deadline_s = None
         self._dispatch(message)
 
     def check_overload(self) -> None:

@@ -422,6 +422,7 @@ class SimProcess(Process):
     """A process that runs as a greenlet under the simulator's scheduler."""
 
     task: Task | None = None
+    uses_registry = False  # `ActorRegistry.stop_all` would wait in real time for an actor that runs in virtual time.
 
     def __init__(self, scheduler: Scheduler, *args: Any) -> None:
         """Create an unstarted actor that waits in virtual time; `args` are those of `Process`."""

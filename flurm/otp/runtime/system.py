@@ -11,6 +11,7 @@ import itertools
 from collections.abc import Callable
 from typing import Any, Final, Generic
 
+import pykka
 import structlog
 
 from flurm.aliases import install_aliases
@@ -138,7 +139,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
             self._check_load(callee, target)
         if self.tap is not None:
             self._notify_tap(callee, "call", request)
-        self._post(callee, CALL, request, sender)
+        self.post_request(callee, CALL, request, sender)
         return self._await_reply(sender, caller, target, timeout_s)
 
     def sys_request(self, target: Target, kind: str, payload: Any = None, timeout_s: float = 5.0) -> Any:
@@ -194,11 +195,33 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
             requester = AsyncSender(callee, process, tag)
             if self.tap is not None:
                 self._notify_tap(callee, "call", request)
-            self._post(callee, CALL, request, requester)
+            self.post_request(callee, CALL, request, requester)
         except ProcessDown as down:
             AsyncSender(process, process, tag).settle(DOWN, down.reason)
         except Overloaded:
             AsyncSender(process, process, tag).settle(DOWN, "overloaded")
+
+    def actor_ref(self, target: Target, timeout_s: float = 5.0) -> pykka.ActorRef[Any]:
+        """Return the pykka reference of a process. Like a pid, it does not follow a restart.
+
+        Args:
+            target: The name or pid of the process.
+            timeout_s: Maximum seconds to wait for an actor that is still being constructed.
+
+        Returns:
+            The reference that `pykka.ActorRegistry` lists for the process.
+
+        Raises:
+            CallError: The process does not exist (NoProcess), failed to start, or did not start in time.
+
+        Example:
+            system.actor_ref("counter").ask("increment", timeout=5)
+        """
+        actor = self._require_process(target).actor
+        ref: pykka.ActorRef[Any] = (
+            actor.actor_ref if actor is not None else self.sys_request(target, "get_actor_ref", None, timeout_s)
+        )
+        return ref
 
     def whereis(self, name: str) -> Pid | None:
         """Return the pid that is registered under `name`, or None."""
@@ -251,7 +274,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
     ) -> Pid | None:
         """Start a process linked to `parent`, wait for its `init`, and return its pid (None for Ignore).
 
-        `start` is a GenServer subclass, a Supervisor, or a string that names one.
+        `start` is a GenServer subclass, a pykka actor class, a Supervisor, or a string that names one.
 
         Raises StartError with the reason from `init`, `("already_started", pid)` or `timeout`. A process that times out
         is killed.
@@ -291,7 +314,7 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
             return process
         if value is IGNORED:
             return None
-        raise StartError(name or type(process.module).__name__, value)
+        raise StartError(name or process.module.code_class().__name__, value)
 
     def start(self, spec: Supervisor | Child | str, name: str | None = None) -> Pid:
         """Start a root supervisor and wait for its whole tree. Raises StartError if a child fails to start."""
@@ -519,8 +542,8 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         if queued > callee.max_mailbox:
             raise Overloaded(target, queued)
 
-    def _post(self, callee: Process, kind: int, request: Any, sender: Sender) -> None:
-        """Queue a request so that either the reply or the callee's exit completes the reply handle `sender`."""
+    def post_request(self, callee: Process, kind: int, request: Any, sender: Sender) -> None:
+        """Queue a request so that either the reply or the callee's exit completes `sender`. Internal to the runtime."""
         callee.pending[sender] = None
         callee.actor_inbox.put((kind, request, sender))
         if callee.exited:  # Check last, so that either finish() sees the sender or this sees the exit.

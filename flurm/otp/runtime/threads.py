@@ -1,9 +1,4 @@
-"""The threaded runtime: one pykka actor and one thread per process, in real time.
-
-pykka supplies the actor and three extension points (`_create_actor_inbox`, `_create_future`, `_start_actor_loop`). The
-inbox is a `SimpleQueue`, and the message loop is OTP's (process.py). No exception may reach pykka, which reacts to some
-by stopping all actors.
-"""
+"""The threaded runtime: one thread and one `SimpleQueue` per process, in real time."""
 
 from __future__ import annotations
 
@@ -13,8 +8,6 @@ import threading
 import time
 from collections.abc import Callable
 from typing import Any
-
-import pykka
 
 from flurm.otp.gen_server import E, GenServer
 from flurm.otp.messages import Pid
@@ -46,30 +39,25 @@ def current() -> Process | None:
     return thread_state.process
 
 
-class ThreadProcess(Process, pykka.ThreadingActor):
+class ThreadProcess(Process):
     """An actor process that runs on its own thread."""
 
-    use_daemon_thread = True
-
     def __init__(self, *args: Any) -> None:
-        """Create the pykka actor and its mailbox without starting a thread; `args` are those of `Process`."""
-        pykka.ThreadingActor.__init__(self)
-        Process.__init__(self, *args)
+        """Create the process and its mailbox without starting a thread; `args` are those of `Process`."""
+        self.actor_inbox = self._create_inbox()
+        self.actor_stopped = threading.Event()
+        super().__init__(*args)
 
     @staticmethod
-    def _create_actor_inbox() -> Any:
-        """Give pykka a SimpleQueue as the actor's mailbox."""
+    def _create_inbox() -> Any:
+        """Create the actor's mailbox."""
         return queue.SimpleQueue()
 
-    def _start_actor_loop(self) -> None:
+    def run(self) -> None:
         """Start a daemon thread, named after the actor, that runs its message loop."""
         thread = ProcessThread(target=self._actor_loop, name=self.label, daemon=True)
         thread.process = self
         thread.start()
-
-    def run(self) -> None:
-        """Start the process's message loop."""
-        self._start_actor_loop()
 
     def _actor_loop(self) -> None:
         """Run the actor's `init` and message loop on this thread until it exits, then drop its state."""
