@@ -103,7 +103,9 @@ def main(
     from flurm.config import ConfigError, find_config_file
     from flurm.node.daemon_startup import LOG_FILE, SpoolLockedError
     from flurm.otp import OtpError
+    from flurm.util import systemd
 
+    systemd.claim_environment()
     set_safe_umask()
     dynamic = dynamic or token is not None
     _validate_conf_option(conf, dynamic)
@@ -119,7 +121,7 @@ def main(
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )
-        sys.exit(serve_node(daemon, streams, notify_parent))
+        sys.exit(serve_node(daemon, streams, systemd.notify_ready if foreground else notify_parent))
     except SpoolLockedError as lock_error:
         click.echo(f"flurmd: {lock_error}", err=True)
         notify_parent(EXIT_SPOOL_LOCKED)

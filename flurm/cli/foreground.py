@@ -13,12 +13,13 @@ import structlog
 
 from flurm.cli.common import CONTROLLER_LOG, STARTING_FD_VARIABLE, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons import logs, serving
-from flurm.cli.daemons.daemon import install_signal_handlers, make_systemd_notifier, noop_notifier, set_safe_umask
+from flurm.cli.daemons.daemon import install_signal_handlers, set_safe_umask
 from flurm.cli.group import config_option
 from flurm.config import ConfigError, find_config_file, load
 from flurm.config.load import ConfigFile
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import startup_marker
+from flurm.util import systemd
 from flurm.util.gc_tuning import tune_controller_gc
 from flurm.util.log_levels import LEVEL_NAMES
 
@@ -43,7 +44,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
       flurm foreground --log-level debug
     """
     set_safe_umask()
-    notify_ready = make_systemd_notifier() if os.environ.get("NOTIFY_SOCKET") else noop_notifier
+    systemd.claim_environment()
     config = read_config(config_path, to_start=True)
     refuse_root_on_slurm_users_state(config)
     inherited_fd = os.environ.pop(STARTING_FD_VARIABLE, "")
@@ -85,7 +86,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     with contextlib.suppress(OSError):  # A full log disk must not stop the controller.
         click.echo(message, err=True)
     client_conf.link(config)
-    notify_ready()
+    systemd.notify_ready()
     reason = application.wait()
     log.info("controller is stopping", reason=reason)
     client_conf.unlink(config)

@@ -38,6 +38,7 @@ from flurm.net.server.replay_cache import SharedReplayCache
 from flurm.otp import System
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import StateDirLock
+from flurm.util import systemd
 from protocol.auth import Authenticator
 from protocol.persist import MAX_INIT_BYTES
 
@@ -50,6 +51,7 @@ log = structlog.get_logger(__name__)
 
 def run(options: SlurmdbdOptions) -> int:
     """Run flurmdbd until it is stopped and return its exit status. Print any startup error."""
+    systemd.claim_environment()
     try:
         return _run_daemon(options, load_slurmdbd_conf())
     except (ConfigError, StorageError, DaemonError, OSError) as error:
@@ -70,7 +72,7 @@ def _run_daemon(options: SlurmdbdOptions, dbd_config: DbdConfig) -> int:
         log.warning(warning)
     if options.chdir_to_log:
         os.chdir(dbd_config.log_file.parent if dbd_config.log_file else "/")
-    notify_ready = daemon.noop_notifier if options.foreground else daemon.detach()
+    notify_ready = systemd.notify_ready if options.foreground else daemon.detach()
     pid_file = PidFile(dbd_config.pid_file)
     pid_file.acquire(lambda text: print(f"{SLURMDBD}: {text}", file=sys.stderr), lambda: _preflight(config, user))
     pid_file.chown(user)

@@ -40,6 +40,7 @@ from flurm.otp import StartError
 from flurm.storage.clear import check_single_controller, clear
 from flurm.storage.errors import StorageError
 from flurm.tls.files import CertificateError
+from flurm.util import systemd
 from flurm.util.gc_tuning import tune_controller_gc
 
 __all__ = ["CODE_PATHS", "check_munge_key_readable", "run"]
@@ -52,6 +53,7 @@ log = structlog.get_logger(__name__)
 
 def run(options: SlurmctldOptions) -> int:
     """Run the controller until it is stopped and return its exit status. Print any startup error."""
+    systemd.claim_environment()
     try:
         return _run_daemon(options, slurm_conf_path(options.slurm_conf))
     except (ConfigError, StorageError, DaemonError, OSError) as error:

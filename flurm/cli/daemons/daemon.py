@@ -13,7 +13,6 @@ import fcntl
 import os
 import pwd
 import signal
-import socket
 import struct
 import sys
 import time
@@ -25,6 +24,7 @@ from flurm.cli.daemons.early_signals import NOOP_SIGNALS, take_pending_signal
 from flurm.portable.files import chown
 from flurm.portable.processes import send_signal
 from flurm.storage import trusted_paths
+from flurm.util import systemd
 from flurm.util.threads import background_thread
 
 __all__ = [
@@ -304,16 +304,9 @@ def make_systemd_notifier() -> Callable[[], None]:
     NOTIFY_SOCKET is removed from the environment so that child programs cannot use it. Raises DaemonError if it is not
     set.
     """
-    address = os.environ.pop("NOTIFY_SOCKET", "")
-    if not address:
+    if not systemd.claim_environment():
         raise DaemonError("--systemd: NOTIFY_SOCKET is not set; set Type=notify in the systemd unit")
-
-    def notify_ready() -> None:
-        """Send READY=1 to systemd's notification socket, ignoring errors."""
-        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-            systemd.sendto(b"READY=1", "\0" + address[1:] if address.startswith("@") else address)
-
-    return notify_ready
+    return systemd.notify_ready
 
 
 def _detach_streams() -> TextIO:

@@ -40,6 +40,7 @@ from flurm.node import slurmd_leftovers
 from flurm.node.daemon_startup import SpoolLockedError
 from flurm.otp import OtpError
 from flurm.storage import trusted_paths
+from flurm.util import systemd
 
 __all__ = ["resolve_node_name", "run"]
 
@@ -52,6 +53,7 @@ log = structlog.get_logger(__name__)
 
 def run(options: SlurmdOptions) -> int:
     """Run the node daemon until it is stopped and return its exit status. Print any startup error."""
+    systemd.claim_environment()
     try:
         return _run_daemon(options)
     except (ConfigError, DaemonError, SpoolLockedError, OSError, OtpError) as error:
