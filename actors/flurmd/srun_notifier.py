@@ -237,8 +237,8 @@ def _send(
     if not (srun and srun.get("resp_port")):
         return SendOutcome.GONE
     settings = system.env.settings
-    msg_type, record = _build_message(event, settings.node_name)
     try:
+        msg_type, record = _build_message(event, settings.node_name)
         rpc.call(
             (srun["host"], srun["resp_port"]),
             msg_type,
@@ -255,6 +255,9 @@ def _send(
         log.info("cannot send task status to srun", step=event.key.name, reason=str(error))
         is_gone = isinstance(error.__cause__, ConnectionRefusedError) or isinstance(error, KeyError)
         return SendOutcome.GONE if is_gone else SendOutcome.UNRESPONSIVE
+    except Exception:  # The actor needs a result, or this thread would count against the user's quota for good.
+        log.exception("unexpected error while sending task status to srun", step=event.key.name)
+        return SendOutcome.GONE
     return SendOutcome.DELIVERED
 
 

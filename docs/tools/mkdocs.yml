@@ -132,4 +132,5 @@ nav:
           - decisions/023-state-digests.md
           - decisions/024-storage-identity.md
           - decisions/025-versioned-rules.md
+          - decisions/027-supervised-threads.md
   - Changelog: changelog.md

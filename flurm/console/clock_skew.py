@@ -66,7 +66,7 @@ class ClockSkewMonitor:
         self._origins_s: dict[str, float] = {}
         """Each member's time minus the local monotonic clock. It stays valid when the local time is set."""
         self._unreachable: set[str] = set()
-        self._query_lock = threading.Lock()
+        self._thread: threading.Thread | None = None
         self._last_query_s = -math.inf
         self._last_transfer_s: dict[str, float] = {}
         self._leader: str | None = None
@@ -76,9 +76,12 @@ class ClockSkewMonitor:
         published, now_s = self._system.env.published, time.monotonic()
         is_due = published.leader != self._leader or now_s > self._last_query_s + COMPARE_INTERVAL_S
         others = [name for name in published.members.members if name != self._member]
-        if is_due and others and self._query_lock.acquire(blocking=False):
+        if is_due and others and not (self._thread and self._thread.is_alive()):
             self._leader, self._last_query_s = published.leader, now_s
-            background_thread("compares the clocks of the controllers", lambda: self._query_clocks(others)).start()
+            self._thread = background_thread(
+                "compares the clocks of the controllers", lambda: self._query_clocks(others)
+            )
+            self._thread.start()
         # Read this first, so that a clock step in between is counted twice instead of missed.
         origin_s = self._system.now_s() - self._system.monotonic_s()
         self._publish(
@@ -92,13 +95,10 @@ class ClockSkewMonitor:
 
     def _query_clocks(self, others: list[str]) -> None:
         """Query the other members' clocks, and transfer leadership if the local clock is skewed."""
-        try:
-            origins_s = {name: origin_s for name in others if (origin_s := self._query_origin_s(name)) is not None}
-            # Keep the values of unreachable members, because elections happen when a member has died.
-            self._origins_s, self._unreachable = self._origins_s | origins_s, set(others) - set(origins_s)
-            self._transfer_leadership_if_skewed(others)
-        finally:
-            self._query_lock.release()
+        origins_s = {name: origin_s for name in others if (origin_s := self._query_origin_s(name)) is not None}
+        # Keep the values of unreachable members, because elections happen when a member has died.
+        self._origins_s, self._unreachable = self._origins_s | origins_s, set(others) - set(origins_s)
+        self._transfer_leadership_if_skewed(others)
 
     def _transfer_leadership_if_skewed(self, others: list[str]) -> None:
         """If this leader's clock differs from most controllers', hand Raft leadership to one of those.

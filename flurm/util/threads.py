@@ -93,7 +93,8 @@ def set_blocking_hook(hook: BlockingHook | None) -> None:
 def background_thread(purpose: str, work: Callable[[], object], *, owner: str | None = None) -> threading.Thread:
     """Create an unstarted daemon thread for `work`, named `owner: purpose`.
 
-    `owner` defaults to the actor that the calling thread belongs to, or else the application.
+    `owner` defaults to the actor that the calling thread belongs to, or else the application. Nothing restarts this
+    thread, so use `flurm.util.supervised_threads` for work that lasts longer than one operation.
     """
     return threading.Thread(target=work, name=format_thread_name(purpose, owner), daemon=True)
 
@@ -114,7 +115,7 @@ def run_in_thread(purpose: str, work: Callable[[], _T]) -> futures.Future[_T]:
 
 
 def create_thread_pool(purpose: str, max_workers: int) -> futures.ThreadPoolExecutor:
-    """Create a thread pool whose threads are named after the calling actor, if any, and `purpose`."""
+    """Create a thread pool for one operation. Its threads are named after the calling actor, if any, and `purpose`."""
     return futures.ThreadPoolExecutor(max_workers, thread_name_prefix=format_thread_name(purpose))
 
 

@@ -50,7 +50,7 @@ class KeyMismatchMonitor:
         """Set up the comparison of the controllers' authentication keys, which `tick` starts."""
         self._system, self._member = system, system.env.config.member_name
         self._keys: dict[str, bytes] = {}
-        self._comparing = threading.Lock()
+        self._thread: threading.Thread | None = None
         self._compared_s = self._unconfirmed_transfer_s = -math.inf
         self._leader: str | None = None
 
@@ -58,28 +58,26 @@ class KeyMismatchMonitor:
         """Start a background key comparison if one is due or the leader has changed."""
         leader, now_s = self._system.env.published.leader, time.monotonic()
         is_due = leader != self._leader or now_s > self._compared_s + COMPARE_INTERVAL_S
-        if is_due and leader is not None and self._comparing.acquire(blocking=False):
+        if is_due and leader is not None and not (self._thread and self._thread.is_alive()):
             self._leader, self._compared_s = leader, now_s
-            background_thread("compares the authentication keys of the controllers", self._compare).start()
+            self._thread = background_thread("compares the authentication keys of the controllers", self._compare)
+            self._thread.start()
 
     def _compare(self) -> None:
         """Compare the voters' authentication keys, and step down if a majority differs from this leader.
 
-        Unreachable voters count with their last known keys. Releases the lock that `tick` acquired.
+        Unreachable voters count with their last known keys.
         """
-        try:
-            voters = self._system.env.published.members.voters
-            current_keys = ConfigSync(self._system.env).key_fingerprints(voters)
-            self._keys = {name: key for name, key in self._keys.items() if name in voters} | current_keys
-            majority = majority_with_other_key(self._member, self._keys, voters)
-            if majority and self._system.env.published.leader == self._member:
-                self._step_down(
-                    majority,
-                    current_keys,
-                    is_confirmed=bool(majority_with_other_key(self._member, current_keys, voters)),
-                )
-        finally:
-            self._comparing.release()
+        voters = self._system.env.published.members.voters
+        current_keys = ConfigSync(self._system.env).key_fingerprints(voters)
+        self._keys = {name: key for name, key in self._keys.items() if name in voters} | current_keys
+        majority = majority_with_other_key(self._member, self._keys, voters)
+        if majority and self._system.env.published.leader == self._member:
+            self._step_down(
+                majority,
+                current_keys,
+                is_confirmed=bool(majority_with_other_key(self._member, current_keys, voters)),
+            )
 
     def _step_down(self, majority: list[str], current_keys: Mapping[str, bytes], *, is_confirmed: bool) -> None:
         """Transfer leadership to a reachable one of the controllers that share the majority's key.

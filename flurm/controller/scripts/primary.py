@@ -50,11 +50,11 @@ class PrimaryPrograms:
                 return
             self._is_leader = is_leader
             if not self._is_running and self._program(is_leader=is_leader):
-                self._is_running = True
                 background_thread(
                     "runs SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg",
                     lambda: self._run_until_settled(is_leader=is_leader),
                 ).start()
+                self._is_running = True
 
     def close(self) -> None:
         """Run SlurmctldPrimaryOffProg at shutdown if this controller is the leader, and wait briefly for it."""
@@ -93,7 +93,7 @@ class PrimaryPrograms:
         try:
             with self._failures.watch_for_stall(ACTIVITY, program):
                 failure = run_site_program([program], environment, TIMEOUT_S)
-        except RuntimeError as error:  # No thread could be started.
+        except Exception as error:  # The program of the next role change must still run.
             failure = f"{program} cannot be run: {error}"
         if failure:
             log.error("site-configured program failed", program=program, reason=failure)
