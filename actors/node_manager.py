@@ -34,7 +34,7 @@ from flurm.controller.agent import node_probes, node_rpcs
 from flurm.controller.agent.pool import AgentPool
 from flurm.controller.agent.signal_queues import SignalQueues
 from flurm.controller.agent.tasks import backdate_for_recent_launches
-from flurm.controller.agent.tree_forwarding import forwardable_tasks
+from flurm.controller.agent.tree_forwarding import forwardable_pings, forwardable_tasks, is_large_cluster
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.ha.blob_sync import repair_blobs
@@ -64,7 +64,10 @@ from flurm.otp import GenServer, NoReply, Ok, Reply, Sender, TimerRef
 from flurm.storage.state import job_blob_digests
 
 HEARTBEATS_PER_REGISTRATION = 20
-"""All nodes are asked to register, and so to list their jobs, at this interval. This detects lost jobs."""
+"""All nodes are asked to register, and so to list their jobs, at this interval. This detects lost jobs.
+
+In a large cluster, the nodes take turns, because thousands of registrations at once would saturate the controller.
+"""
 HEARTBEAT_SLICE_S = 0.1
 NODES_PER_SLICE, JOBS_PER_SLICE = 16, 1000
 """A heartbeat round is split into slices of this size, `HEARTBEAT_SLICE_S` apart, so that launches do not wait for it.
@@ -429,7 +432,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 tasks = node_rpcs.tasks_for_effect(
                     effect, self._cluster(), prologs=launches_prologs(self.system.env.config)
                 )
-                self._start_forwarded(tasks, state)
+                unsent = [task for task in tasks if task not in state.in_flight and task not in state.retrying]
+                self._start_forwarded(
+                    forwardable_tasks(unsent, self._cluster(), self.system.env.config.tree_width), state
+                )
                 for task in tasks:
                     if task.kind is node_rpcs.TaskKind.SIGNAL:
                         self._enqueue_signal(task, state)
@@ -437,13 +443,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
                         self._start_task(task, state)
 
     def _start_forwarded(self, tasks: list[node_rpcs.AgentTask], state: State) -> None:
-        """Start those of an effect's tasks that go through the forwarding tree, and mark them as in flight."""
-        env, cluster = self.system.env, self._cluster()
-        unsent = [task for task in tasks if task not in state.in_flight and task not in state.retrying]
-        if env.published.is_active_leader and (forwarded := forwardable_tasks(unsent, cluster, env.config.tree_width)):
-            state.agents.start_forwarded(forwarded, cluster, partial(self.system.info, self.pid))
-            state.in_flight.update(forwarded)
-            state.requests += len(forwarded)
+        """Send tasks through the forwarding tree, and mark them as in flight."""
+        if tasks and self.system.env.published.is_active_leader:
+            state.agents.start_forwarded(tasks, self._cluster(), partial(self.system.info, self.pid))
+            state.in_flight.update(tasks)
+            state.requests += len(tasks)
 
     def _enqueue_signal(self, task: node_rpcs.AgentTask, state: State) -> None:
         """Queue a job signal for in-order delivery to a node, and send it if it is first in its queue."""
@@ -602,12 +606,27 @@ class NodeManager(GenServer[ControllerEnvironment]):
         if not self.system.env.published.is_active_leader:
             return
         context = self._context()
-        for node in filter(None, map(context.cluster.nodes.get, part.nodes)):
+        nodes = [*filter(None, map(context.cluster.nodes.get, part.nodes))]
+        due = {node.name: part.event for node in nodes}
+        if is_large_cluster(context.cluster):
+            turn = state.heartbeats % HEARTBEATS_PER_REGISTRATION
+            due = {n.name: events.HeartbeatDue(register=n.index % HEARTBEATS_PER_REGISTRATION == turn) for n in nodes}
             with self._failures.guard("checking node heartbeats"):
-                self._feed(node.name, part.event, context, state)
+                names = [node.name for node in nodes if liveness.is_monitored(node) and not due[node.name].register]
+                self._forward_pings(names, context.cluster, state)
+        for node in nodes:
+            with self._failures.guard("checking node heartbeats"):
+                self._feed(node.name, due[node.name], context, state)
             if node.lost and node.is_up:
                 self._execute_effects(tuple(TerminateJob(job_id, (node.name,)) for job_id in node.lost), state)
         self._resend_job_rpcs(context.cluster, part.job_ids, state)
+
+    def _forward_pings(self, names: list[str], cluster: Cluster, state: State) -> None:
+        """Ping those of the named nodes that have no known problem through the forwarding tree."""
+        unreached = {task.node for task in state.unreached}
+        healthy = [name for name in names if name not in state.nodes and name not in unreached]
+        pings = forwardable_pings(healthy, cluster, self.system.env.config.tree_width, state.heartbeats)
+        self._start_forwarded([task for task in pings if task not in state.in_flight], state)
 
     def _resend_job_rpcs(self, cluster: Cluster, job_ids: list[int], state: State) -> None:
         """Resend the RPCs that active jobs are waiting for, and check that their sruns and sallocs are alive."""

@@ -29,6 +29,7 @@ from flurm.net import rpc
 from flurm.net.fanout import InFlightRequest, RpcFanout, RpcOutcome, try_inline_rpc
 from flurm.util.linked_pool import LinkedPool
 from flurm.util.threads import background_thread
+from protocol.constants import MessageType
 from protocol.exchange import make_request
 from protocol.frame import Forward
 
@@ -67,7 +68,7 @@ class _ForwardedTasks:
         try:
             function(*args)
         except Exception as error:
-            log.exception("unexpected error while terminating a job through the forwarding tree")
+            log.exception("unexpected error while sending a request through the forwarding tree")
             for task in self._callbacks.copy():
                 self.report(TaskResult(task, 0, reached=True, done=False, error=repr(error), retry_after_s=1.0))
 
@@ -103,22 +104,29 @@ class AgentPool:
             self._queued_by_uid.setdefault(uid, []).append((task, attempt, on_done))
 
     def start_forwarded(self, tasks: Sequence[AgentTask], cluster: Cluster, on_done: ResultCallback) -> None:
-        """Start one job's termination on many nodes through the forwarding tree. `on_done` gets each result."""
-        uid = cluster.jobs[tasks[0].job_id].spec.user_id
+        """Send pings, or one job's termination, through the forwarding tree. `on_done` gets each result."""
         forwarded = _ForwardedTasks(tasks, on_done)
-        send = partial(forwarded.run_guarded, self._send_to_tree, tasks, uid, forwarded)
-        background_thread("terminates a job on many nodes", send).start()
+        send = partial(forwarded.run_guarded, self._send_to_tree, tasks, cluster, forwarded)
+        if tasks[0].kind is TaskKind.PING:
+            self._routine_pool.submit(send)
+        else:
+            background_thread("terminates a job on many nodes", send).start()
 
-    def _send_to_tree(self, tasks: Sequence[AgentTask], uid: int, forwarded: _ForwardedTasks) -> None:
-        """Look up the job's user, then send one request for each branch of the nodes that still need it."""
-        with contextlib.suppress(Exception):  # Each task hits the same error and reports it.
-            name_service.identity_of(uid, uid)
+    def _send_to_tree(self, tasks: Sequence[AgentTask], before: Cluster, forwarded: _ForwardedTasks) -> None:
+        """Look up the user of the tasks' job, if any, then send one request for each branch that still needs it."""
+        if job := before.jobs.get(tasks[0].job_id):
+            with contextlib.suppress(Exception):  # Each task hits the same error and reports it.
+                name_service.identity_of(job.spec.user_id, job.spec.user_id)
         runs: dict[str, TaskRun] = {}
         requests: dict[str, AgentRpc] = {}
         for task in tasks:
             if (cluster := self._revalidate(task, 0, forwarded.report)) is not None:
                 runs[task.node] = TaskRun(task, 0, cluster, self._env, forwarded.report)
-                if (request := runs[task.node].advance()) is not None:
+                if (request := runs[task.node].advance()) is None:
+                    continue
+                if task.kind is TaskKind.PING and request.msg_type != MessageType.REQUEST_PING:
+                    self.start(task, 0, cluster, forwarded.report)  # The node has to register.
+                else:
                     requests[task.node] = request
         for names in tree_forwarding.branches_of(requests, self._env.config.tree_width):
             self._send_to_branch([runs[name] for name in names], requests[names[0]], forwarded)
@@ -161,6 +169,8 @@ class AgentPool:
         Otherwise pass a result to `on_done` and return None.
         """
         published = self._env.published
+        if task.kind is TaskKind.PING and task.node in (cluster := published.cluster).nodes:
+            return cluster  # A ping is harmless, and any result without one would count for or against the node.
         if not (
             published.is_active_leader and is_task_needed(task, cluster := published.cluster, is_retry=attempt > 0)
         ):

@@ -1,4 +1,4 @@
-"""Decides how the termination of a wide job is sent through Slurm's forwarding tree (TreeWidth).
+"""Decides how wide jobs' terminations and a large cluster's pings go through Slurm's forwarding tree (TreeWidth).
 
 The controller contacts only the first node of each branch, which forwards the request and collects the replies. The
 tree is only a shortcut: every node that does not confirm the request in time then gets it directly, and a failure in
@@ -15,17 +15,28 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
 from flurm.net.fanout import RpcOutcome
 from flurm.net.rpc import RpcResponse, decode_response
+from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.forward import compute_tree_depth, split_branches
 from protocol.frame import Forward
 from protocol.hostlist import fold
-from protocol.messages import ReturnCode
+from protocol.messages import PingResponse, ReturnCode
 
-__all__ = ["TIMEOUT_S", "branches_of", "confirmed_responses", "forward_header", "forwardable_tasks"]
+__all__ = [
+    "TIMEOUT_S",
+    "branches_of",
+    "confirmed_responses",
+    "forward_header",
+    "forwardable_pings",
+    "forwardable_tasks",
+    "is_large_cluster",
+]
 
 MIN_NODES = 64
 """With fewer nodes, direct requests are fast enough."""
+LARGE_CLUSTER_NODES = 512
+"""From this size on, pinging each node directly would take a noticeable part of the controller's time."""
 TIMEOUT_S = 3.0
 """How long the controller waits for a branch, and so the longest that a dead node delays the nodes behind it."""
 _RELAY_TIMEOUT_MS = 2000
@@ -48,13 +59,30 @@ def forwardable_tasks(tasks: Sequence[AgentTask], cluster: Cluster, tree_width: 
     return [task for task in tasks if task.node in names]
 
 
+def is_large_cluster(cluster: Cluster) -> bool:
+    """Return whether a cluster has so many nodes that its pings should be forwarded."""
+    return len(cluster.nodes) >= LARGE_CLUSTER_NODES
+
+
+def forwardable_pings(names: Sequence[str], cluster: Cluster, tree_width: int, heartbeat: int) -> list[AgentTask]:
+    """Return the pings of these responsive nodes that should share one branch.
+
+    The first node changes with the number of the `heartbeat`, so the controller contacts each one directly in turn.
+    """
+    if len(cluster.nodes) <= tree_width:
+        return []
+    nodes = [node for node in map(cluster.nodes.__getitem__, names) if node.facts and not node.flags & _DIRECT_ONLY]
+    first = heartbeat % max(len(nodes), 1)
+    return [AgentTask(TaskKind.PING, node.name) for node in nodes[first:] + nodes[:first]]
+
+
 def branches_of(requests: Mapping[str, AgentRpc], tree_width: int) -> Iterator[Sequence[str]]:
-    """Split the node names into branches whose daemons have the same protocol version and user."""
+    """Split the node names into branches that have the same message type, protocol version and daemon user."""
     groups = defaultdict(list)
     for name, request in requests.items():
-        groups[request.version, request.uid].append(name)
-    for (version, _), names in groups.items():
-        yield from split_branches(names, tree_width, version)
+        groups[request.msg_type, request.version, request.uid].append(name)
+    for (msg_type, version, _), names in groups.items():
+        yield from [names] if msg_type == MessageType.REQUEST_PING else split_branches(names, tree_width, version)
 
 
 def forward_header(names: Sequence[str], tree_width: int) -> Forward | None:
@@ -77,5 +105,6 @@ def confirmed_responses(outcome: RpcOutcome, head: str, address: tuple[str, int]
     return {
         name: response
         for name, response in (*responses.items(), (head, own))
-        if isinstance(response.body, ReturnCode) and response.body.return_code in _CONFIRMING_CODES
+        if isinstance(response.body, PingResponse)
+        or (isinstance(response.body, ReturnCode) and response.body.return_code in _CONFIRMING_CODES)
     }

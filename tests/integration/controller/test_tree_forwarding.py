@@ -1,4 +1,4 @@
-"""The termination of a wide job through the forwarding tree."""
+"""The termination of a wide job, and the pings of a large cluster, through the forwarding tree."""
 
 import contextlib
 import queue
@@ -15,7 +15,7 @@ from flurm.controller.agent.pool import AgentPool
 from flurm.controller.agent.tasks import AgentTask, TaskKind
 from flurm.controller.messages import ExecuteEffects
 from flurm.core import commands as c
-from flurm.core.records.enums import NodeFlag
+from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.tables import put_node
 from flurm.net import rpc
 from protocol.auth import Authenticator, MungeKey, Signer
@@ -25,7 +25,7 @@ from protocol.exchange import make_reply
 from protocol.forward import FanOut, make_forward_failure
 from protocol.frame import RetItem, decode_frame
 from protocol.hostlist import expand
-from protocol.messages import ReturnCode
+from protocol.messages import PingResponse, ReturnCode
 from protocol.versions import NEWEST
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import ROOT, World, parse_job_target
@@ -67,14 +67,14 @@ def forward_to_all(frame, replacement=None):
 
 def terminate(world, reply_as_head):
     """Terminate the job, check that every node is released once, and return the frames that were sent."""
-    frames, results = run_terminations(world, reply_as_head)
+    frames, results = run_forwarded(world, reply_as_head)
     released = [command.node for result in results for command in result.commands]
     assert sorted(released) == sorted(world.cluster.node_order)
     return frames
 
 
-def run_terminations(world, reply_as_head):
-    """Run the job's termination tasks, and return the frames that were sent and the tasks' results."""
+def run_forwarded(world, reply_as_head, tasks=None):
+    """Run `tasks`, by default the job's terminations, and return the frames that were sent and the tasks' results."""
     frames, results = [], queue.SimpleQueue()
 
     class Daemons(socketserver.ThreadingTCPServer):
@@ -97,7 +97,7 @@ def run_terminations(world, reply_as_head):
             config=Config(tree_width=WIDTH), authority=Authenticator(SIGNER), node_uids={},
         )  # fmt: skip
         agents = stack.enter_context(contextlib.closing(AgentPool(env)))
-        agents.start_forwarded(terminations(world), world.cluster, results.put)
+        agents.start_forwarded(tasks or terminations(world), world.cluster, results.put)
         return frames, [results.get(timeout=30) for _ in range(NODES)]
 
 
@@ -122,8 +122,31 @@ def test_nodes_behind_a_failed_head_are_contacted_directly(world, monkeypatch, r
 @pytest.mark.parametrize("function", ["branches_of", "confirmed_responses"])
 def test_every_task_is_retried_after_an_unexpected_error(world, monkeypatch, function):
     monkeypatch.setattr(tree_forwarding, function, lambda *_: 1 / 0)
-    _, results = run_terminations(world, forward_to_all)
+    _, results = run_forwarded(world, forward_to_all)
     assert {result.task for result in results if result.reached and not result.done} == set(terminations(world))
+
+
+def ping(world, reply_as_head):
+    return run_forwarded(world, reply_as_head, [AgentTask(TaskKind.PING, name) for name in world.cluster.node_order])
+
+
+def test_pings_share_one_request_and_report_each_node_load(world):
+    load = RetItem("n2", MessageType.RESPONSE_PING_SLURMD, 0, PingResponse(cpu_load=7, free_mem=9))
+    frames, results = ping(world, lambda frame: forward_to_all(frame, load))
+    assert len(frames) == 1
+    assert {result.task.node: result.load[:2] for result in results if result.load} == {"n2": (7, 9)}
+
+
+def test_failed_relay_does_not_count_as_a_missed_ping(world):
+    frames, results = ping(world, lambda _: b"")
+    assert len(frames) == 1 + NODES
+    assert all(result.reached for result in results)
+
+
+def test_node_that_has_to_register_is_asked_directly(world):
+    change_node(world, "n2", state=NodeState.DOWN)
+    frames, _ = ping(world, forward_to_all)
+    assert [f.forward for f in frames if f.msg_type == MessageType.REQUEST_NODE_REGISTRATION_STATUS] == [None]
 
 
 def test_relay_of_a_deep_branch_replies_before_the_controller_gives_up():
@@ -185,3 +208,15 @@ def test_real_daemons_confirm_a_forwarded_termination(release, slurmd):
         cluster.client("sbatch -N4 -o /dev/null --wrap true")
         wait_until(lambda: not cluster.client("squeue -h").stdout)
         wait_until(lambda: len(cluster.sandbox.run(f"cat {CLUSTER_DIR}/confirmed").stdout.split()) == 4)
+
+
+@thorough_only
+@pytest.mark.parametrize(("release", "slurmd"), [("22.05", False), ("22.05", True), ("26.05", True)])
+def test_real_daemons_confirm_a_forwarded_ping(release, slurmd):
+    if reason := skip_reason(release):
+        pytest.skip(reason)
+    with FlurmCluster(release, ("TreeWidth=2", "SlurmdTimeout=9"), slurmd=slurmd) as cluster:
+        code = shlex.quote(f"exec({RECORD_CONFIRMATIONS + 'tree_forwarding.LARGE_CLUSTER_NODES = 4'!r}, {{}})")
+        cluster.sandbox.run(f"touch {CLUSTER_DIR}/confirmed")
+        cluster.sandbox.run(f"{PROGRAMS}/flurm eval --config {CLUSTER_DIR}/flurm.toml {code}")
+        wait_until(lambda: cluster.sandbox.run(f"awk 'NF == 4' {CLUSTER_DIR}/confirmed").stdout, 60)
