@@ -16,7 +16,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.budget import OverBudget
-from flurm.sched.queue import PendingQueue, QueueOrder
+from flurm.sched.queue import PackedOrder, PendingQueue, QueueOrder, unpacked
 from flurm.sched.ranking import Ranking
 
 
@@ -25,7 +25,7 @@ class State(msgspec.Struct):
 
     cluster: Cluster | None = None
     now_s: int = 0
-    order: tuple[int, ...] = ()
+    order: tuple[int, ...] | PackedOrder = ()
     queue: PendingQueue | None = None
 
 
@@ -49,10 +49,10 @@ class QueueManager(GenServer[ControllerEnvironment]):
                     queue = None
                     with self.system.env.failures.guard("sorting the pending job queue"):
                         queue = state.queue.advance(cluster, now_s) if state.queue else PendingQueue(cluster, now_s)
-                    order = QueueOrder().without(cluster.pending) if queue is None else queue.order
+                    order = QueueOrder().without(cluster.pending) if queue is None else queue.packed_order
                     self.system.env.published.over_budget = OverBudget() if queue is None else queue.over_budget
                     state = State(cluster, now_s, order, queue=queue)
-                return Reply(state.order, state)
+                return Reply(state.order if request.packed else unpacked(state.order), state)
         raise NotImplementedError(repr(request))
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:

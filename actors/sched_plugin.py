@@ -22,7 +22,7 @@ import structlog
 
 from flurm.controller import messages as m
 from flurm.otp import GenServer, Ok, Reply, Sender
-from flurm.sched.policies import Policy
+from flurm.sched.policies import Policy, run_policy
 from flurm.util.os_errors import describe_error
 
 BUILTIN_PLUGINS = {
@@ -82,7 +82,7 @@ class SchedulerPlugin(GenServer[object]):
                 if request.from_scratch:
                     self._with_new_planner(state.policy)
                 try:
-                    plan = state.policy.plan(cluster, order, now_s)
+                    plan = run_policy(state.policy, cluster, order, now_s)
                 except Exception as error:
                     log.exception("scheduler plugin raised an exception", plugin=self.name)
                     return Reply(m.PlanFailed(describe_error(error)), self._reset_policy(state))

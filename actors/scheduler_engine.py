@@ -257,7 +257,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         started_s = self.monotonic_s()
         completing = state.admission.completing_partitions(cluster, now_s, self.system.env.config.complete_wait)
         try:
-            order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), _planning_timeout_s(cluster))
+            order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s, packed=True), _planning_timeout_s(cluster))
             eligible = state.admission.admit(cluster, order, groups_of, completing, now_s)
             plugin, plan = self._plan_with_fallback(state, m.MakePlan(eligible.cluster, eligible.order, now_s, force))
         except (OtpError, PolicyError) as error:

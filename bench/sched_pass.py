@@ -38,7 +38,7 @@ from flurm.core.records.tables import put_new_jobs
 from flurm.core.versions import NEWEST_VERSION
 from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.diagnostics.what_if import WhatIfSimulation
-from flurm.sched.policies import Backfill
+from flurm.sched.policies import Backfill, run_policy
 from flurm.sched.queue import PendingQueue, queue_order
 from flurm.sched.results import Progress
 
@@ -165,7 +165,7 @@ class SchedulerHarness(WhatIfSimulation):
         """Plan one cycle, append its CPU time to `times_ms`, and apply the plan."""
         start_s, cluster, now_s = time.process_time(), self.cluster, self.now_s
         self._queue = self._queue.advance(cluster, now_s) if self._queue else PendingQueue(cluster, now_s)
-        result = self._policy.plan(cluster, self._queue.order, now_s)
+        result = run_policy(self._policy, cluster, self._queue.packed_order, now_s)
         times_ms.append((time.process_time() - start_s) * 1e3)
         assert result is not None and result.progress is not None
         self.plan = result

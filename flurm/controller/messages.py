@@ -17,6 +17,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import Sender
 from flurm.raft.effects import RejectReason
 from flurm.raft.records import Configuration, Entry
+from flurm.sched.queue import PackedOrder
 from flurm.storage.errors import BlobsLostError
 
 
@@ -197,6 +198,8 @@ class QueueOrder(msgspec.Struct, frozen=True):
 
     cluster: Cluster
     now_s: int
+    packed: bool = False
+    """Whether the reply may be a `PackedOrder` instead of a tuple."""
 
 
 class MakePlan(msgspec.Struct, frozen=True):
@@ -206,7 +209,7 @@ class MakePlan(msgspec.Struct, frozen=True):
     """
 
     cluster: Cluster
-    order: tuple[int, ...]
+    order: tuple[int, ...] | PackedOrder
     now_s: int
     from_scratch: bool = False
     """Whether a plugin that works in short cycles must evaluate the whole queue again."""

@@ -19,7 +19,7 @@ from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.reservations import Reservation, access_list_allows
-from flurm.sched.queue import partitions_to_try
+from flurm.sched.queue import PackedOrder, partitions_to_try
 
 __all__ = [
     "AdmittedQueue",
@@ -71,7 +71,7 @@ class AdmittedQueue(NamedTuple):
     """The input of a scheduling cycle, in which each job lists only the partitions that it may use."""
 
     cluster: Cluster
-    order: tuple[int, ...]
+    order: tuple[int, ...] | PackedOrder
     updates: tuple[PendingUpdate, ...] = ()
     """Pending reason updates for the jobs that were left out."""
 

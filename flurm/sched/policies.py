@@ -10,7 +10,7 @@ cycles, so one plan covers only part of the queue.
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, cast
 
 import msgspec
 
@@ -24,6 +24,7 @@ from flurm.sched.incremental.walk import Clock
 from flurm.sched.plan import Plan
 from flurm.sched.planner import Planner, scheduling_inputs
 from flurm.sched.priority import per_user_fairshare
+from flurm.sched.queue import PackedOrder, unpacked
 
 MAX_SITE_FACTOR = 0x7FFFFFFD
 
@@ -172,6 +173,13 @@ class Fairshare(Backfill):
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """Sort the queue by per-user fair share and plan a backfill cycle."""
         return super().decide(cluster, per_user_fairshare.reorder(cluster, order, now_s, self.half_life_s), now_s)
+
+
+def run_policy(policy: Policy, cluster: Cluster, order: tuple[int, ...] | PackedOrder, now_s: int) -> Plan | None:
+    """Return a policy's plan. Only the built-in policies that do not read the order get it packed."""
+    if type(policy) in (Fifo, Backfill) and isinstance(policy._planner, IncrementalPlanner):
+        return policy.plan(cluster, cast("tuple[int, ...]", order), now_s)
+    return policy.plan(cluster, unpacked(order), now_s)
 
 
 BUILT_IN: dict[str, type[Policy]] = {policy.name: policy for policy in (Fifo, Backfill, Fairshare)}

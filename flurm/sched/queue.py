@@ -5,9 +5,12 @@ The order lists each job once, at the best rank that it has in any of its partit
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 from itertools import filterfalse
+from typing import Any
 
 from flurm.core.jobs.budget import excess_work
 from flurm.core.policy.effective_limits import effective_limits_of
@@ -41,6 +44,48 @@ class QueueOrder(tuple[int, ...]):
         return order
 
 
+class PackedOrder(Sequence[int]):
+    """A `QueueOrder` without exclusions, stored as an array.
+
+    Each event makes a new order. For 200,000 jobs, a tuple takes 20 ms to build and free, and an array 0.1 ms.
+    """
+
+    excluded: frozenset[int] = frozenset()
+
+    def __init__(self, ids: array[int]) -> None:
+        """Copy the sorted job IDs."""
+        self._ids = ids[:]
+
+    def __len__(self) -> int:
+        """Return the number of jobs."""
+        return len(self._ids)
+
+    def __iter__(self) -> Iterator[int]:
+        """Iterate over the job IDs."""
+        return iter(self._ids)
+
+    def __getitem__(self, index: int | slice) -> Any:
+        """Return one job ID, or a tuple of them for a slice."""
+        return tuple(self._ids[index]) if isinstance(index, slice) else self._ids[index]
+
+    @cached_property
+    def as_tuple(self) -> QueueOrder:
+        """The same order as a tuple."""
+        return QueueOrder(self._ids)
+
+    def without(self, ids: Iterable[int]) -> StandardOrder:
+        """Return the order without these jobs."""
+        return self.as_tuple.without(removed) if (removed := frozenset(ids)) else self
+
+
+StandardOrder = QueueOrder | PackedOrder
+
+
+def unpacked(order: tuple[int, ...] | PackedOrder) -> tuple[int, ...]:
+    """Return an order as the tuple that scheduler plugins expect."""
+    return order.as_tuple if isinstance(order, PackedOrder) else order
+
+
 def queue_order(cluster: Cluster, now_s: int) -> QueueOrder:
     """Return the IDs of the ready pending jobs in scheduling order. An array record is one entry."""
     return PendingQueue(cluster, now_s).order
@@ -59,14 +104,19 @@ class PendingQueue:
         self._sort_keys = self._compute_sort_keys([*map(cluster.jobs.__getitem__, ids)])
         not_ready = filterfalse(self._sort_keys.__contains__, ids) if len(self._sort_keys) < len(ids) else ()
         self._begin_times = BeginTimes(map(cluster.jobs.__getitem__, not_ready), now_s)
-        self._ids = sorted(self._sort_keys, key=self._sort_keys.__getitem__)
+        self._ids = array("I", sorted(self._sort_keys, key=self._sort_keys.__getitem__))
         self._set_order()
 
+    @property
+    def order(self) -> QueueOrder:
+        """`packed_order` as a tuple."""
+        return self.packed_order.as_tuple if isinstance(self.packed_order, PackedOrder) else self.packed_order
+
     def _set_order(self) -> None:
-        """Set `order` to the sorted job IDs, without the jobs that are too expensive to evaluate."""
+        """Set `packed_order` to the sorted job IDs, without the jobs that are too expensive to evaluate."""
         expensive = sorted(self._excess_work.items(), key=lambda item: self._sort_keys[item[0]])
         self.over_budget = find_over_budget(self._cluster, expensive)
-        self.order = QueueOrder(self._ids).without((*self.over_budget.to_hold, *self.over_budget.deferred))
+        self.packed_order = PackedOrder(self._ids).without((*self.over_budget.to_hold, *self.over_budget.deferred))
 
     def advance(self, cluster: Cluster, now_s: int) -> PendingQueue:
         """Return the queue for a new state: this one updated in place, or a new one if that is cheaper."""
@@ -111,7 +161,7 @@ class PendingQueue:
     def _move_all(self, ids: list[int], keys: dict[int, SortKey]) -> None:
         """Reposition many jobs in one merge. Jobs without a new key are removed."""
         removed = sorted(self._sort_keys[job_id] for job_id in ids if job_id in self._sort_keys)
-        remaining, start = list[int](), 0
+        remaining, start = array("I"), 0
         for end in self._positions(removed, self._ids):
             remaining += self._ids[start:end]
             start = end + 1
@@ -119,7 +169,7 @@ class PendingQueue:
         for *_, job_id in removed:
             del self._sort_keys[job_id]
         added = sorted(keys[job_id] for job_id in ids if job_id in keys)
-        self._ids, start = [], 0
+        self._ids, start = array("I"), 0
         for key, end in zip(added, self._positions(added, remaining), strict=True):
             self._sort_keys[job_id := key[-1]] = key
             self._ids += remaining[start:end]
@@ -127,7 +177,7 @@ class PendingQueue:
             start = end
         self._ids += remaining[start:]
 
-    def _positions(self, keys: list[SortKey], ids: list[int]) -> Iterator[int]:
+    def _positions(self, keys: list[SortKey], ids: Sequence[int]) -> Iterator[int]:
         """Yield the position or insertion point of each sorted key in the sorted `ids`."""
         index, key_of = 0, self._sort_keys.__getitem__
         # Changed jobs are usually adjacent, so check the next position before bisecting.

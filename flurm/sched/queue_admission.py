@@ -22,7 +22,7 @@ from flurm.core.records.reservations import Reservation
 from flurm.core.records.state_diff import changed_jobs
 from flurm.sched import partition_access as access
 from flurm.sched.partition_access import AdmittedQueue, GroupLookup
-from flurm.sched.queue import QueueOrder
+from flurm.sched.queue import StandardOrder
 
 __all__ = ["QueueAdmission"]
 
@@ -65,7 +65,7 @@ class QueueAdmission:
     def admit(
         self,
         cluster: Cluster,
-        order: QueueOrder,
+        order: StandardOrder,
         groups_of: GroupLookup,
         completing: frozenset[str] = frozenset(),
         now_s: int | None = None,
@@ -115,11 +115,16 @@ class _AdmissionIndex:
         self._new_reasons: dict[int, Reason] = {}
         self._narrowed: dict[int, Job] = {}
         self._narrowed_in_view: set[int] = set()
-        self._orders: tuple[QueueOrder, QueueOrder] | None = None
+        self._orders: tuple[StandardOrder, StandardOrder] | None = None
         """The last order with and without the blocked jobs, until those change."""
 
     def advance(
-        self, cluster: Cluster, order: QueueOrder, groups_of: GroupLookup, completing: frozenset[str], now_s: int | None
+        self,
+        cluster: Cluster,
+        order: StandardOrder,
+        groups_of: GroupLookup,
+        completing: frozenset[str],
+        now_s: int | None,
     ) -> AdmittedQueue:
         """Update the index to a new state and return its admitted queue."""
         before, self._cluster, self._groups_of = self._cluster, cluster, groups_of
@@ -227,7 +232,7 @@ class _AdmissionIndex:
         previous = self._view.reservations
         return previous if table is not self._cluster.reservations and table == previous else table
 
-    def _narrowed_jobs(self, order: QueueOrder, stale: set[int]) -> Map[int, Job]:
+    def _narrowed_jobs(self, order: StandardOrder, stale: set[int]) -> Map[int, Job]:
         """Return the job table with the narrowed records of queued jobs, derived from the previous one."""
         jobs, previous = self._cluster.jobs, self._narrowed_in_view
         current = self._narrowed_in_view = self._narrowed.keys() & order if self._narrowed else set()
@@ -240,13 +245,13 @@ class _AdmissionIndex:
                 table = table.delete(job_id) if job is None else table.set(job_id, job)
         return table
 
-    def _without_blocked(self, order: QueueOrder) -> QueueOrder:
+    def _without_blocked(self, order: StandardOrder) -> StandardOrder:
         """Return the order without the blocked jobs, as the previous object if neither has changed."""
         if self._orders is None or self._orders[0] is not order:
             self._orders = order, order.without(self._blocked)
         return self._orders[1]
 
-    def _pending_updates(self, order: QueueOrder) -> tuple[PendingUpdate, ...]:
+    def _pending_updates(self, order: StandardOrder) -> tuple[PendingUpdate, ...]:
         """Return the new pending reasons of blocked jobs in queue order, with federation locks last."""
         reasons = self._new_reasons
         job_ids = filter(reasons.__contains__, order if reasons else ())

@@ -74,6 +74,10 @@ class Timeline:
         """The backfill reservations in order of their start."""
         return sorted(self._profiles.reservations, key=attrgetter("start_s"))
 
+    def prepare_next_cycle(self, source: FreeResources) -> None:
+        """Have `source`, from which each cycle copies its free resources, cache the GRES masks that this one used."""
+        source.prepare_gres(self._immediate.gres_needs)
+
     def tracking_copy(self, source: FreeResources | None = None) -> FreeResources:
         """Return a copy of the free resources from which all later job starts are also deducted."""
         self._tracking_copies.append((source or self.free).copy())

@@ -24,8 +24,8 @@ from flurm.core.select.oversubscription import SharedCores
 from flurm.core.select.partition_cpu_limits import CpuQuota, held_allocation, quota_of
 from flurm.core.select.topology_tree import ResolvedSwitch, find_islands, resolve_switches
 
-MAX_MEMORY_MASKS = 256
-"""The number of memory sizes whose node masks are cached."""
+MAX_MEMORY_MASKS, MAX_GRES_MASKS = 256, 64
+"""The numbers of memory sizes and of GRES counts whose node masks are cached."""
 _flipped_positions = lru_cache(512)(bit_indexes)
 
 
@@ -109,7 +109,7 @@ class FreeResources:
     def _load_gres(self, node: Node) -> None:
         """Record a node's used GRES. All of it counts as used until the node has reported it correctly."""
         if node.gres or node.reported_gres:
-            self._with_gres.clear()
+            self.set_granted(node.index, ())
         self.granted.pop(node.index, None)
         if node.used_gres:
             self.granted[node.index] = node.used_gres
@@ -227,15 +227,22 @@ class FreeResources:
                 for node, type_mask in self.layout.node_types
                 if gres_select.free_count(node.devices, (), (), request) >= count
             )
-            self._with_gres[key] = capable, capable if self.granted else 0
+            self._with_gres[key] = capable, capable & mask_of(self.granted)
         mask, stale = self._with_gres[key]
         if stale & among:
-            for index in filter(self.granted.__contains__, bit_indexes(stale & among)):
+            for index in bit_indexes(stale & among):
                 node = self.layout.nodes[index]
-                free_count = gres_select.free_count(node.devices, self.granted[index], node.used_gres, request)
+                free_count = gres_select.free_count(node.devices, self.granted.get(index, ()), node.used_gres, request)
                 mask = mask & ~(1 << index) | (free_count >= count) << index
             self._with_gres[key] = mask, stale & ~among
         return mask & among
+
+    def prepare_gres(self, requests: Iterable[tuple[GresRequest, int]]) -> None:
+        """Compute `nodes_with_gres` for these requests and counts now, so that later copies need not."""
+        if len(self._with_gres) > MAX_GRES_MASKS:
+            self._with_gres.clear()
+        for request, count in requests:
+            self.nodes_with_gres(request, count)
 
     def nodes_with_cores(self, count: int) -> int:
         """Return the mask of nodes with at least `count` free cores."""

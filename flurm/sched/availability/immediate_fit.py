@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
+from collections.abc import Iterator
 from functools import reduce
 from itertools import accumulate
 from operator import itemgetter, or_
 
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.jobs import Allocation
+from flurm.core.select.gres_request import GresRequest
 from flurm.core.select.placement import Demand, FreeResources
 from flurm.sched.availability.node_profile import GresNeed, Need, Sharing, sharing_of
 from flurm.sched.availability.profiles import Profiles, RunWindow
@@ -66,8 +68,14 @@ class ImmediateFit:
         self._short_of_cores: dict[tuple[int, Sharing], _GrowingMask] = defaultdict(_GrowingMask)
         self._short_of_memory: dict[int, _GrowingMask] = defaultdict(_GrowingMask)
         self._short_of_gres: dict[GresNeed, _GrowingMask] = defaultdict(_GrowingMask)
+        self._gres_needs: dict[tuple[str, str, int], tuple[GresRequest, int]] = {}
         self._views: dict[int, tuple[FreeResources, int]] = {}
         """By duration: the resources free for that long, and the mask of the nodes whose reservations it reflects."""
+
+    @property
+    def gres_needs(self) -> Iterator[tuple[GresRequest, int]]:
+        """The GRES requests and per-node counts that have been tested."""
+        return iter(self._gres_needs.values())
 
     def take(self, allocation: Allocation) -> None:
         """Deduct the allocation of a job that starts now."""
@@ -126,6 +134,7 @@ class ImmediateFit:
         gres: GresNeed = ()
         for request in demand.gres:
             gres += ((request, count := request.min_per_node(1, demand.sockets)),)
+            self._gres_needs[request.name, request.type, count] = request, count
             nodes = free.nodes_with_gres(request, count, nodes)
         if nodes.bit_count() >= demand.min_nodes:
             nodes = self._without_shortages(nodes, (cores, memory_mib, gres), sharing, end_s)

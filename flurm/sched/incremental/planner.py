@@ -13,7 +13,7 @@ not assume that its plans are applied. Nothing here is replicated: a new leader 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from math import inf
 from operator import attrgetter
 
@@ -31,7 +31,7 @@ from flurm.sched.incremental.sweep import Sweep
 from flurm.sched.incremental.waiting_groups import WaitingGroups
 from flurm.sched.incremental.walk import Clock, QueueWalk
 from flurm.sched.plan import SchedulingCycle
-from flurm.sched.queue import BeginTimes, QueueOrder
+from flurm.sched.queue import BeginTimes, PackedOrder, StandardOrder
 from flurm.sched.ranking import Ranking, with_other_components
 from flurm.sched.results import Plan, Progress
 
@@ -66,13 +66,13 @@ class IncrementalPlanner:
     def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
         """Run one cycle. The arguments are as for `flurm.sched.plan.plan`, and `Plan.progress` tells what remains."""
         state, self._state = self._state, None  # A failure must not leave half-updated results.
-        order = order if isinstance(order, tuple) else tuple(order)
-        basis = Ranking.of(cluster), depth, isinstance(order, QueueOrder)
+        order = order if isinstance(order, tuple | PackedOrder) else tuple(order)
+        basis = Ranking.of(cluster), depth, isinstance(order, StandardOrder)
         if state is None or state.basis != basis or now_s < state.cache.now_s:
             state = _PlannerState(cluster, order, now_s, basis)
         else:
             state.follow(cluster, order, now_s)
-        is_slow = self._reads_whole_queue or not isinstance(order, QueueOrder)
+        is_slow = self._reads_whole_queue or not isinstance(order, StandardOrder)
         result = state.run_cycle(self._clock, BUDGET_S + (BUDGET_PER_JOB_S * len(order) if is_slow else 0))
         self._state = state
         return result
@@ -81,7 +81,7 @@ class IncrementalPlanner:
 class _PlannerState:
     """The queue with its results, and the unfinished work."""
 
-    def __init__(self, cluster: Cluster, order: tuple[int, ...], now_s: int, basis: tuple[Ranking, int, bool]) -> None:
+    def __init__(self, cluster: Cluster, order: Sequence[int], now_s: int, basis: tuple[Ranking, int, bool]) -> None:
         """Index the queue, with all work to do. `basis` is (ranking, depth, whether the order is standard)."""
         self.basis, self.cache, self._index = basis, CycleCache(cluster, now_s), QueueIndex(basis[0])
         self._begin_times = BeginTimes(map(cluster.jobs.__getitem__, cluster.pending), now_s)
@@ -91,9 +91,10 @@ class _PlannerState:
         self._order, self._last_plan = order, Plan()
         self._revisit: Iterable[JobGroup] = ()
         self._wake_s: int | None = None
+        self._unscanned_nodes = 0
         self._list(self._update_queue(order, [*order]).changed)
 
-    def follow(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> None:
+    def follow(self, cluster: Cluster, order: Sequence[int], now_s: int) -> None:
         """Move to a new cluster state, and add the work that the differences call for."""
         before, changes = self.cache.cluster, self.cache.advance(cluster, now_s)
         for job_id in changes.job_ids:
@@ -126,10 +127,10 @@ class _PlannerState:
         ):
             self._sweep.request()
 
-    def _update_queue(self, order: tuple[int, ...], job_ids: list[int]) -> QueueChanges:
+    def _update_queue(self, order: Sequence[int], job_ids: list[int]) -> QueueChanges:
         """Bring the index up to date, given the jobs whose record or readiness has changed."""
         cluster, now_s, previous, self._order = self.cache.cluster, self.cache.now_s, self._order, order
-        if isinstance(order, QueueOrder) and isinstance(previous, QueueOrder):
+        if isinstance(order, StandardOrder) and isinstance(previous, StandardOrder):
             ids = with_other_components(cluster, (*job_ids, *(order.excluded ^ previous.excluded)))
             return self._index.follow_standard_order(cluster, now_s, sorted(ids), order.excluded)
         return self._index.follow_order(cluster, now_s, sorted(with_other_components(cluster, job_ids)), order)
@@ -151,12 +152,24 @@ class _PlannerState:
             if g.partitions in self._work and g in self._work[g.partitions].worklist.next_entries
         ]
         self._list((*queue.changed, *moved, *self._revisit, *self._waiting.helped_by(cluster, jobs)))
-        if queue.reordered:
-            nodes |= nodes_of(cluster, tuple({name for group in queue.reordered for name in group.partitions}))
+        nodes |= self._reordered_nodes(before, queue)
         self._index.table.generation += bool(nodes or jobs)
         for partitions, requests in self._waiting.node_requests.items() if nodes else ():
             if own_nodes := nodes & nodes_of(cluster, partitions):
                 self._work[partitions].start_scan(requests, own_nodes)
+
+    def _reordered_nodes(self, before: Cluster, queue: QueueChanges) -> int:
+        """Return the nodes to scan because jobs have changed places.
+
+        A priority recalculation reorders the queue in many batches, and one scan after the last is enough.
+        """
+        cluster = self.cache.cluster
+        nodes = nodes_of(cluster, tuple({name for group in queue.reordered for name in group.partitions}))
+        if cluster.priority_state.calculated_through is None:
+            nodes, self._unscanned_nodes = nodes | self._unscanned_nodes, 0
+        elif cluster.priority_state is not before.priority_state:
+            nodes, self._unscanned_nodes = 0, nodes | self._unscanned_nodes
+        return nodes
 
     def _list(self, groups: Iterable[JobGroup]) -> None:
         """Have the quick pass evaluate these groups, beginning with their first members."""
@@ -184,6 +197,8 @@ class _PlannerState:
         elif not self._work:
             self._effort = Effort.KEEP
         self._last_plan = self._plan_of(cycle)
+        if not cycle.starts:
+            cycle.timeline.prepare_next_cycle(self.cache.free)
         end_s, settings, reserved = clock(), cycle.cluster.scheduling.backfill, index.table.entries_in(RESERVED_JOBS)
         report = sweep.end_slice(start_s, end_s, settings, len(reserved)) if has_slice else None
         resume_s = end_s if self._work or index.unreported else sweep.due_s

@@ -27,6 +27,8 @@ from flurm.sched.plan import SchedulingCycle
 
 MAX_GROUPS_PER_RESOURCE = 100
 """When a counted resource is released, this many of the groups that wait for it are evaluated at once."""
+SORT_RATIO = 20
+"""If more than one group in this many has moved, sorting all is faster than moving each."""
 MAX_NODES_INSPECTED = 64
 """If more nodes than this have changed, it is not worthwhile to find the largest free amounts on them."""
 
@@ -82,11 +84,18 @@ class WaitingGroups:
 
     def follow(self, groups: Iterable[JobGroup]) -> None:
         """Restore the rank order after these groups have moved."""
-        moved = [*filter(None, map(self._request_of.get, groups))]
+        moved = [each for each in map(self._request_of.get, groups) if each and each.key != each.group.members[0].key]
+        if len(moved) * SORT_RATIO > len(self._request_of):
+            for request in moved:
+                request.key = request.group.members[0].key
+            for partitions in {request.group.partitions for request in moved}:
+                self.node_requests[partitions].sort(key=RANK)
+            return
         for request in moved:
+            requests = self.node_requests[request.group.partitions]
+            del requests[requests.index(request, bisect_left(requests, request.key, key=RANK))]
             request.key = request.group.members[0].key
-        for partitions in {request.group.partitions for request in moved}:
-            self.node_requests[partitions].sort(key=RANK)
+            insort(requests, request, key=RANK)
 
     def helped_by(self, cluster: Cluster, jobs: Iterable[Job]) -> Iterator[JobGroup]:
         """Yield the best-ranked groups that wait for a counted resource that these jobs held."""

@@ -1,6 +1,6 @@
 """A driver that runs a policy in short cycles, as the controller does, with a virtual clock for the time budgets."""
 
-from flurm.sched.policies import Backfill
+from flurm.sched.policies import Backfill, run_policy
 from flurm.sched.queue import PendingQueue
 
 
@@ -25,7 +25,7 @@ class IncrementalDriver:
         """Run one cycle without applying its plan."""
         site = self.site
         self._queue = self._queue.advance(site.cluster, site.now_s)
-        site.plan = self.policy.plan(site.cluster, self._queue.order, site.now_s)
+        site.plan = run_policy(self.policy, site.cluster, self._queue.packed_order, site.now_s)
         return site.plan
 
     def apply(self, plan):

@@ -5,6 +5,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.enums import Reason
+from flurm.core.records.tables import put_job
 from flurm.sched.incremental import planner
 from flurm.sched.policies import Backfill, Fifo, Policy
 from tests.support.call_count import count_calls
@@ -243,3 +244,32 @@ def test_plugin_can_ask_for_short_cycles_in_its_own_order():
     jobs = [site.submit(4, minutes) for minutes in range(10, 50)]
     assert len(IncrementalDriver(site, IncrementalReversed()).settle()) > 5
     assert sorted(jobs, key=lambda job_id: site.job(job_id).start_s) == jobs[::-1]
+
+
+def test_site_policy_gets_the_order_as_a_tuple():
+    class Recording(Backfill):
+        incremental = True
+
+        def decide(self, cluster, order, now_s):
+            self.order = order
+            return super().decide(cluster, order, now_s)
+
+    site, policy = SchedulingSite(), Recording()
+    ids = site.submit(1, 5), site.submit(1, 5)
+    IncrementalDriver(site, policy).plan()
+    assert policy.order == ids
+
+
+def test_job_that_a_recalculation_promotes_starts_after_its_last_batch():
+    site = SchedulingSite()
+    site.run(3, 60)
+    site.submit(4, 60)
+    promoted = site.submit(1, 600)
+    driver = settled(site)
+    finished = site.cluster.priority_state
+    site.cluster = put_job(site.cluster, site.job(promoted).with_(priority=site.job(promoted).priority + 100))
+    site.cluster = site.cluster.with_(priority_state=finished.with_(calculated_through=promoted))
+    assert [plan.considered for plan in driver.quick_passes()] == [0]
+    site.cluster = site.cluster.with_(priority_state=finished)
+    driver.quick_passes()
+    assert site.states(promoted) == "RUNNING"
