@@ -18,21 +18,21 @@ from flurm.storage.state import load_latest_state
 
 
 def load_saved_site(driver: Driver, source: Path) -> None:
-    """Copy a controller's state directory, and postpone the ends of its running jobs by the time since it stopped."""
+    """Copy a controller's state directory, and postpone the job ends in its snapshot by the time since it stopped."""
     target = driver.side.directory / "ctl1"
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock*", "checkpoint"), dirs_exist_ok=True)
     with contextlib.closing(Store(target)) as store:
-        saved = load_latest_state(store)
-        cluster, pause_s = saved.cluster, int(time.time()) - saved.cluster.jobs_changed_s
-        jobs = [job.with_(end_s=job.end_s + pause_s) for job in cluster.active_jobs() if not job.is_completing]
-        chunks = snapshot.dump_chunks(put_changed_jobs(cluster, jobs))
-        store.take_snapshot(
-            saved.index, saved.term, chunks, None, store.snapshot.configuration if store.snapshot else None
-        )
+        cluster = load_latest_state(store).cluster
+        # The log after the snapshot stays, because the controller derives the latest accounting records from it.
+        if (saved := store.snapshots.newest().snapshot) and store.snapshot:
+            older, pause_s = snapshot.load(saved.content), int(time.time()) - cluster.jobs_changed_s
+            jobs = [job.with_(end_s=job.end_s + pause_s) for job in older.active_jobs() if not job.is_completing]
+            chunks = snapshot.dump_chunks(put_changed_jobs(older, jobs))
+            store.take_snapshot(saved.index, saved.term, chunks, None, store.snapshot.configuration)
     running = {
         job.id: RunningJob(job.batch_host, job.spec.user_id, job.allocation.held.cpus)
-        for job in jobs
-        if job.allocation and job.batch_host in driver.site.addresses
+        for job in cluster.active_jobs()
+        if job.allocation and not job.is_completing and job.batch_host in driver.site.addresses
     }
     driver.nodes.resume(running, min(node.facts.daemon_start_s for node in cluster.nodes.values() if node.facts))
     driver.job_ids = sorted(cluster.pending)

@@ -153,11 +153,10 @@ def _end_stale_runs(
         connection.scalars(sa.select(t.jobs.c.jobid).where(columns_equal(t.jobs, end=t.NEVER), t.jobs.c.start > 0))
     )
     for job, submit_s in open_rows(t.jobs):
-        where = columns_equal(t.jobs, jobid=job.job_id, submit=submit_s)
         if submit_s != job.submit_time:
-            writer.cancel_jobs(where, now_s)
+            writer.cancel_jobs(columns_equal(t.jobs, jobid=job.job_id, submit=submit_s), now_s)
         elif job.job_state == JobState.PENDING and job.job_id in running:
-            writer.cancel_jobs(where & (t.jobs.c.start > 0), now_s)
+            writer.cancel_jobs(columns_equal(t.jobs, jobid=job.job_id, submit=submit_s) & (t.jobs.c.start > 0), now_s)
 
 
 def _stored_reservations(
