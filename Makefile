@@ -17,7 +17,7 @@ JOBS ?= 2
 WORKERS ?= 4
 TOGETHER = -n $(WORKERS) --dist loadscope
 SOURCES := flurm protocol actors supervisors
-CHECKED := $(SOURCES) tests bench specs docs/tools $(wildcard *.py)
+CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference lint fmt types otp sim sim-raft bench bench-site slurm failover roots fuzz tla clean

@@ -99,6 +99,7 @@ nav:
       - internals/storage-formats.md
       - internals/wire-protocol.md
       - internals/actor-runtime.md
+      - internals/pykka.md
       - internals/otp-conformance.md
       - internals/simulation.md
       - internals/tla-specs.md
@@ -132,5 +133,6 @@ nav:
           - decisions/023-state-digests.md
           - decisions/024-storage-identity.md
           - decisions/025-versioned-rules.md
+          - decisions/026-pykka-actors.md
           - decisions/027-supervised-threads.md
   - Changelog: changelog.md

@@ -161,7 +161,7 @@ def _short_repr(value: Any) -> str:
 
 def _display_name(process: Any) -> str:
     """Return an actor's registered name, or else the name of the class that implements it."""
-    return process.name or process.module.code_class().__name__
+    return process.name or str(process.module.code_class().__name__)
 
 
 def _cpu_by_thread() -> dict[str, float]:

@@ -112,6 +112,7 @@ class PykkaActorMixin:
     """Whether the actor is listed in `pykka.ActorRegistry` while it lives."""
     actor: Any = None
     """The pykka actor, or None until it has been constructed."""
+    _is_registered = False
 
     module: GenServer[Any]
     state: Any
@@ -136,14 +137,16 @@ class PykkaActorMixin:
                 actor.actor_stopped.set()
             elif self.uses_registry:
                 pykka.ActorRegistry.register(actor.actor_ref)
+                self._is_registered = True
 
     def _detach_actor(self) -> bool:
         """Unregister the actor and mark it as stopped. Return False if it was not running."""
         actor = self.actor
+        if self._is_registered:
+            pykka.ActorRegistry.unregister(actor.actor_ref)
+            self._is_registered = False
         if actor is None or actor.actor_stopped.is_set():
             return False
-        if self.uses_registry:
-            pykka.ActorRegistry.unregister(actor.actor_ref)
         actor.actor_stopped.set()
         return True
 
@@ -212,6 +215,8 @@ class PykkaActorMixin:
         else:
             if sender is not None:
                 sender.reply(value)
+        if self.actor.actor_stopped.is_set():  # pykka's own loop also ends if an actor sets this event itself.
+            raise ProcessExit("normal")
 
 
 def _ask(process: Any, message: Any, sender: FutureSender) -> None:

@@ -42,10 +42,10 @@ _package_ids = itertools.count()
 class UpgradableApp:
     """A temporary package with a counter actor, a system that runs two counters, and an upgrader."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, counter: str = COUNTER, swapped: type = Behaviour) -> None:
         self.directory, self.name = directory, f"upgraded_{next(_package_ids)}"
         self.installed = directory / "installed"
-        self.write(self.installed, counter=COUNTER, helper=HELPER)
+        self.write(self.installed, counter=counter, helper=HELPER)
         sys.path.insert(0, str(self.installed))
         self.counter = importlib.import_module(f"{self.name}.counter")
         self.helper = importlib.import_module(f"{self.name}.helper")
@@ -53,7 +53,7 @@ class UpgradableApp:
         children = tuple(Child(child_id, f"{self.name}.counter:Counter") for child_id in ("a", "b"))
         self.system.start(Supervisor(children=children), name="sup")
         self.accept = lambda: None
-        loader = Loader((self.name,), lambda cls: issubclass(cls, Behaviour))
+        loader = Loader((self.name,), lambda cls: issubclass(cls, swapped))
         self.upgrader = Upgrader(self.system, loader, "1", accept=lambda: self.accept())
 
     def write(self, directory: Path, **modules: str) -> None:

@@ -1,4 +1,4 @@
-"""Runs the examples in docs/internals/actor-runtime.md in order, in one namespace."""
+"""Runs the examples of the actor runtime's manual pages in order, in one namespace per page."""
 
 from pathlib import Path
 
@@ -13,3 +13,9 @@ def test_documentation_examples_run(capsys):
     assert len(examples) == 5
     assert "counter is down: ValueError: unknown request" in printed
     assert "walked through" in printed
+
+
+def test_pykka_example_runs():
+    text = (Path(__file__).parents[3] / "docs" / "internals" / "pykka.md").read_text()
+    (example,) = [part.split("```")[0] for part in text.split("```python\n")[1:]]
+    exec(compile(example, "docs/internals/pykka.md", "exec"), {"__name__": "example"})
