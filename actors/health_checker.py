@@ -12,6 +12,7 @@ from typing import Any
 import structlog
 
 from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.health import describe_node_outage, with_stuck_actors
 from flurm.controller.mailbox_depth import overloaded_mailboxes
 from flurm.controller.names import CONSENSUS, JOB_MANAGER, NODE_MANAGER, SCHEDULER, STATE_MANAGER
 from flurm.core.nodes.gres_validation import count_unconfined_nodes
@@ -39,7 +40,8 @@ log = structlog.get_logger(__name__)
 class HealthChecker(GenServer[ControllerEnvironment]):
     """An actor that periodically computes the controller's health report.
 
-    The controller is healthy if all required processes exist, it is a voting member and it knows a leader. The report
+    The controller is ready if all required processes exist and make progress, it is a voting member and it knows a
+    leader. It is healthy if, in addition, no other actor is stuck, some node responds and jobs launch. The report
     also lists overloaded processes, skipped tasks, and failures of the log, snapshots, checkpoints and scheduler
     plugins. Those do not make it unhealthy, because it still serves requests.
     """
@@ -79,7 +81,11 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             state |= {"status": "unhealthy", "not_voting": consensus.not_voting}
         if missing:
             state["missing"] = missing
-        state |= self._problems()
+        state["ready"] = state["status"] == "healthy"
+        with env.failures.guard("checking for node and launch outages"):
+            if outages := self._outages():
+                state |= {"status": "unhealthy", **outages}
+        state = with_stuck_actors(state | self._problems(), env.watchdog)
         if state["status"] != previous.get("status"):
             log.info("controller health changed", status=state["status"], missing=missing)
         env.published.health = state
@@ -96,6 +102,15 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             and (role != "leader" or published.is_active_leader)
             and not published.is_diverged
         )
+
+    def _outages(self) -> dict[str, str]:
+        """Return the problems that keep all jobs from running although clients are served, by JSON key."""
+        env, outages = self.system.env, {}
+        if (cluster := env.published.known_cluster) is not None:
+            outages["node_failure"] = describe_node_outage(cluster)
+            if env.published.is_active_leader:
+                outages["launch_failure"] = env.launches.problem(len(cluster.nodes), self.monotonic_s())
+        return {key: outage for key, outage in outages.items() if outage}
 
     def _problems(self) -> dict[str, object]:
         """Return the current problems that the health report lists besides its status, by JSON key."""

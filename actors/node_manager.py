@@ -525,7 +525,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             TRACER, SpanBatch((Span(f"node {result.task.kind.value}", started_s, result.duration_us, attributes),))
         )
         context = self._context()
-        if result.reached:  # The node must be marked as responding before the result's commands are applied.
+        if result.was_answered:  # The node must be marked as responding before the result's commands are applied.
             self._feed(name, events.RpcAnswered(), context, state)
         if result.load is not None:
             self.system.env.published.loads[name] = result.load
@@ -534,6 +534,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         if result.task.kind in (node_rpcs.TaskKind.PING, node_rpcs.TaskKind.REGISTER):
             self._feed(name, self._ping_event(result), context, state)
             return  # The next heartbeat is the retry.
+        self._record_launch(result)
         for event in _launch_events(result):
             self._feed(name, event, context, state)
         if result.done:
@@ -547,6 +548,12 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 state.unreached.add(result.task)
             delay_s = result.retry_after_s or RETRY_DELAYS_S[min(result.attempt, len(RETRY_DELAYS_S) - 1)]
             self.send_after(delay_s, Retry(result.task, result.attempt + 1))
+
+    def _record_launch(self, result: node_rpcs.TaskResult) -> None:
+        """Record the outcome of a job launch for the health check."""
+        task, launches = result.task, self.system.env.launches
+        if task.kind is node_rpcs.TaskKind.LAUNCH and result.outcome and (job := self._cluster().jobs.get(task.job_id)):
+            launches.record(result.outcome, task.node, job.spec.user_id, result.error, self.monotonic_s())
 
     def _report_blocked_launch(self, result: node_rpcs.TaskResult) -> None:
         """Report a stuck launch or a missing job script, and start repairing the script.
@@ -701,7 +708,7 @@ def _launch_events(result: node_rpcs.TaskResult) -> Iterator[events.Event]:
         yield events.LaunchFailed()
     if result.task.kind is node_rpcs.TaskKind.LAUNCH:
         run = result.task.job_id, result.task.restarts
-        if result.reached or result.done:
+        if result.was_answered or result.done:
             yield events.LaunchSettled(run)
-        else:
+        elif not result.reached:
             yield events.LaunchUnanswered(run, result.error, result.is_too_large)

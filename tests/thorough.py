@@ -70,6 +70,7 @@ PARTS = {
         "compat/slurm/test_node_scripts.py"
         " compat/slurm/test_sackd.py compat/slurm/test_dynamic_nodes.py integration/faults/test_dynamic_nodes.py",
     ),
+    "health": SuitePart("health checks and recovery from stuck actors", 3, "health"),
     "power": SuitePart("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),
     "buffers": SuitePart("burst buffer scripts, compared with slurmctld and during failover", 2, "burst_buffer"),
     "logins": SuitePart("pam_slurm_adopt with a real sshd, and scontrol listpids, compared with Slurm", 3, "pam_adopt"),

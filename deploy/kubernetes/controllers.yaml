@@ -27,6 +27,8 @@ spec:
           args: [controller]
           securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           resources: { requests: { cpu: 250m, memory: 512Mi }, limits: { memory: 1Gi } }
+          startupProbe: { httpGet: { path: /health/live, port: 9090 }, timeoutSeconds: 10, failureThreshold: 60 }
+          livenessProbe: { httpGet: { path: /health/live, port: 9090 }, timeoutSeconds: 10, failureThreshold: 12 }
           readinessProbe: { exec: { command: [flurm-health, controller] }, timeoutSeconds: 10 }
           volumeMounts:
             - { name: shared, mountPath: /etc/slurm, readOnly: true }

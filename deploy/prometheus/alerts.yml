@@ -99,6 +99,14 @@ groups:
           summary: "FLURM controller {{ $labels.instance }} cannot write its Raft log, snapshots or checkpoints"
           description: The disk may be full. Run `flurm status` on the controller to see the error.
 
+      - alert: FlurmUnhealthy
+        expr: flurm_healthy == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: FLURM controller {{ $labels.instance }} is unhealthy
+          description: Run `flurm status` on the controller to see the reason.
+
       - alert: FlurmWorkFailing
         expr: flurm_failing > 0
         for: 10m

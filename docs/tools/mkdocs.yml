@@ -135,4 +135,5 @@ nav:
           - decisions/025-versioned-rules.md
           - decisions/026-pykka-actors.md
           - decisions/027-supervised-threads.md
+          - decisions/028-stuck-actors.md
   - Changelog: changelog.md

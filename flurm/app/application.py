@@ -43,6 +43,7 @@ from flurm.controller.build_environment import attach_environment
 from flurm.controller.checkpoints import CheckpointWriter
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha.membership import Membership
+from flurm.controller.health import create_watchdog
 from flurm.controller.join.server import JoinServer
 from flurm.controller.names import JOB_MANAGER, SCHEDULER
 from flurm.controller.rpc.forwarding import RequestIdGenerator
@@ -58,6 +59,7 @@ from flurm.otp.upgrade import Upgrader
 from flurm.storage.layout import Store
 from flurm.util.threads import rename_current_thread
 from protocol.auth import Authenticator, Signer, sack
+from supervisors import stall_rules
 
 READY_TIMEOUT_S = 60.0
 HTTP_TIMEOUT_S = 60.0
@@ -305,9 +307,11 @@ class Application:
         return "" if self.listener.is_open else published.not_ready_reason(member) or "the latest Raft log entries"
 
     def wait(self) -> str:
-        """Block until a stop is requested or the controller fails, and return the reason."""
+        """Run the watchdog until a stop is requested or the controller fails, and return the reason."""
         rename_current_thread("waits for a shutdown request")
-        while not self._stop.wait(1.0):
+        assert self.system is not None
+        watchdog = self.system.env.watchdog = create_watchdog(self.system, stall_rules.CONTROLLER)
+        while not watchdog.wait(self._stop):
             time.tzset()  # A laptop's time zone can change, and Python would keep the one from startup.
             if self.store is not None and self.store.is_deleted:
                 self.fail(

@@ -44,8 +44,10 @@ from flurm.storage import trusted_paths
 from flurm.util.log_levels import LEVELS
 from flurm.util.os_errors import describe_error, is_resource_exhausted
 from flurm.util.threads import background_thread, rename_current_thread
+from flurm.watchdog.monitor import Watchdog
 from protocol.auth import Authenticator, MungeKey, Signer, sack
 from protocol.messages import ConfigResponse
+from supervisors import stall_rules
 
 HANDLERS = 4
 MAX_CONNECTIONS = 512
@@ -171,9 +173,9 @@ class NodeDaemon:
         A tree that failed from a resource shortage is restarted instead.
         """
         rename_current_thread("waits for a shutdown request")
-        while not self._stop.wait(0.5):
-            if self.system is None:
-                continue
+        assert self.system is not None
+        watchdog = Watchdog(self.system, stall_rules.FLURMD)
+        while not watchdog.wait(self._stop, 0.5):
             if self.system.whereis(ROOT) is None and not self._restart_after_shortage(self.system):
                 log.error("the root supervisor exited after too many process crashes")
                 return False

@@ -280,8 +280,8 @@ def _suggested_commands(config_path: Path | None) -> list[str]:
 
 
 def _is_serving(status: dict[str, Any]) -> bool:
-    """Return whether an `/api/status` response shows a healthy controller that serves clients."""
-    return bool(status["status"] == "healthy" and status["serves"])
+    """Return whether an `/api/status` response shows a controller that serves clients, even if no node is up."""
+    return bool(status.get("ready", status["status"] == "healthy") and status["serves"])
 
 
 def _is_waiting_for_peers(status: dict[str, Any], elapsed_s: float) -> bool:

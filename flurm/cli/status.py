@@ -29,6 +29,8 @@ _FAILURES = (
     ("not_voting", "raft", "this controller does not vote in Raft elections: "),
     ("checkpoint_failure", "checkpoints", "checkpoint writes are failing, so no recent checkpoint can be restored: "),
     ("scheduler_failure", "scheduler", ""),
+    ("node_failure", "outage", ""),
+    ("launch_failure", "launches", ""),
     ("clocks", "clocks", ""),
     ("state_divergence", "replica", ""),
 )
@@ -93,6 +95,7 @@ def list_problems(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if keys := status.get("awaits_restart"):
         yield "restart", f"restart the controller to apply the changes to {', '.join(keys)}"
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
+    yield from (("stuck", f"{name}: {reason}") for name, reason in status.get("stuck", {}).items())
     yield from (
         ("failing", f"{TASK_BY_KEY.get(key, key)}: {reason}") for key, reason in status.get("failing", {}).items()
     )

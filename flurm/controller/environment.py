@@ -19,6 +19,7 @@ from flurm.controller.checkpoints import CheckpointWriter
 from flurm.controller.ha.blob_sync import BlobSync
 from flurm.controller.ha.replica_verifier import ReplicaVerifier
 from flurm.controller.join.server import JoinServer
+from flurm.controller.launch_health import LaunchHealth
 from flurm.controller.mailbox_depth import OverloadCounter
 from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.rpc.dispatch import RpcService
@@ -29,6 +30,7 @@ from flurm.core import versions
 from flurm.net.server.munge_service import MungeService
 from flurm.otp.runtime.system import SystemCore
 from flurm.otp.upgrade import Upgrader
+from flurm.watchdog.monitor import Watchdog
 
 __all__ = ["ControllerEnvironment", "ControllerSystem"]
 
@@ -56,6 +58,8 @@ class ControllerEnvironment(BaseEnvironment):
     """The site's scheduler plugins, as name -> "module:Class"."""
     upgrader: Upgrader | None = None
     """Performs hot code upgrades."""
+    watchdog: Watchdog | None = None
+    """Detects stuck actors. None in a simulation."""
     machine_versions: Callable[[], tuple[int, int]] = staticmethod(versions.supported_range)
     """Returns the oldest and newest state machine versions that this controller supports."""
     agents: Callable[[BaseEnvironment], AgentPool] = AgentPool
@@ -85,6 +89,11 @@ class ControllerEnvironment(BaseEnvironment):
     def completions(self) -> JobCompWriter:
         """The service that reports finished jobs to the destination selected by JobCompType."""
         return JobCompWriter(lambda: self.config, self.failures)
+
+    @cached_property
+    def launches(self) -> LaunchHealth:
+        """The recent failures of batch job launches."""
+        return LaunchHealth()
 
     @cached_property
     def service(self) -> RpcService:

@@ -26,8 +26,8 @@ from flurm.web.auth import HttpUser
 
 __all__ = ["AccessControl", "is_allowed_host", "may_view"]
 
-_FOR_ANY_HOST = ("/health", "/metrics")
-_FOR_ANY_USER = re.compile(r"/(health|login|static/[^/]+)")
+_FOR_ANY_HOST = ("/health", "/health/live", "/health/ready", "/metrics")
+_FOR_ANY_USER = re.compile(r"/(health(/live|/ready)?|login|static/[^/]+)")
 _HOST_HEADER = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+))(?::[0-9]*)?")
 _MAX_THREADS = 64
 _UNKNOWN_HOST = "The controller does not serve this host name. Add it to http_allowed_hosts in flurm.toml.\n"

@@ -21,6 +21,7 @@ from actors.tracer import TRACER, GetRecentSpans
 from flurm.config.reconfigure import keys_needing_restart
 from flurm.config.records import bracket_ipv6
 from flurm.controller.environment import ControllerSystem
+from flurm.controller.health import with_stuck_actors
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.otp import OtpError
@@ -72,12 +73,27 @@ def _monitoring_routes(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             generate_latest(ControllerCollector(system, viewer_of(request))), media_type=CONTENT_TYPE_LATEST
         )
 
+    def check_health() -> dict[str, Any]:
+        """Return a new health report, or an unhealthy one if the health checker does not answer."""
+        try:
+            report: dict[str, Any] = system.call("flurm_health_checker", "health", 2.0)
+        except OtpError as error:
+            return with_stuck_actors({"status": "unhealthy", "ready": False, "reason": str(error)}, system.env.watchdog)
+        return report
+
+    async def liveness(request: Request) -> Response:
+        """Respond with status 503 if the controller needs a restart. This needs no actor and no worker thread."""
+        is_live = system.env.watchdog is None or system.env.watchdog.is_live
+        return JSONResponse({"live": is_live}, status_code=200 if is_live else 503)
+
+    def readiness(request: Request) -> Response:
+        """Respond with status 200 if the controller can serve clients, whatever the state of the nodes."""
+        is_ready = check_health()["ready"] and system.env.listener.is_open
+        return JSONResponse({"ready": is_ready}, status_code=200 if is_ready else 503)
+
     def health(request: Request) -> Response:
         """Run the health check, and respond with status 200 if healthy or 503 otherwise."""
-        try:
-            state = system.call("flurm_health_checker", "health", 2.0)
-        except OtpError as error:
-            state = {"status": "unhealthy", "reason": str(error)}
+        state = check_health()
         is_visible = viewer.is_administrator or may_view(system, request)
         body = viewer_of(request).filter_health(state) if is_visible else {"status": state["status"]}
         return JSONResponse(body, status_code=200 if state["status"] == "healthy" else 503)
@@ -108,7 +124,7 @@ def _monitoring_routes(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "pid": system.env.control.pid,
             "uptime_s": round(system.env.uptime_s, 1),
             **(admin_fields if viewer.is_administrator else {"page": None if page.failure else page.address}),
-            **viewer.filter_health(system.env.published.health),
+            **viewer.filter_health(with_stuck_actors(system.env.published.health, system.env.watchdog)),
         }
 
     def api_status(request: Request) -> Response:
@@ -133,6 +149,8 @@ def _monitoring_routes(system: ControllerSystem, viewer: Viewer) -> list[Route]:
     return [
         Route("/metrics", metrics),
         Route("/health", health),
+        Route("/health/live", liveness),
+        Route("/health/ready", readiness),
         Route("/api/status", api_status),
         Route("/api/tree", api_tree),
         Route("/api/trace", api_trace),

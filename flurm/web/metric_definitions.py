@@ -61,6 +61,11 @@ SECTIONS = {
     ),
     "Controller health": (
         _gauge("flurm_build_info", "Always 1; the label holds the FLURM version", "version"),
+        _gauge("flurm_healthy", "1 if the last health check found the controller healthy, otherwise 0"),
+        _gauge("flurm_ready", "1 if the last health check found the controller able to serve clients, otherwise 0"),
+        _gauge("flurm_launches_failing", "1 if every recent job launch failed, otherwise 0"),
+        _gauge("flurm_stuck_actors", "Number of actors that make no progress; `flurm status` lists them"),
+        _counter("flurm_watchdog_actions", "Number of actions taken against stuck actors", "action"),
         _gauge("flurm_failing", "Number of controller tasks that fail repeatedly; `flurm status` lists them"),
         _gauge("flurm_certificate_expiry_seconds", "Unix time at which this controller's TLS certificate expires"),
         _gauge("flurm_accounting_store_failing", "1 if this controller's accounting database is unusable, otherwise 0"),

@@ -14,6 +14,7 @@ from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.controller.environment import ControllerEnvironment, ControllerSystem
 from flurm.controller.ha.replica_comparison import Agreement
+from flurm.controller.health import with_stuck_actors
 from flurm.controller.published import Published
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import JobState, NodeState
@@ -21,6 +22,7 @@ from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import OUT_OF_SERVICE, Node
 from flurm.net.server.munge_service import MungeService
 from flurm.otp import Dispatcher
+from flurm.watchdog.policy import Action
 from flurm.web.metric_definitions import DEFINITIONS
 from flurm.web.viewer import Viewer
 from protocol.codec import message_name
@@ -68,6 +70,7 @@ class ControllerCollector(Collector):
         yield from _replica_metrics(env)
         yield from _storage_metrics(published)
         yield from _actor_metrics(self._system)
+        yield from _health_metrics(env)
         yield from _controller_metrics(self._system.env)
 
 
@@ -171,6 +174,19 @@ def _resource_metrics(nodes: list[Node]) -> Iterator[Metric]:
     ):
         yield _family(f"flurm_usable_{name}", total)
         yield _family(f"flurm_allocated_{name}", allocated)
+
+
+def _health_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
+    """Yield the result of the last health check, and the watchdog's findings and actions."""
+    report = with_stuck_actors(env.published.health, env.watchdog)
+    yield _family("flurm_healthy", int(report["status"] == "healthy"))
+    yield _family("flurm_ready", int(report.get("ready", False)))
+    yield _family("flurm_launches_failing", int("launch_failure" in report))
+    yield _family("flurm_stuck_actors", len(env.watchdog.stuck) if env.watchdog else 0)
+    actions = _family("flurm_watchdog_actions")
+    for action in Action:
+        actions.add_metric((action.name.lower(),), env.watchdog.actions[action] if env.watchdog else 0)
+    yield actions
 
 
 def _controller_metrics(env: ControllerEnvironment) -> Iterator[Metric]:

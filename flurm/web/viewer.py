@@ -37,9 +37,10 @@ ADMIN_UID = 0
 
 _PUBLIC_SPAN_ATTRIBUTES = ("plugin", "queue", "started")
 """Span attributes that identify no user, job or node."""
-_NODE_HEALTH_KEYS = ("nodes", "unconfined")
+_NODE_HEALTH_KEYS = ("nodes", "unconfined", "node_failure")
 _REDACTED_FAILURES = {
     "log_failure": "the controller cannot write the Raft log to disk; see flurm status and the log",
+    "launch_failure": "job launches are failing; see flurm status and the log",
     "snapshot_failure": "the last snapshot failed; see flurm status and the log",
     "scheduler_failure": "the scheduler plugin is failing; see flurm status and the log",
     "checkpoint_failure": "the last checkpoint failed; see flurm status and the log",

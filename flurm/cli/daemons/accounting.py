@@ -39,8 +39,10 @@ from flurm.otp import System
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import StateDirLock
 from flurm.util import systemd
+from flurm.watchdog.monitor import Watchdog
 from protocol.auth import Authenticator
 from protocol.persist import MAX_INIT_BYTES
+from supervisors import stall_rules
 
 __all__ = ["run"]
 
@@ -146,8 +148,8 @@ def _serve(
         listener.open()
         log.info("flurmdbd is serving requests", port=config.slurmctld_port)
         notify_ready()
-        is_hung = False
-        while not service.stopping.wait(1.0) and system.whereis(ROOT_SUPERVISOR) is not None:
+        is_hung, watchdog = False, Watchdog(system, stall_rules.FLURMDBD)
+        while not watchdog.wait(service.stopping) and system.whereis(ROOT_SUPERVISOR) is not None:
             was_hung, is_hung = is_hung, bool(failures.stalled_tasks())
             if is_hung and not was_hung:  # Log it, because `flurm status` does not cover this daemon.
                 log.error(

@@ -26,6 +26,7 @@ from flurm.controller.agent import output_directory, srun_callbacks
 from flurm.controller.agent.tasks import (
     AgentRpc,
     AgentTask,
+    LaunchOutcome,
     RpcCoroutine,
     TaskCoroutine,
     TaskKind,
@@ -65,6 +66,7 @@ __all__ = [
 
 SHUTDOWN_THREADS = 16
 TERMINATE_RETRY_DELAY_S = 30.0
+UNANSWERED_LAUNCH_RETRIES = 3
 MAX_REVOKED_RETRIES = 8
 """About a minute of retries. slurmd rejects a launch that appears older than the job's last termination on that node.
 
@@ -137,6 +139,7 @@ class TaskRun:
                 task, self._attempt, reached=False, done=False, error=str(error),
                 is_too_large=isinstance(error, rpc.SlowUploadError),
                 is_host_up=isinstance(error, rpc.PortClosedError) or not isinstance(error, rpc.NotConnectedError),
+                outcome=_classify_unanswered(error, self._attempt),
             )  # fmt: skip
         except (ProtocolError, StorageError) as error:
             log.error(
@@ -144,7 +147,13 @@ class TaskRun:
             )
             lacks_blobs = isinstance(error, BlobMissingError | CorruptBlobError)
             result = TaskResult(
-                task, self._attempt, reached=True, done=False, error=str(error), lacks_blobs=lacks_blobs
+                task,
+                self._attempt,
+                reached=True,
+                done=False,
+                error=str(error),
+                lacks_blobs=lacks_blobs,
+                outcome=LaunchOutcome.JOB_FAULT,
             )
         except Exception as error:
             log.exception(
@@ -153,10 +162,25 @@ class TaskRun:
                 node=task.node,
                 job=task.job_id,
             )
-            result = TaskResult(task, self._attempt, reached=True, done=False, error=repr(error), retry_after_s=10.0)
+            result = TaskResult(
+                task,
+                self._attempt,
+                reached=True,
+                done=False,
+                error=repr(error),
+                retry_after_s=10.0,
+                outcome=LaunchOutcome.CONTROLLER_FAULT,
+            )
         elapsed_s = self.env.clock.monotonic() - self._start_s
-        self._on_done(msgspec.structs.replace(result, duration_us=int(elapsed_s * 1e6)))
+        self._on_done(msgspec.structs.replace(result, duration_us=int(elapsed_s * 1e6), was_sent=response is not None))
         return None
+
+
+def _classify_unanswered(error: rpc.UnreachableError, attempt: int) -> LaunchOutcome | None:
+    """Return the outcome of a launch that got no response, or None while the node daemon may just be restarting."""
+    if isinstance(error, rpc.SlowUploadError):
+        return LaunchOutcome.JOB_FAULT
+    return LaunchOutcome.NODE_FAULT if attempt >= UNANSWERED_LAUNCH_RETRIES else None
 
 
 def run_task(
@@ -245,7 +269,9 @@ def _hold_if_groups_missing(task: AgentTask, attempt: int, cluster: Cluster, env
         return None
     log.warning("job cannot be launched; holding it", job=job.id, reason=reason)
     commands = owner.hold_for_unknown_user(job, reason, _now_s(env))
-    return TaskResult(task, attempt, reached=False, done=True, error=reason, commands=commands)
+    return TaskResult(
+        task, attempt, reached=False, done=True, error=reason, commands=commands, outcome=LaunchOutcome.JOB_FAULT
+    )
 
 
 def _launch_prolog(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
@@ -334,17 +360,23 @@ def _launch_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
             done=False,
             error=verdict.error or "busy",
             is_stuck=code == return_codes.LAUNCH_TIMED_OUT,
+            outcome=LaunchOutcome.NODE_FAULT if code == return_codes.LAUNCH_TIMED_OUT else None,
         )
     drained = node.name if verdict.drains else None
     done = c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=verdict.error, drain_node=drained)
+    outcome = LaunchOutcome.ACCEPTED
     if verdict.error is not None:
+        is_node_fault = verdict.drains or code in _REJECTION_MESSAGES or code == Errno.ESLURMD_INVALID_JOB_CREDENTIAL
+        outcome = LaunchOutcome.NODE_FAULT if is_node_fault else LaunchOutcome.JOB_FAULT
         log.error(
             "node refused to launch the job",
             job=job.id,
             node=node.name,
             reason=_REJECTION_MESSAGES.get(code, verdict.error),
         )
-    return TaskResult(task, attempt, reached=True, done=True, commands=(done,))
+    return TaskResult(
+        task, attempt, reached=True, done=True, commands=(done,), error=verdict.error or "", outcome=outcome
+    )
 
 
 def _terminate_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:

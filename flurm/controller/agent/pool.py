@@ -70,7 +70,9 @@ class _ForwardedTasks:
         except Exception as error:
             log.exception("unexpected error while sending a request through the forwarding tree")
             for task in self._callbacks.copy():
-                self.report(TaskResult(task, 0, reached=True, done=False, error=repr(error), retry_after_s=1.0))
+                self.report(
+                    TaskResult(task, 0, reached=True, done=False, error=repr(error), retry_after_s=1.0, was_sent=False)
+                )
 
 
 class AgentPool:
@@ -184,6 +186,7 @@ class AgentPool:
                     done=False,
                     error="this controller may no longer be the leader",
                     retry_after_s=STALL_THRESHOLD_S,
+                    was_sent=False,
                 )
             )
         else:

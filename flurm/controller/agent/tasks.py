@@ -82,6 +82,15 @@ class AgentTask(msgspec.Struct, frozen=True):
     branch: ForwardStepCompletion | None = None
 
 
+class LaunchOutcome(enum.Enum):
+    """Whether a node accepted a batch job, or else where the cause of the failure may lie."""
+
+    ACCEPTED = "accepted"
+    JOB_FAULT = "job fault"
+    NODE_FAULT = "node fault"
+    CONTROLLER_FAULT = "controller fault"
+
+
 class TaskResult(msgspec.Struct, frozen=True):
     """The outcome of one attempt to deliver a controller's request to a node or srun.
 
@@ -107,6 +116,15 @@ class TaskResult(msgspec.Struct, frozen=True):
     """Whether the daemon stopped waiting before it had received the whole request."""
     is_host_up: bool = False
     """For an unanswered heartbeat, whether the host accepted or actively refused the connection."""
+    was_sent: bool = True
+    """False if the attempt ended before any RPC, so that it says nothing about the node."""
+    outcome: LaunchOutcome | None = None
+    """For a launch, the outcome that counts toward the controller's health. None if it is not known yet."""
+
+    @property
+    def was_answered(self) -> bool:
+        """Whether the attempt proves that the target responds."""
+        return self.reached and self.was_sent
 
 
 def tasks_for_effect(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[AgentTask]:

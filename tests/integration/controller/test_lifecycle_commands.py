@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from flurm.app.application import Application
 from flurm.app.startup import StartupError, make_directories
 from flurm.cli.common import NotRunningError, control_request
 from flurm.cli.start import _child_environment
@@ -23,7 +22,7 @@ from flurm.cli.start import command as start_command
 from flurm.config import Config, load
 from flurm.config.discovery import CONTROL_SOCKET
 from tests.support.controller.command_line import TIMEOUT_S, flurm
-from tests.support.controller.in_process import write_config
+from tests.support.controller.in_process import running_controller, write_config
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
@@ -266,11 +265,11 @@ def test_relative_xdg_state_home_is_made_absolute(tmp_path, monkeypatch):
     assert _child_environment(Config())["XDG_STATE_HOME"] == str(tmp_path / "here")
 
 
-def test_controller_picks_up_time_zone_change(monkeypatch):
-    application, waits = Application(Config()), iter([False, True])
-    monkeypatch.setattr(application._stop, "wait", lambda seconds: next(waits))
+def test_controller_picks_up_time_zone_change(tmp_path, monkeypatch):
+    waits = iter([False, True])
     try:
-        with monkeypatch.context() as patch:
+        with running_controller(tmp_path) as application, monkeypatch.context() as patch:
+            patch.setattr(application._stop, "wait", lambda seconds: next(waits))
             patch.setenv("TZ", "XYZ-3")
             application.wait()
             assert time.tzname[0] == "XYZ"

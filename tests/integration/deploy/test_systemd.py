@@ -150,6 +150,9 @@ def test_single_host_job_survives_unit_restarts_in_its_own_cgroup():
         )
         list_qos = f"{point_at_dbd}; SLURM_CONF=/run/slurm.conf sacctmgr -nP list qos format=name || true"
         wait_until(lambda: machine.exec_in("alone", list_qos) == "normal\n", TIMEOUT_S)
+        # Each daemon's first ping replaces the longer timeout that it requested for its startup.
+        timeouts = "systemctl show --value -p WatchdogUSec flurm flurmd flurmdbd"
+        wait_until(lambda: machine.exec_in("alone", timeouts).split() == ["2min", "5min", "2min"], TIMEOUT_S)
 
 
 @needs_systemd_host

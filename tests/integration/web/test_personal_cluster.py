@@ -83,6 +83,8 @@ def test_another_users_browser_sees_only_the_login_and_the_health_status(cluster
     browser, token = LocalBrowser(OTHER, cluster.config.http_port), cluster.token(OTHER)
     assert {browser.get(path, Authorization=f"Bearer {token}").status for path in PRIVATE_PATHS} == {401}
     assert list(json.loads(browser.get("/health").html)) == ["status"]
+    for probe in ("live", "ready"):
+        assert list(json.loads(browser.get(f"/health/{probe}").html)) == [probe]
     assert browser.get("/login").status == 200
     assert browser.post("/login", {"token": token}).status == 403
 

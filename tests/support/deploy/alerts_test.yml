@@ -84,6 +84,7 @@ tests:
       - { series: 'flurm_failing{instance="a"}', values: 1x60 }
       - { series: 'flurm_state_diverged{instance="a"}', values: 0x60 }
       - { series: 'flurm_state_disputed{instance="a"}', values: 1x60 }
+      - { series: 'flurm_healthy{instance="a"}', values: 0x60 }
       - { series: 'flurm_certificate_expiry_seconds{instance="a"}', values: 86400x60 }
     alert_rule_test:
       - alertname: FlurmJobFailureRate
@@ -107,6 +108,7 @@ tests:
           - { labels: '{alertname="FlurmJobFailureRate"}', value: 1 }
           - { labels: '{alertname="FlurmOverloaded"}', value: 1 }
           - { labels: '{alertname="FlurmStorageFailing"}', value: 1 }
+          - { labels: '{alertname="FlurmUnhealthy"}', value: 1 }
           - { labels: '{alertname="FlurmWorkFailing"}', value: 1 }
           - { labels: '{alertname="FlurmStateDiverged"}', value: 1 }
           - { labels: '{alertname="FlurmCertificateExpires"}', value: 1 }
