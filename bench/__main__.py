@@ -4,7 +4,7 @@ Other modes:
 
 - `--profile submit|ping|jobs|short`: run FLURM alone under one workload with a sampling profiler.
 - `--members`: compare one controller with three, and measure a controller with many jobs.
-- `--against DIR`: compare this checkout with another one to find regressions.
+- `--against DIR`: compare this checkout with another one to find regressions. `--select` chooses the rows.
 - `--wire`: measure message encoding and decoding.
 
 Every mode except `--wire` needs root (the clusters run in private namespaces), the Slurm and MUNGE daemons, libslurm
@@ -41,7 +41,10 @@ CLUSTER_TYPES: dict[str, list[type[BenchCluster]]] = {
 
 def main(argv: list[str] | None = None) -> int:
     """Run the selected benchmark or profile, and return the exit status."""
-    arguments = _build_parser().parse_args(argv)
+    parser = _build_parser()
+    arguments = parser.parse_args(argv)
+    if arguments.select and not arguments.against:
+        parser.error("--select requires --against")
     if arguments.wire:
         return _run_wire_benchmark(arguments)
     missing = load.missing_requirements() + ([] if os.geteuid() == 0 else ["root"])
@@ -91,8 +94,8 @@ def _run_cluster_benchmark(arguments: argparse.Namespace, directory: Path) -> in
         return 0
     if arguments.against:
         sizes = regression.QUICK if arguments.quick else regression.FULL
-        rounds = arguments.rounds or sizes.rounds
-        changes = regression.measure(arguments.against, replace(sizes, rounds=rounds), directory, progress)
+        rounds, selected = arguments.rounds or sizes.rounds, arguments.select or regression.BENCHMARKS
+        changes = regression.measure(arguments.against, replace(sizes, rounds=rounds), directory, progress, selected)
         _output_report(changes, arguments.json)
         return 0 if changes.passed else 1
     results = run_comparison(
@@ -138,6 +141,9 @@ def _build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--rounds", type=int, help="number of measurement rounds for --against (default: 7, or 5 with --quick)"
+    )
+    parser.add_argument(
+        "--select", nargs="+", choices=regression.BENCHMARKS, help="measure only these rows with --against"
     )
     parser.add_argument("--profile", choices=profile.WORKLOADS, help="profile FLURM under the given workload")
     parser.add_argument(

@@ -124,6 +124,10 @@ class BenchCluster:
                 return int(line.split()[1])
         raise BenchError(f"{self.name}: the controller exited unexpectedly\n{self.log_tail()}")
 
+    def cpu_ms(self) -> float:
+        """Return the controller's CPU time so far, from the clock that clock_getcpuclockid(3) returns."""
+        return time.clock_gettime(~self.pid << 3 | 2) * 1e3
+
     def log_tail(self) -> str:
         """Return the last lines of the daemons' logs, for use in error messages."""
         return self.run(f"find {self.directory} -name '*.log' -type f | xargs tail -n 5 2>&1 | cut -c1-300").stdout

@@ -2,13 +2,13 @@
 
 Each round starts new clusters from both checkouts in turn, and the order alternates between rounds. Each checkout runs
 its own code. A function in `BENCHMARKS` measures one checkout once and yields its samples, and its name appears in the
-progress output. bench/differences.py separates real changes from noise.
+progress output. bench/differences.py separates real changes from noise. `--select` limits a run to some rows.
 """
 
 from __future__ import annotations
 
 import statistics
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -64,12 +64,13 @@ class Sample(NamedTuple):
 
 
 class BenchContext(NamedTuple):
-    """The inputs of a benchmark: a checkout, the load generator, an empty on-disk directory and sizes."""
+    """The inputs of a benchmark: a checkout, the load generator, an empty on-disk directory, sizes and rows."""
 
     checkout: Checkout
     load_program: Path
     directory: Path
     sizes: RegressionSizes
+    selected: Collection[str]
 
 
 def one_controller(context: BenchContext) -> Iterator[Sample]:
@@ -77,22 +78,35 @@ def one_controller(context: BenchContext) -> Iterator[Sample]:
 
     Measurements that need an idle cluster come first, because the held jobs stay in the queue.
     """
-    sizes = context.sizes
+    sizes, selected = context.sizes, context.selected
     with FlurmCluster(context.directory, context.load_program, context.checkout) as cluster:
-        latencies_ms = [measures.start_latency(cluster).running_ms for _ in range(sizes.starts)]
-        yield Sample("idle cluster, sbatch to running", "ms", statistics.median(latencies_ms))
-        yield Sample(
-            f"{sizes.short_jobs} x true on a 2-CPU node", "s", measures.time_short_jobs(cluster, sizes.short_jobs)
-        )
-        yield Sample(f"ping, {measures.PING_THREADS} clients", "/s", measures.ping_rate(cluster, sizes.pings))
-        yield Sample(
-            "submit, held jobs, 1 client", "/s", cluster.run_load("submit", sizes.single_client_jobs, 1).per_second
-        )
-        queued = measures.fill_queues([cluster], sizes.jobs, 1)[cluster.name]
-        yield Sample(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", *queued.per_second)
-        listing_ms = [measures.time_listing_ms(cluster, sizes.jobs) for _ in range(1 + sizes.listings)]
-        yield Sample(f"list {sizes.jobs:,} jobs, first time", "ms", listing_ms[0])
-        yield Sample(f"list {sizes.jobs:,} jobs, repeated", "ms", statistics.median(listing_ms[1:]))
+        if "start" in selected:
+            latencies_ms = [measures.start_latency(cluster).running_ms for _ in range(sizes.starts)]
+            yield Sample("idle cluster, sbatch to running", "ms", statistics.median(latencies_ms))
+        if "short" in selected:
+            duration_s = measures.time_short_jobs(cluster, sizes.short_jobs)
+            yield Sample(f"{sizes.short_jobs} x true on a 2-CPU node", "s", duration_s)
+        else:  # As in a complete run, the controller has run and listed jobs before the remaining measurements.
+            measures.time_short_jobs(cluster, measures.SUBMIT_THREADS)
+        if "ping" in selected:
+            yield Sample(f"ping, {measures.PING_THREADS} clients", "/s", measures.ping_rate(cluster, sizes.pings))
+        if "submit" in selected or "list" in selected:
+            single_rate = measures.submission_rate(cluster, sizes.single_client_jobs, 1)
+            rate = measures.submission_rate(cluster, sizes.jobs, measures.SUBMIT_THREADS)
+        if "submit" in selected:
+            yield Sample("submit, held jobs, 1 client", "/s", single_rate)
+            yield Sample(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", rate)
+        if "list" in selected:
+            yield from _list_jobs(cluster, sizes)
+
+
+def _list_jobs(cluster: FlurmCluster, sizes: RegressionSizes) -> Iterator[Sample]:
+    """Measure the first listing of the queue, and then repeated ones."""
+    label, before_ms = f"list {sizes.jobs:,} jobs", cluster.cpu_ms()
+    yield Sample(f"{label}, first time", "ms", measures.time_listing_ms(cluster, sizes.jobs))
+    yield Sample(f"{label}, first time, controller CPU", "ms", cluster.cpu_ms() - before_ms)
+    repeated_ms = [measures.time_listing_ms(cluster, sizes.jobs) for _ in range(sizes.listings)]
+    yield Sample(f"{label}, repeated", "ms", statistics.median(repeated_ms))
 
 
 def memory(context: BenchContext) -> Iterator[Sample]:
@@ -126,13 +140,24 @@ def many_jobs(context: BenchContext) -> Iterator[Sample]:
         yield Sample(f"startup to first reply, {context.sizes.many_jobs:,} jobs", "s", cluster.startup_s)
 
 
-BENCHMARKS = (one_controller, memory, scheduling_pass, three_controllers, many_jobs)
+BENCHMARKS = {
+    **dict.fromkeys(("start", "short", "ping", "submit", "list"), one_controller),
+    "memory": memory,
+    "scheduling": scheduling_pass,
+    "replication": three_controllers,
+    "startup": many_jobs,
+}
+"""The function that measures each group of rows, by the group's name in `--select`."""
 
 
 def measure(
-    baseline_dir: Path, sizes: RegressionSizes, directory: Path, progress: Callable[[str], None]
+    baseline_dir: Path,
+    sizes: RegressionSizes,
+    directory: Path,
+    progress: Callable[[str], None],
+    selected: Collection[str],
 ) -> RegressionReport:
-    """Run every benchmark on this checkout and on the baseline, round by round.
+    """Run the selected benchmarks on this checkout and on the baseline, round by round.
 
     A benchmark that fails is recorded and skipped in later rounds. Raises `BenchError` if the setup fails.
     """
@@ -141,7 +166,7 @@ def measure(
     baseline, load_program, benchmarks = (
         Checkout(baseline_dir.resolve()),
         build_load_generator(directory),
-        list(BENCHMARKS),
+        list(dict.fromkeys(BENCHMARKS[name] for name in selected)),
     )
     results = RegressionReport(describe_host())
     for round_index in range(sizes.rounds):
@@ -151,7 +176,7 @@ def measure(
             try:
                 for checkout in (THIS_CHECKOUT, baseline) if round_index % 2 else (baseline, THIS_CHECKOUT):
                     with TemporaryDirectory(dir=directory) as work_dir:
-                        for sample in benchmark(BenchContext(checkout, load_program, Path(work_dir), sizes)):
+                        for sample in benchmark(BenchContext(checkout, load_program, Path(work_dir), sizes, selected)):
                             results.add(*sample, is_new=checkout is THIS_CHECKOUT)
             except BenchError as error:
                 progress(str(error))

@@ -166,6 +166,14 @@ def test_against_rejects_directory_without_flurm(tmp_path, capsys):
     assert f"found none in {tmp_path}" in capsys.readouterr().err
 
 
+@pytest.mark.skipif(bool(MISSING), reason=f"needs {', '.join(MISSING)}")
+@thorough_only
+def test_against_measures_only_the_selected_rows(capsys):
+    options = ["--select", "scheduling", "--rounds", "1", "--json", "-"]
+    assert bench.main(["--against", str(THIS_CHECKOUT.directory), *options]) == 0
+    assert [row["what"].split(",")[0] for row in json.loads(capsys.readouterr().out)["rows"]] == ["scheduling pass"]
+
+
 @pytest.mark.slurm
 @pytest.mark.skipif(bool(MISSING), reason=f"needs {', '.join(MISSING)}")
 @pytest.mark.timeout(600)
@@ -173,7 +181,7 @@ def test_against_rejects_directory_without_flurm(tmp_path, capsys):
 def test_against_compares_two_checkouts(capsys):
     assert bench.main(["--against", str(THIS_CHECKOUT.directory), "--quick", "--rounds", "1", "--json", "-"]) == 0
     data = json.loads(capsys.readouterr().out)
-    assert len(data["rows"]) == 11 and not data["failures"]
+    assert len(data["rows"]) == 12 and not data["failures"]
     assert all(len(row["before"]) == len(row["now"]) == 1 for row in data["rows"])
 
 
