@@ -3,25 +3,37 @@
 A thread that computes without pause delays every other thread by a switch interval at each handoff, and a job start has
 dozens of handoffs. Long loops therefore call `yield_cpu` or iterate through `yielding`. These sleep regularly on a
 thread that is inside `throttled`, and do nothing elsewhere, so the same code runs at full speed when a user waits.
+
+Long queries iterate through `backing_off` instead. They have one budget in common, which applies only while the process
+has other work.
 """
 
 from __future__ import annotations
 
 import contextlib
+import gc
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
-__all__ = ["PauseTimer", "backing_off", "throttled", "yield_cpu", "yielding"]
+from flurm.util.threads import blocking_section
+
+__all__ = ["LargeDict", "PauseTimer", "backing_off", "throttled", "yield_cpu", "yielding"]
 
 SLICE_S = 0.002
 """The CPU time that a throttled thread may use between two pauses."""
 CPU_SHARE = 1 / 3
 MAX_PAUSE_S = 0.1
-BACKOFF_SLICE_S = 0.02
-"""The time after which a long query checks whether it competes with other threads."""
+BACKOFF_SLICE_S = 0.01
+"""The time after which a long query checks whether it competes with other work."""
+MAX_BALANCE_S = 0.1
+"""The most CPU time that long queries can owe to other work, or save up. A query of half this time need not pause."""
+PROBE_S = 0.003
+MIN_OTHER_WORK_S = 0.001
+"""A pause ends when the process uses less CPU time than this during a sleep of PROBE_S."""
 
+K = TypeVar("K")
 T = TypeVar("T")
 
 
@@ -88,16 +100,64 @@ def yielding(items: Iterable[T], every: int = 100) -> Iterator[T]:
             yield_cpu()
 
 
-def backing_off(items: Iterable[T]) -> Iterator[T]:
-    """Iterate for a long query, at full speed unless the thread waits for the GIL longer than it computes.
+class _QueryBudget:
+    """The account that limits all long queries together to CPU_SHARE of the CPU time of a busy process.
 
-    It then sleeps for as long as it has waited. Otherwise several such queries would slow every handoff between the
-    other threads, until short requests pile up and Raft heartbeats are late.
+    It counts CPU time and not elapsed time, so waiting for a busy host causes no pauses.
+    """
+
+    def __init__(self) -> None:
+        """Start with no debt."""
+        self._lock = threading.Lock()
+        self._process_cpu_s = self._debt_s = 0.0
+        self._other_work_s = 0.0
+        """The CPU time since the last pause that no query has reported."""
+
+    def charge(self, used_s: float) -> None:
+        """Report the CPU time of a query's slice, and pause until other work has had its share or has finished."""
+        with blocking_section(), self._lock:  # While one query pauses, the others stop here.
+            self._other_work_s = max(0.0, self._other_work_s + self._update_debt(used_s) - used_s)
+            deadline_s = time.monotonic() + MAX_PAUSE_S
+            while self._debt_s > 0 and self._other_work_s >= MIN_OTHER_WORK_S and time.monotonic() < deadline_s:
+                time.sleep(PROBE_S)
+                self._other_work_s = self._update_debt(0.0)
+            if self._debt_s <= 0:
+                self._other_work_s = 0.0
+
+    def _update_debt(self, used_s: float) -> float:
+        """Account for a query's CPU time, and return that of the whole process since the previous call."""
+        total_s = time.process_time() - self._process_cpu_s
+        self._process_cpu_s += total_s
+        self._debt_s = max(-MAX_BALANCE_S, min(self._debt_s + used_s / CPU_SHARE - total_s, MAX_BALANCE_S))
+        return total_s
+
+
+_query_budget = _QueryBudget()
+
+
+def backing_off(items: Iterable[T]) -> Iterator[T]:
+    """Iterate for a long query, pausing while the process has other work. Do not nest such loops.
+
+    Otherwise several queries would slow every handoff between the other threads, until short requests pile up and Raft
+    heartbeats are late.
     """
     start_s, start_cpu_s = time.monotonic(), time.thread_time()
     for item in items:
-        if (elapsed_s := time.monotonic() - start_s) >= BACKOFF_SLICE_S:
-            if (waited_s := elapsed_s - (time.thread_time() - start_cpu_s)) > elapsed_s / 2:
-                time.sleep(min(waited_s, MAX_PAUSE_S))
+        if time.monotonic() - start_s >= BACKOFF_SLICE_S:
+            # Replacing cache entries frees as many objects as it creates, so the collector would meet them all at once.
+            if gc.isenabled():
+                gc.collect(0)
+            _query_budget.charge(time.thread_time() - start_cpu_s)
             start_s, start_cpu_s = time.monotonic(), time.thread_time()
         yield item
+
+
+class LargeDict(dict[K, T]):
+    """A dict that frees its values one at a time. A plain dict holds the GIL until it has freed them all."""
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        """Empty the dict in a loop that other threads can interrupt."""
+        while self:
+            self.popitem()
