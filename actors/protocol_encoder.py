@@ -14,6 +14,7 @@ from typing import Any
 
 from flurm.bridge.info.response_cache import ResponseCache
 from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.published import Published
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.portable import kernel
 
@@ -32,8 +33,7 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
 
     def init(self, args: dict[str, Any]) -> Ok:
         """Publish an empty response cache, schedule its pruning and queue the connection handlers' start."""
-        cache = ResponseCache()
-        self.system.env.published.response_cache = cache
+        cache = _publish_empty_cache(self.system.env.published)
         self.send_after(SWEEP_INTERVAL_S, "sweep")
         return Ok(cache, continue_="populate")
 
@@ -50,7 +50,7 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
     def handle_info(self, message: Any, state: ResponseCache) -> NoReply:
         """Replace the response cache, or prune it and release memory after a large job purge."""
         if message == "reset":
-            state = self.system.env.published.response_cache = ResponseCache()
+            state = _publish_empty_cache(self.system.env.published)
         elif message == "sweep":
             cluster = self.system.env.published.known_cluster
             if cluster is not None:
@@ -72,6 +72,12 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
     def format_status(self, state: ResponseCache) -> Any:
         """Return the size of the response cache."""
         return {"forms": state.size}
+
+
+def _publish_empty_cache(published: Published) -> ResponseCache:
+    """Replace the response cache that connection handlers use, and return the new one."""
+    cache = published.response_cache = ResponseCache(lambda: published.known_cluster)
+    return cache
 
 
 def _trim_heap_after_purge(cache: ResponseCache, job_count: int) -> None:

@@ -13,7 +13,9 @@ from itertools import chain
 __all__ = ["Body", "Chunk", "ChunkedBody", "iter_blocks", "make_body"]
 
 BLOCK_BYTES = 1 << 20
-"""The approximate number of bytes to join at a time. Smaller bodies are not chunked."""
+"""The approximate maximum of bytes to join at a time. Smaller bodies are not chunked."""
+MIN_BLOCKS = 8
+"""Small blocks reuse each other's memory, which saves a short listing a page fault for every 4 KiB."""
 
 Chunk = tuple[bytes, ...]
 """Consecutive pieces of a body, such as a hundred encoded records."""
@@ -22,11 +24,13 @@ Chunk = tuple[bytes, ...]
 class ChunkedBody:
     """An immutable message body that consists of many byte strings. `bytes(body)` joins them."""
 
-    __slots__ = ("_size", "_sizes", "chunks")
+    __slots__ = ("_size", "_sizes", "chunks", "digests")
 
     def __init__(self, chunks: tuple[Chunk, ...], sizes: tuple[int, ...]) -> None:
         """Store the chunks of a body and the size of each in bytes."""
         self.chunks, self._sizes, self._size = chunks, sizes, sum(sizes)
+        self.digests: dict[int, bytes] = {}
+        """The K12 digests that have been computed, by message type."""
 
     def __len__(self) -> int:
         """Return the size of the body in bytes."""
@@ -40,10 +44,10 @@ class ChunkedBody:
         return joined.getvalue()
 
     def blocks(self) -> Iterator[bytes]:
-        """Yield the body in blocks of about `BLOCK_BYTES`."""
-        pieces, total = list[bytes](), 0
+        """Yield the body in blocks of up to about `BLOCK_BYTES`."""
+        pieces, total, limit = list[bytes](), 0, min(BLOCK_BYTES, self._size // MIN_BLOCKS)
         for chunk, size in zip(self.chunks, self._sizes, strict=True):
-            if pieces and total + size >= BLOCK_BYTES:
+            if pieces and total + size >= limit:
                 yield b"".join(pieces)
                 pieces, total = [], 0
             pieces += chunk

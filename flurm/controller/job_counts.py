@@ -41,11 +41,16 @@ class JobCountCache:
         """Return the counts of a state's pending and running jobs."""
         with self._lock:
             jobs, counts = self._cached
-            counts = counts.copy()
+            counts, replaced = counts.copy(), []
             for _, old, new in backing_off(iter_changed_jobs(jobs, cluster.jobs)):
-                _add(counts, old, -1)
-                _add(counts, new, 1)
+                replaced.append(old)
+                if old is None or new is None or old.array is not new.array or _key(old) != _key(new):
+                    _add(counts, old, -1)
+                    _add(counts, new, 1)
             self._cached, self._idle_sweeps = (cluster.jobs, counts), 0
+        del jobs
+        while replaced:  # After a priority recalculation, the old table would free all jobs without releasing the GIL.
+            replaced.pop()
         return list(counts.values())
 
     def sweep(self) -> None:
@@ -55,10 +60,15 @@ class JobCountCache:
             self._cached = Map(), {}
 
 
+def _key(job: Job) -> Hashable:
+    """Return what the jobs of one count have in common."""
+    return job.state, job.flags, job.partition, job.spec.partitions, job.allocation is None
+
+
 def _add(counts: dict[Hashable, JobCount], job: Job | None, sign: int) -> None:
     """Add a job to its count, or subtract it if `sign` is -1."""
     if job is not None and job.state in _COUNTED_STATES:
-        key = job.state, job.flags, job.partition, job.spec.partitions, job.allocation is None
+        key = _key(job)
         previous = counts.pop(key, None)
         if total := (previous.total if previous else 0) + sign * count_jobs(job):
             counts[key] = JobCount(job, total)

@@ -22,6 +22,8 @@ def body_digest(msg_type: int, body: Body) -> bytes:
         return _cached_digest(msg_type, bytes(body))
     if len(body) < _MIN_LARGE_BYTES:
         return _compute_digest(msg_type, body)
+    if isinstance(body, ChunkedBody):
+        return body.digests.get(msg_type) or body.digests.setdefault(msg_type, _compute_digest(msg_type, body))
     cached = _large_body_cache.get(msg_type)
     if cached is None or cached[0] is not body:
         cached = _large_body_cache[msg_type] = (body, _compute_digest(msg_type, body))
@@ -35,7 +37,7 @@ def clear_digest_cache() -> None:
 
 _MAX_TINY_BYTES = 4
 _MIN_LARGE_BYTES = 1 << 18
-_large_body_cache: dict[int, tuple[Body, bytes]] = {}
+_large_body_cache: dict[int, tuple[bytes, bytes]] = {}
 """The last large body and its digest, by message type. An unchanged info response reuses the same object."""
 
 

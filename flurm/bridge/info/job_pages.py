@@ -11,13 +11,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from itertools import count
+from itertools import chain, count
 from typing import NamedTuple
 
 from immutables import Map
 
 from flurm.core.records.jobs import Job
 from flurm.core.records.state_diff import iter_changed_jobs
+from flurm.util.throttle import LargeDict, backing_off
 
 __all__ = ["JobPage", "JobPages"]
 
@@ -42,7 +43,7 @@ class JobPages:
     def __init__(self) -> None:
         """Start with the index of an empty job table."""
         self._table = Map[int, Job]()
-        self._pages: dict[int, JobPage] = {}
+        self._pages: dict[int, JobPage] = LargeDict()
         self._pages_by_user: dict[int, set[int]] = defaultdict(set)
         self._split_tasks: dict[int, list[int]] = {}
         """The sorted job IDs of the tasks that were split off, by array job ID."""
@@ -65,12 +66,15 @@ class JobPages:
         outdated, removed = set[int](), list[int]()
         left: dict[int, list[int]] = defaultdict(list)
         joined: dict[int, list[int]] = defaultdict(list)
-        if self._table:
+        if len(table) <= 2 * len(self._table):
             changes = iter_changed_jobs(self._table, table)
-        else:  # All pages are new, so only array tasks need a closer look.
+        else:  # Most jobs are new, so rebuild all pages. Of the new jobs, only array tasks need a closer look.
             outdated = {job_id // PAGE_SIZE for job_id in table}
-            changes = ((job.id, None, job) for job in table.values() if job.array)
-        for job_id, old, new in changes:
+            changes = chain(
+                ((job.id, job, table.get(job.id)) for job in self._table.values()),
+                ((job.id, None, job) for job in table.values() if job.array and job.id not in self._table),
+            )
+        for job_id, old, new in backing_off(changes):
             outdated.add(job_id // PAGE_SIZE)
             if job_id in self._position_of:
                 outdated.add(self._position_of[job_id] // PAGE_SIZE)
@@ -89,7 +93,7 @@ class JobPages:
         for array_id, ids in joined.items():
             outdated.update(self._toggle_task(array_id, job_id) // PAGE_SIZE for job_id in sorted(ids))
         self._table = table
-        for number in outdated:
+        for number in backing_off(outdated):
             self._rebuild_page(number)
         return removed
 

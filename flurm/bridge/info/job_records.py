@@ -19,6 +19,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry
+from flurm.util.throttle import LargeDict
 
 __all__ = ["JobRecords"]
 
@@ -29,6 +30,10 @@ _CONFIGURATION = attrgetter("partitions", "settings", "scheduling", "node_order"
 _NODE_SIZE = attrgetter("cpus", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib")
 _UNENCODABLE = UNENCODABLE_COMMENT.encode()
 _PRIORITY_BYTES = 4
+_SHARD_SIZE = 1024
+"""The number of job IDs per dict. Resizing, scanning or freeing one dict of all jobs would block other threads."""
+
+_Shard = dict[int, tuple[Job, bytes]]
 
 
 class JobRecords:
@@ -41,14 +46,14 @@ class JobRecords:
         """Start with no records, and remember the configuration and accounts that they will show."""
         self.key = version, show_flags
         self.encoder = JobEncoder(version, show_flags)
-        self._records: dict[int, tuple[Job, bytes]] = {}
+        self._shards: dict[int, _Shard] = LargeDict()
         self._configuration, self._registry = _CONFIGURATION(cluster), cluster.registry
         self._shape_version, self._node_sizes = cluster.shape_version, _node_sizes(cluster)
 
     @property
     def size(self) -> int:
         """The number of cached records."""
-        return len(self._records)
+        return sum(map(len, self._shards.copy().values()))
 
     def for_state(self, cluster: Cluster) -> JobRecords:
         """Return this cache if it is valid for `cluster`, otherwise a new one with the records that still are."""
@@ -59,7 +64,8 @@ class JobRecords:
             return JobRecords(cluster, *self.key)
         if (is_affected := _affected_by_registry(self._registry, cluster)) is not None:
             updated = JobRecords(cluster, *self.key)
-            updated._records = {key: entry for key, entry in self._records.copy().items() if not is_affected(entry[0])}
+            for number, shard in self._shards.copy().items():
+                updated._shards[number] = {key: e for key, e in shard.copy().items() if not is_affected(e[0])}
             return updated
         # Keep the newer objects, so that the next comparison is one of identity.
         self._configuration, self._registry = configuration, cluster.registry
@@ -68,13 +74,18 @@ class JobRecords:
 
     def encode(self, cluster: Cluster, user_name: UserNameLookup, jobs: list[Job]) -> tuple[bytes, ...]:
         """Return the record of each job, encoding only those that are not cached."""
-        cached, ids = self._records, [job.id for job in jobs]
-        if cached.keys().isdisjoint(ids):
+        if not jobs:
+            return ()
+        shards, ids = self._shards, [job.id for job in jobs]
+        number = min(ids) // _SHARD_SIZE
+        cached = shards.setdefault(number, {})
+        if cached.keys().isdisjoint(ids) and max(ids) // _SHARD_SIZE == number:
             records = self.encoder.encode(cluster, user_name, jobs)
             cached.update(zip(ids, zip(jobs, records, strict=True), strict=True))
             return tuple(records)
         records, missing = [], list[int]()
         for job in jobs:
+            cached = shards.get(job.id // _SHARD_SIZE) or {}
             entry = cached.get(job.id)
             if entry and entry[0] is job:
                 records.append(entry[1])
@@ -89,13 +100,15 @@ class JobRecords:
             encoded = self.encoder.encode(cluster, user_name, changed)
             for index, job, record in zip(missing, changed, encoded, strict=True):
                 records[index] = record
-                cached[job.id] = job, record
+                shards.setdefault(job.id // _SHARD_SIZE, {})[job.id] = job, record
         return tuple(records)
 
     def discard(self, job_ids: Iterable[int]) -> None:
         """Forget the records of purged jobs."""
         for job_id in job_ids:
-            self._records.pop(job_id, None)
+            shard = self._shards.get(job_id // _SHARD_SIZE)
+            if shard and shard.pop(job_id, None) and not shard:
+                self._shards.pop(job_id // _SHARD_SIZE, None)
 
 
 def _patch_priority(record: bytes, old: Job, new: Job) -> bytes | None:

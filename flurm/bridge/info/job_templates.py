@@ -2,7 +2,7 @@
 
 Jobs from a loop or an array, and most jobs of one user, differ only in IDs, times, script strings and nodes. Everything
 else is computed once, as the `JobInfo` of the first such job. Once many jobs in a row differ only in their numbers, the
-other fields are also encoded only once (see `protocol.template`).
+other fields are also encoded only once (see `protocol.template`). If only the ID differs, the record is copied.
 
 Every `Job` field is part of the template key unless it is excluded here, so a new field is reported correctly by
 default. Tests compare the result with the ordinary encoding of `flurm.bridge.info.jobs`.
@@ -12,8 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
+from itertools import islice
 from operator import attrgetter
 from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from flurm.bridge.info import jobs as info_jobs
 from flurm.bridge.info.jobs import SpecInfoCache, UserNameLookup
@@ -23,6 +26,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.federation import origin_of
 from flurm.core.records.jobs import Job, JobSpec, Script
+from flurm.util.throttle import LargeDict
 from protocol.codec import pack
 from protocol.constants import NO_VAL, ShowFlag
 from protocol.errors import EncodeError
@@ -32,8 +36,11 @@ from protocol.template import PACK_ERRORS, PartialEncoding, RecordTemplate
 __all__ = ["UNENCODABLE_COMMENT", "JobEncoder"]
 
 UNENCODABLE_COMMENT = "some fields of this job cannot be shown"
-MAX_TEMPLATES = 4096
-"""The maximum number of cached templates (2 KiB each), and of cached placements."""
+MAX_TEMPLATES = 1024
+"""The maximum number of cached templates (2 KiB each), and of cached placements.
+
+Similar jobs mostly have nearby IDs, so more templates would save little and make garbage collections longer.
+"""
 MIN_REPEATS = 20
 """Pre-encoding a template takes about as long as it saves for this many jobs."""
 
@@ -54,6 +61,9 @@ _NUMBERS = (
     *("job_id", "step_id.job_id", "array_job_id", "array_task_id", "priority"),
     *("submit_time", "eligible_time", "accrue_time", "start_time", "end_time", "last_sched_eval", "preemptable_time"),
 )
+_ID_BYTES = 4
+_MARKER_ID = 0xFEFDFCFB
+"""Shows where a record has its job ID."""
 _HELD, _NODE, _GRES = attrgetter("held", "gres"), attrgetter("node"), attrgetter("gres")
 
 T = TypeVar("T")
@@ -109,7 +119,7 @@ class JobEncoder:
         try:
             templates = self._idle_templates.pop()
         except IndexError:
-            templates = {}
+            templates = LargeDict()
         try:
             records = self._encode_from_templates(cluster, jobs, user_name, templates)
         except (*PACK_ERRORS, EncodeError):
@@ -143,7 +153,21 @@ class JobEncoder:
         encoded: list[bytes] = []
         fill_encoding, fill_record, get_template = self._layout.fill, self._fill_record, templates.get
         last_key: object = None
+        model: Job | None = None  # The previous job, if nothing in its record is derived from its ID.
+        parts: list[bytes] | None = None
         for job in jobs:
+            if (
+                model
+                and job.priority == model.priority
+                and job.submit_s == model.submit_s
+                and replace(job, id=model.id) == model
+            ):
+                if parts is None:
+                    marked = self._encode_from_templates(cluster, [replace(job, id=_MARKER_ID)], user_name, templates)
+                    parts = _split_at_id(marked[0], encoded[-1], model.id)
+                if parts:
+                    encoded.append(job.id.to_bytes(_ID_BYTES).join(parts))
+                    continue
             array, allocation, start_s, job_id = job.array, job.allocation, job.start_s, job.id
             key = (
                 _SHARED(job),
@@ -182,6 +206,8 @@ class JobEncoder:
                 0 if template.exempt_s is None else start_s + template.exempt_s,
             )  # fmt: skip
             encoded.append(record)
+            is_model = template.encoding and not (array or allocation or job.het_components or job.federation)
+            model, parts = job if is_model else None, None
         return encoded
 
     def _job_info(self, cluster: Cluster, job: Job, user_name: UserNameLookup) -> JobInfo:
@@ -250,6 +276,12 @@ def _record_layout(version: int, *, is_federated: bool = False) -> RecordTemplat
     return RecordTemplate(JobInfo, version, _NUMBERS, {"has_accrue_time": True, "has_fed_origin_str": is_federated})
 
 
+def _split_at_id(marked: bytes, record: bytes, job_id: int) -> list[bytes]:
+    """Return the parts of a record around its job ID, or none if another field also contains `_MARKER_ID`."""
+    parts = marked.split(_MARKER_ID.to_bytes(_ID_BYTES))
+    return parts if job_id != _MARKER_ID and job_id.to_bytes(_ID_BYTES).join(parts) == record else []
+
+
 def _restore_all(texts: tuple[str | None, ...]) -> tuple[str | None, ...]:
     """Restore the non-UTF-8 bytes that were escaped when a job's strings were stored.
 
@@ -259,8 +291,9 @@ def _restore_all(texts: tuple[str | None, ...]) -> tuple[str | None, ...]:
 
 
 def _cache_put(table: dict[Any, T], key: object, value: T) -> T:
-    """Store and return `value`, clearing the table first if it is full."""
+    """Store and return `value`, dropping the oldest entries first if the table is full."""
     if len(table) >= MAX_TEMPLATES:
-        table.clear()
+        for oldest in list(islice(table.copy(), MAX_TEMPLATES // 8)):
+            table.pop(oldest, None)
     table[key] = value
     return value

@@ -207,7 +207,7 @@ def remaining_nodes(job: Job) -> int:
     return job.completing
 
 
-_MAX_CACHED_SPECS = 1024
+_MAX_CACHED_SPECS = 256
 
 
 def _base_record(

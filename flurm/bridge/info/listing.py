@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from flurm.bridge.info.job_pages import JobPage
 from flurm.core.records.jobs import Job
-from flurm.util.throttle import backing_off
+from flurm.util.throttle import LargeDict, backing_off
 from protocol.chunked_body import Body, Chunk, make_body
 
 __all__ = ["JobListing", "build_listing", "encode_header"]
@@ -37,7 +37,7 @@ def build_listing(
     pages: list[JobPage], encode: Callable[[list[Job]], Chunk], previous: JobListing | None = None
 ) -> JobListing:
     """List the jobs of `pages`. `encode` selects and encodes the jobs of each page that `previous` lacks."""
-    known, encoded, job_count = previous.pages if previous else {}, {}, 0
+    known, encoded, job_count = previous.pages if previous else {}, LargeDict[int, tuple[Chunk, int]](), 0
     for page in backing_off(pages):
         if (entry := known.get(page.serial)) is None:
             records = encode(page.by_position)

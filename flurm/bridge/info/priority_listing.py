@@ -14,7 +14,7 @@ from typing import NamedTuple
 from flurm.bridge.info.job_pages import JobPage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.util.throttle import backing_off
+from flurm.util.throttle import LargeDict, backing_off
 from protocol.chunked_body import Body, Chunk, make_body
 
 __all__ = ["PriorityListing", "factors_body"]
@@ -29,7 +29,7 @@ class _EncodedPage(NamedTuple):
     """The encoded factors of one page of jobs."""
 
     page: JobPage
-    by_job: list[Chunk]
+    by_job: tuple[Chunk, ...]
     records: Chunk
     size: int
     from_s: int
@@ -55,9 +55,9 @@ class PriorityListing:
         if not self.is_valid_for(cluster):
             self._pages = {}
         self._inputs, self.idle_sweeps = _INPUTS(cluster), 0
-        self._pages = {
-            page.number: _update(self._pages.get(page.number), page, now_s, encode) for page in backing_off(pages)
-        }
+        self._pages = LargeDict(
+            (page.number, _update(self._pages.get(page.number), page, now_s, encode)) for page in backing_off(pages)
+        )
         encoded = self._pages.values()
         return factors_body([page.records for page in encoded], [page.size for page in encoded])
 
@@ -78,4 +78,4 @@ def _update(old: _EncodedPage | None, page: JobPage, now_s: int, encode: Callabl
     records, begin_times = tuple(chain.from_iterable(by_job)), {job.spec.begin_s for job in page.by_id}
     from_s = max((begin_s for begin_s in begin_times if begin_s <= now_s), default=0)
     until_s = min((begin_s for begin_s in begin_times if begin_s > now_s), default=inf)
-    return _EncodedPage(page, by_job, records, sum(map(len, records)), from_s, until_s)
+    return _EncodedPage(page, tuple(by_job), records, sum(map(len, records)), from_s, until_s)

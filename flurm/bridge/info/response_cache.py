@@ -9,6 +9,9 @@ A job listing is built in four layers:
 
 While no job changes, the same body is returned, including the timestamp. A client that sends this timestamp back
 learns that nothing has changed. The body is therefore hashed only once between two sweeps.
+
+Identical requests that arrive during a build wait for it. Their own states are old by then, and listing each would move
+the caches back in time. The first of them therefore lists the latest state, and the others share its result.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from io import BytesIO
-from itertools import filterfalse
+from itertools import count, filterfalse
 from typing import NamedTuple
 
 from flurm.bridge.info.job_filter import is_revoked, without_hidden_jobs
@@ -35,16 +38,18 @@ from flurm.bridge.info.priority_listing import PriorityListing
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.util.threads import blocking_section
-from protocol.auth.k12 import clear_digest_cache
-from protocol.chunked_body import Body, Chunk
-from protocol.constants import ShowFlag
+from flurm.util.throttle import backing_off
+from protocol.auth.k12 import body_digest, clear_digest_cache
+from protocol.chunked_body import Body, Chunk, ChunkedBody
+from protocol.constants import MessageType, ShowFlag
 from protocol.versions import Version
 
 __all__ = ["ListingFilter", "ResponseCache"]
 
 MAX_VARIANTS = 8
 """The number of (version, flags) combinations to cache. The least recently used is evicted first."""
-MAX_LISTINGS = 256
+MAX_LISTINGS = 2048
+"""Each user who polls with `squeue -u` has a listing."""
 MAX_RECORDS_PER_JOB = 4
 """The limit on encoded records, and on entries of all listings, per existing job.
 
@@ -106,20 +111,32 @@ class _CachedListing:
         return body
 
 
+class _BuildQueue:
+    """The concurrent requests for one listing, which take turns."""
+
+    def __init__(self) -> None:
+        """Start with no requests."""
+        self.lock, self.tickets = threading.Lock(), count()
+        self.shared: tuple[int, Body] = -1, b""
+        """A ticket, and a body whose state is recent enough for all requests with earlier tickets."""
+
+
 class ResponseCache:
     """The cached parts of job, priority, node and partition listings, and their change trackers.
 
     Thread-safe: the job pages and each listing have their own lock, and every other access is one dict operation.
     """
 
-    def __init__(self) -> None:
-        """Start with no cached job info responses and new change trackers for jobs, nodes and partitions."""
+    def __init__(self, latest_state: Callable[[], Cluster | None] = lambda: None) -> None:
+        """Start with empty caches. `latest_state` returns the published state, for requests that had to wait."""
+        self._latest_state = latest_state
         self._pages = JobPages()
         self._variants: dict[tuple[int, int], JobRecords] = {}
         self._listings: dict[tuple[JobRecords, ListingFilter], _CachedListing] = {}
         self._pages_lock, self._variants_lock = threading.Lock(), threading.Lock()
         self._pages_idle_sweeps = 0
-        self._locks: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
+        self._queues = weakref.WeakValueDictionary[object, _BuildQueue]()
+        self._queues_lock = threading.Lock()
         self._priorities: dict[int, PriorityListing] = {}
         self.nodes, self.partitions = NodeInfoCache(), PartitionInfoCache()
         self.peak_job_count = 0
@@ -142,7 +159,7 @@ class ResponseCache:
 
     def ordered_jobs(self, cluster: Cluster, user_id: int | None = None) -> list[Job]:
         """Return the jobs of one user, or of all users, in slurmctld's order."""
-        pages = self.job_pages(cluster, user_id)
+        pages = backing_off(self.job_pages(cluster, user_id))
         return [job for page in pages for job in page.by_position if user_id is None or job.spec.user_id == user_id]
 
     def encode_all_jobs(
@@ -150,9 +167,10 @@ class ResponseCache:
         view: ListingFilter = _ALL_JOBS,
     ) -> Body:  # fmt: skip
         """Return the RESPONSE_JOB_INFO body for all jobs that the filter and the show flags select."""
-        changed_s = self.job_changes.changed_s(cluster, now_s)
-        # The first build of a listing may take seconds and should happen once.
-        with _holding(self._locks.setdefault((version, show_flags, view), threading.Lock())):
+
+        def build(cluster: Cluster) -> Body:
+            """Update the cached listing to this state, and return its body."""
+            changed_s = self.job_changes.changed_s(cluster, now_s)
             variant = self._get_variant(cluster, version, show_flags)
 
             def encode(jobs: list[Job]) -> Chunk:
@@ -169,10 +187,13 @@ class ResponseCache:
                 entry = _CachedListing(entry.listing, entry.table, now_s, backfill_s)
             body = entry.next_body(is_for_one_user=view.user_id is not None)
             entry.idle_sweeps = self._pages_idle_sweeps = 0
-            self._listings.pop((variant, view), None)
+            is_new = self._listings.pop((variant, view), None) is None
             self._listings[variant, view] = entry
-        self._evict(cluster)
-        return body
+            if is_new:
+                self._evict(cluster)
+            return body
+
+        return self._build_in_turn(MessageType.RESPONSE_JOB_INFO, (version, show_flags, view), cluster, build)
 
     def encode_jobs(
         self, cluster: Cluster, jobs: list[Job], version: int, show_flags: int, now_s: int, backfill_s: int,
@@ -181,15 +202,38 @@ class ResponseCache:
         """Return the RESPONSE_JOB_INFO body for the given jobs, in order."""
         encoder, body = self._get_variant(cluster, version, show_flags).encoder, BytesIO()
         body.write(encode_header(len(jobs), now_s, backfill_s))
-        for start in range(0, len(jobs), PAGE_SIZE):
+        for start in backing_off(range(0, len(jobs), PAGE_SIZE)):
             body.writelines(encoder.encode(cluster, user_name, jobs[start : start + PAGE_SIZE]))
         return body.getvalue()
 
-    def encode_priorities(self, cluster: Cluster, version: int, now_s: int, encode: Callable[[Job], Chunk]) -> Body:
-        """Return the RESPONSE_PRIORITY_FACTORS body for all jobs. `encode` returns the records of one job."""
-        with _holding(self._locks.setdefault((PriorityListing, version), threading.Lock())):
+    def encode_priorities(
+        self, cluster: Cluster, version: int, now_s: int, make_encoder: Callable[[Cluster], Callable[[Job], Chunk]]
+    ) -> Body:
+        """Return the RESPONSE_PRIORITY_FACTORS body for all jobs. An encoder returns the records of one job."""
+
+        def build(cluster: Cluster) -> Body:
+            """Update the cached factors to this state, and return their body."""
             listing = self._priorities.setdefault(version, PriorityListing())
-            return listing.build(cluster, self.job_pages(cluster), now_s, encode)
+            return listing.build(cluster, self.job_pages(cluster), now_s, make_encoder(cluster))
+
+        return self._build_in_turn(MessageType.RESPONSE_PRIORITY_FACTORS, version, cluster, build)
+
+    def _build_in_turn(self, msg_type: int, key: object, cluster: Cluster, build: Callable[[Cluster], Body]) -> Body:
+        """Return a body for `cluster` or a later state, which concurrent requests with the same key may share."""
+        with self._queues_lock:
+            queue = self._queues.setdefault((msg_type, key), _BuildQueue())
+        ticket = next(queue.tickets)
+        with _holding(queue.lock) as has_waited:
+            if ticket < queue.shared[0]:
+                return queue.shared[1]
+            ticket = next(queue.tickets)  # Every request with an earlier ticket has read its state by now.
+            if not has_waited or (latest := self._latest_state()) is None:
+                return build(cluster)
+            body = build(latest)
+            if isinstance(body, ChunkedBody):  # Otherwise each request would hash it at the same time.
+                body_digest(msg_type, body)
+            queue.shared = ticket, body
+            return body
 
     def sweep(self, cluster: Cluster) -> None:
         """Evict what is idle or mostly describes purged jobs, and drop cached user names."""
@@ -198,10 +242,11 @@ class ResponseCache:
             entry.idle_sweeps += 1
             if entry.idle_sweeps > MAX_IDLE_SWEEPS or max(entry.listing.job_count, key[0].size) > max_jobs:
                 self._listings.pop(key, None)
+        self._evict(cluster)
         in_use = {variant for variant, _ in self._listings.copy()}
         for variant in self._variants.copy().values():
             variant.encoder = JobEncoder(*variant.key)
-            if variant not in in_use and variant.size and not self._locks:  # A lock means that a build is in progress.
+            if variant not in in_use and variant.size and not self._queues:  # A queue means a build in progress.
                 self._variants.pop(variant.key, None)
         self._pages_idle_sweeps += 1
         if self._pages_idle_sweeps > MAX_IDLE_SWEEPS or self._pages.job_count > max_jobs:
@@ -241,12 +286,12 @@ class ResponseCache:
 
 
 @contextmanager
-def _holding(lock: threading.Lock) -> Iterator[None]:
-    """Hold a lock, telling the pool of connection handlers if the thread has to wait for it."""
-    if not lock.acquire(blocking=False):
+def _holding(lock: threading.Lock) -> Iterator[bool]:
+    """Hold a lock and yield whether the thread had to wait, which the pool of connection handlers is told."""
+    if has_waited := not lock.acquire(blocking=False):
         with blocking_section():
             lock.acquire()
     try:
-        yield
+        yield has_waited
     finally:
         lock.release()

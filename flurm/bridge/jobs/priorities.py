@@ -17,6 +17,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.sched.queue import is_ready
+from flurm.util.throttle import backing_off
 from protocol import messages as wire
 from protocol.chunked_body import Chunk
 from protocol.codec import pack
@@ -39,16 +40,18 @@ def priority_factors(request: wire.PriorityFactorsRequest, context: Context) -> 
     Clients after 22.05 filter the records themselves.
     """
     cluster, query, cache = context.cluster, request.request, context.response_cache
-    encode = _FactorsEncoder(context, query.partitions).encode
     is_private = authorization.is_hidden_from_caller(context, PrivateData.JOBS)
     if cluster.settings.priority_type != "multifactor":
         body = factors_body([], [])
     elif is_private or query.job_id_list or query.uid_list or query.partitions:
         jobs = _requested_jobs(context, query.job_id_list or [], query.uid_list or [])
-        chunks = [encode(job) for job in authorization.filter_visible_jobs(context, jobs, ShowFlag.ALL)]
+        encode = _FactorsEncoder(context, cluster, query.partitions).encode
+        chunks = [encode(job) for job in backing_off(authorization.filter_visible_jobs(context, jobs, ShowFlag.ALL))]
         body = factors_body(chunks, [sum(map(len, chunk)) for chunk in chunks])
     else:
-        body = cache.encode_priorities(cluster, context.version, context.now_s, encode)
+        body = cache.encode_priorities(
+            cluster, context.version, context.now_s, lambda state: _FactorsEncoder(context, state, None).encode
+        )
     return MessageType.RESPONSE_PRIORITY_FACTORS, body
 
 
@@ -70,9 +73,8 @@ def _requested_jobs(context: Context, job_ids: list[int], user_ids: list[int]) -
 class _FactorsEncoder:
     """An encoder of the records of one response, which computes the factors of similar jobs once."""
 
-    def __init__(self, context: Context, partitions: str | None) -> None:
+    def __init__(self, context: Context, cluster: Cluster, partitions: str | None) -> None:
         """Prepare to list jobs in the given comma-separated partitions, or in all of them."""
-        cluster = context.cluster
         self._cluster, self._version, self._now_s = cluster, context.version, context.now_s
         self._running = cluster.active if "calculate_running" in cluster.scheduling.priorities.flags else ()
         self._partitions = set(cluster.partitions).intersection(

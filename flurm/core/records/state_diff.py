@@ -45,6 +45,11 @@ def changed_jobs(before: Cluster, after: Cluster) -> list[int]:
 
 def iter_changed_jobs(before: Map[int, Job], after: Map[int, Job]) -> Iterator[tuple[int, Job | None, Job | None]]:
     """Yield (ID, old record, new record) for each job that differs between two tables, in arbitrary order."""
+    if max(len(before), len(after)) > 2 * min(len(before), len(after)):
+        # Most jobs differ. The branches would not line up, so the walk would compare all jobs in one C call.
+        yield from ((job_id, job, None) for job_id, job in before.items() if job_id not in after)
+        yield from ((job_id, old, job) for job_id, job in after.items() if (old := before.get(job_id)) is not job)
+        return
     for job in _unshared_records(before, after, Job):
         new = after.get(job.id)
         if new is None:

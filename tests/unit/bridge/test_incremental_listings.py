@@ -1,6 +1,9 @@
 """Cached listings must equal fresh ones, and cost work in proportion to what has changed."""
 
 import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import chain
 from types import SimpleNamespace
@@ -9,11 +12,11 @@ from unittest.mock import Mock
 import pytest
 
 from actors.protocol_encoder import ProtocolEncoder
-from flurm.bridge.info import job_pages, job_templates
+from flurm.bridge.info import job_pages, job_records, job_templates, response_cache
 from flurm.bridge.info.job_filter import in_listing_order
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.info.nodes import NodeLoad
-from flurm.bridge.info.response_cache import ResponseCache
+from flurm.bridge.info.response_cache import ListingFilter, ResponseCache
 from flurm.bridge.jobs import priorities
 from flurm.bridge.jobs.fields import FIELDS
 from flurm.core.jobs.targets import ArrayRequest
@@ -22,7 +25,7 @@ from flurm.core.records.jobs import ArrayTask, Job, Script
 from flurm.core.records.registry import Account, Association, User
 from flurm.core.records.tables import put_changed_jobs, put_new_jobs
 from protocol import messages as wire
-from protocol.codec import decode_body, encode_body
+from protocol.codec import decode_body, encode_body, pack
 from protocol.constants import MessageType as M
 from protocol.schema import Record
 from protocol.versions import NEWEST, Version
@@ -89,6 +92,8 @@ def random_history(rng, *lines):
 @pytest.mark.parametrize("lines", [(), ("PrivateData=jobs",), ("PriorityFlags=CALCULATE_RUNNING",)], ids=str)
 def test_cached_responses_equal_fresh_ones(seed, lines, monkeypatch):
     monkeypatch.setattr(job_pages, "PAGE_SIZE", 4)
+    monkeypatch.setattr(job_records, "_SHARD_SIZE", 8)
+    monkeypatch.setattr(job_templates, "MAX_TEMPLATES", 8)
     rng, cache, loads, states = random.Random(f"{seed}{lines}"), ResponseCache(), {}, []
     version = rng.choice(list(Version))
     for site in random_history(rng, *lines):
@@ -178,6 +183,34 @@ def test_listing_of_one_user_shares_the_records_of_the_full_listing(listed, monk
     assert encoded_ids(*listed, monkeypatch, "squeue -u") == []
 
 
+def test_polling_by_many_users_does_not_evict_the_full_listing(listed):
+    site, cache = listed
+    for user_id in range(50_000, 50_500):
+        cache.encode_all_jobs(site.cluster, NEWEST, 0, site.now_s, 0, str, ListingFilter(user_id))
+    assert cache.size == 10
+
+
+@pytest.mark.parametrize("name", ["squeue", "sprio"])
+def test_requests_that_wait_for_a_build_share_one_listing_of_the_latest_state(name, monkeypatch):
+    site, waiting, listed_counts, replies = site_with_queue(10), threading.Semaphore(0), [], []
+    cache = ResponseCache(lambda: site.cluster)
+
+    def index_while_requests_arrive(cluster, *args):
+        listed_counts.append(len(cluster.jobs))
+        for job_id in () if replies else (11, 12, 13):
+            site.cluster = put_new_jobs(site.cluster, [site.job(1).with_(id=job_id)])
+            replies.append(threads.submit(ask, site, name, cache))
+            assert waiting.acquire(timeout=60)
+        return ResponseCache.job_pages(cache, cluster, *args)
+
+    monkeypatch.setattr(response_cache, "blocking_section", lambda: nullcontext(waiting.release()))
+    monkeypatch.setattr(cache, "job_pages", index_while_requests_arrive)
+    with ThreadPoolExecutor(3) as threads:
+        ask(site, name, cache)
+    assert listed_counts == [10, 13]
+    assert [reply.result() for reply in replies] == [ask(site, name, ResponseCache())] * 3
+
+
 def test_new_priorities_are_patched_into_cached_records(listed, monkeypatch):
     set_priorities(listed[0], 77)
     assert encoded_ids(*listed, monkeypatch) == []
@@ -220,6 +253,15 @@ def test_sprio_applies_the_filters_of_old_clients(query, expected):
     request.request = type(request.request)(**query)
     response = decode_body(*site_with_queue(10).send_rpc(M.REQUEST_PRIORITY_FACTORS, request), NEWEST)
     assert [record.step_id.job_id for record in response.priority_factors_list] == expected
+
+
+@pytest.mark.parametrize("version", Version)
+@pytest.mark.parametrize("priority", [0, 30, job_templates._MARKER_ID])
+def test_copied_records_of_identical_jobs_equal_encoded_ones(version, priority):
+    spec, cluster = make_spec(), Cluster()
+    jobs = [Job(n, spec, priority=priority, submit_s=n // 7, restarts=int(n == 38)) for n in range(1, 50)]
+    expected = [pack(job_info(cluster, job, version, 0, str), version) for job in jobs]
+    assert job_templates.JobEncoder(version, 0).encode(cluster, str, jobs) == expected
 
 
 def test_job_record_has_the_script_fields_of_the_field_table():
