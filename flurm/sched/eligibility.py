@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from copy import copy
-from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -34,7 +33,6 @@ from flurm.sched.timeline import YEAR_S, ClosedAt, Timeline
 
 TOO_MANY_POWERED = PendingReason(Reason.MAX_POWERED_NODES, Reason.MAX_POWERED_NODES.value)
 """Includes a text for clients that are too old to know this reason code."""
-_OWNER = attrgetter("owner")
 _CONTEXT_CACHE = StateCache[tuple[bytes, str], LimitContext](
     "registry partitions accounting scheduling settings priority_state.fair_shares", MAX_CACHED_LIMITS
 )
@@ -68,7 +66,7 @@ class EligibilityChecker:
         self._labels = NodeLabels(cluster, timeline)
         self._node_users: NodeUsers | None = None
         """Built only if a job has or requests user-exclusive nodes."""
-        if {*map(_OWNER, self._layout.nodes)} - {None}:
+        if self._layout.owned:
             self._node_users = self._build_node_users()
 
     def check(

@@ -306,6 +306,7 @@ class NodeLayout:
         "max_threads",
         "node_types",
         "nodes",
+        "owned",
         "switches",
         "type_of",
         "without_memory",
@@ -314,6 +315,8 @@ class NodeLayout:
     def __init__(self, cluster: Cluster) -> None:
         """Index the cluster's nodes, group identical ones, order them by weight and resolve the topology."""
         self.nodes: tuple[Node, ...] = tuple([cluster.nodes[name] for name in cluster.node_order])
+        self.owned = mask_of([node.index for node in self.nodes if node.owner is not None])
+        """The mask of the nodes that one user holds exclusively."""
         switches = cluster.settings.switches
         self.switches = resolve_switches(switches, cluster.node_order) if switches else ()
         self.islands = find_islands(confining_switches(cluster, self.switches))
@@ -340,6 +343,7 @@ class NodeLayout:
         clone, nodes = copy(self), list(self.nodes)
         for node in changed:
             nodes[node.index] = node
+            clone.owned = clone.owned & ~(1 << node.index) | (node.owner is not None) << node.index
         clone.nodes, clone.node_types = (
             tuple(nodes),
             tuple([(nodes[first.index], type_mask) for first, type_mask in self.node_types]),
