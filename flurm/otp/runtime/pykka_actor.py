@@ -12,6 +12,7 @@ This is the only module that uses pykka's underscored names.
 
 from __future__ import annotations
 
+import inspect
 import sys
 import traceback
 import weakref
@@ -167,16 +168,16 @@ class PykkaActorMixin:
         try:
             # pykka treats SystemExit and KeyboardInterrupt as requests to stop.
             if error is not None and isinstance(error[1], Exception):
-                self.actor.on_failure(*error)
+                _run_hook(self.actor, "on_failure", *error)
             else:
-                self.actor.on_stop()
+                _run_hook(self.actor, "on_stop")
         except BaseException:
             _log.exception("an actor's on_stop or on_failure hook raised an exception", process=repr(self))
 
     def _start_actor(self) -> None:
         """Run `on_start`. As in pykka, no other hook runs if it fails."""
         try:
-            self.actor.on_start()
+            _run_hook(self.actor, "on_start")
         except Exception:
             self._detach_actor()
             raise
@@ -217,6 +218,17 @@ class PykkaActorMixin:
                 sender.reply(value)
         if self.actor.actor_stopped.is_set():  # pykka's own loop also ends if an actor sets this event itself.
             raise ProcessExit("normal")
+
+
+def _run_hook(actor: pykka.Actor, name: str, *args: Any) -> None:
+    """Call a lifecycle hook, unless it is a GenServer's own method that has the same name but other parameters."""
+    hook = getattr(actor, name)
+    if isinstance(actor, Behaviour) and getattr(hook, "__func__", None) is not getattr(pykka.Actor, name):
+        try:
+            inspect.signature(hook).bind(*args)
+        except TypeError:
+            return
+    hook(*args)
 
 
 def _ask(process: Any, message: Any, sender: FutureSender) -> None:

@@ -19,6 +19,7 @@ from flurm.otp import (
     Reply,
     StartError,
     Supervisor,
+    System,
     debug,
 )
 from flurm.otp.gen_statem import Begin, Call, Cast, KeepState, ReplyTo
@@ -277,3 +278,16 @@ def test_process_that_fails_to_start_is_not_registered(system):
 def test_gen_server_cannot_start_without_a_system():
     with pytest.raises(TypeError, match="Counter needs an actor system"):
         Counter.start()
+
+
+def test_gen_server_method_with_other_parameters_is_not_a_hook():
+    class Motor(GenServer):
+        def handle_call(self, request, sender, state):
+            return self.on_start(state)
+
+        def on_start(self, state):
+            return Reply("running", state)
+
+    system = System()
+    assert system.call(system.spawn(Motor), "start") == "running"
+    system.stop()
