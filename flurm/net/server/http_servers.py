@@ -7,6 +7,7 @@ sockets the kernel identifies the client.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import pwd
 import socket
@@ -107,10 +108,36 @@ def start_http_server(
         limit_concurrency=MAX_CONNECTIONS + 1,  # Also limits requests, which can outlive their connections.
     )
     server = uvicorn.Server(config)
-    thread = LinkedThread("serves HTTP", lambda: server.run([listening]))
+    thread = LinkedThread("serves HTTP", lambda: _run_server(server, listening))
     link_library_threads("AnyIO worker thread", "answers HTTP requests")
     thread.start()
     return HttpServer(server, thread, [listening])
+
+
+def _run_server(server: uvicorn.Server, listening: socket.socket) -> None:
+    """Run a server until it stops or fails, then release its connections and its event loop.
+
+    `Server.run` would wait forever for a request whose worker thread has died or hangs.
+    """
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        try:
+            loop.run_until_complete(server.serve([listening]))
+        finally:
+            loop.run_until_complete(_abort_requests(server))
+
+
+async def _abort_requests(server: uvicorn.Server) -> None:
+    """Stop listening, cancel the event loop's other tasks, wait briefly for them, and close the connections."""
+    for listener in server.servers if server.started else ():
+        listener.close()
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks, timeout=GRACE_S)
+    for connection in list(server.server_state.connections):
+        connection.transport.abort()
+    await asyncio.wait([asyncio.create_task(asyncio.get_running_loop().shutdown_asyncgens())], timeout=GRACE_S)
 
 
 class HttpServerGroup:
