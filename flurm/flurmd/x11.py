@@ -19,6 +19,7 @@ from flurm.net import rpc
 from flurm.net.ports import listen_on_first_free, local_peer_uid
 from flurm.net.splice import splice
 from flurm.node.launch.srun_spec import Display
+from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import background_thread
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType, X11Flag
@@ -73,9 +74,7 @@ class X11Displays:
                 listener,
             )
             self._changed.notify_all()
-        background_thread(
-            "accepts a job's X11 connections", partial(self._accept, listener, job_id, uid, launch)
-        ).start()
+        ServiceThread("accepts a job's X11 connections", partial(self._accept, listener, job_id, uid, launch)).start()
 
     def get(self, job_id: int, *, wait: bool) -> Display | None:
         """Return a job's display, or None. With `wait`, wait briefly for the controller's request to open it."""
@@ -98,13 +97,19 @@ class X11Displays:
                 self._forward_to_salloc(connection, job_id, uid, launch, versions)
             job_slots.release()
 
-        with listener, contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):
             while True:
                 connection = listener.accept()[0]
-                if local_peer_uid(connection) == uid and job_slots.acquire(blocking=False):
-                    background_thread("forwards an X11 connection", partial(serve, connection)).start()
-                else:
+                if local_peer_uid(connection) != uid or not job_slots.acquire(blocking=False):
                     connection.close()
+                    continue
+                try:
+                    background_thread("forwards an X11 connection", partial(serve, connection)).start()
+                except RuntimeError as error:  # The system cannot start another thread.
+                    log.warning("cannot forward an X11 connection", job=job_id, reason=str(error))
+                    job_slots.release()
+                    connection.close()
+        listener.close()  # After any other exception, the restarted thread still needs it.
 
     def _forward_to_salloc(
         self, connection: socket.socket, job_id: int, uid: int, launch: PrologLaunch, versions: list[Version]
