@@ -1,13 +1,16 @@
 """Every controller thread appears in the supervision tree, as a process or under its owner."""
 
 import ast
+import contextlib
 import threading
 from pathlib import Path
 
 import flurm
+from flurm.console.clock_skew import ClockSkewMonitor
 from flurm.util.threads import ProcessThread, count_threads_by_owner
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.faults.daemons import Daemons
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 SOURCE = Path(flurm.__file__).parents[1]
@@ -57,6 +60,29 @@ def test_peer_threads_are_named_after_their_purpose(tmp_path):
             "maintains the call connection to controller c3",
             "accepts connections from other controllers",
         } <= purposes
+
+
+def test_client_port_opens_after_the_peer_monitor_has_failed(tmp_path, monkeypatch):
+    tick, failed = ClockSkewMonitor.tick, threading.Event()
+
+    def fail_once(monitor):
+        if not failed.is_set():
+            failed.set()
+            raise ZeroDivisionError
+        tick(monitor)
+
+    monkeypatch.setattr(ClockSkewMonitor, "tick", fail_once)
+    cluster = ThreeControllers(tmp_path)
+    with contextlib.ExitStack() as stack:
+        stack.push(cluster)
+        first = cluster.controllers["c1"]
+        first.start()
+        wait_until(failed.is_set)
+        assert not first.listener.is_open
+        for name in ("c2", "c3"):
+            cluster.controllers[name].start()
+        wait_until(lambda: first.listener.is_open)
+        cluster.client("c1").ping()
 
 
 @thorough_only

@@ -159,11 +159,15 @@ class Daemons:
 
     def start(self) -> None:
         """Start the controller, which starts the node daemon, and wait until it responds."""
+        self.spawn()
+        self.wait_until("the controller answers", self._is_responding)
+
+    def spawn(self) -> None:
+        """Start the controller without waiting for it."""
         with self.log.open("ab") as log:
             program = [sys.executable, "-m", "flurm.cli.main", "foreground", "--config", str(self.config)]
             command = [*self.command_prefix, *program]
             self.controller = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.wait_until("the controller answers", self._is_responding)
 
     def _is_responding(self) -> bool:
         assert self.controller is not None
