@@ -14,6 +14,7 @@ import os
 import signal
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -31,6 +32,7 @@ __all__ = ["EmbeddedNode", "machine_with_previous_name"]
 
 STOP_TIMEOUT_S = 5.0
 RESTART_DELAY_S = 1.0
+POLL_INTERVAL_S = 0.25
 
 log = structlog.get_logger(__name__)
 
@@ -69,12 +71,21 @@ class EmbeddedNode:
 
     def _restart_on_failure(self) -> None:
         """Restart the daemon each time that it fails, until it exits normally or a stop is requested."""
-        while (status := self._process.wait()) != 0 and not self._stopped.wait(RESTART_DELAY_S):
+        while (status := self._wait_for_exit()) != 0 and not self._stopped.wait(RESTART_DELAY_S):
             log.warning("embedded node daemon exited; restarting it", status=status)
             try:
                 self._process = self._start()
             except OSError as error:
                 log.error("cannot start the embedded node daemon; will retry", reason=str(error))
+
+    def _wait_for_exit(self) -> int:
+        """Wait for the daemon to exit and return its status.
+
+        An exception that interrupts a blocking `wait` can lose the status, which then reads as a normal exit.
+        """
+        while (status := self._process.poll()) is None:
+            time.sleep(POLL_INTERVAL_S)
+        return status
 
     def reopen_log(self) -> None:
         """Signal the daemon to reopen its log file after rotation."""
