@@ -5,6 +5,7 @@ Nothing is locked, truncated, renamed or removed. Use `layout` to open a directo
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -68,6 +69,20 @@ def iter_segments(directory: Path) -> Iterator[Segment]:
             raise CorruptLogError(path, 0, problem, DAMAGE_ADVICE)
         expected = segment.scan.last_index + 1
         yield segment
+
+
+def read_entries(directory: Path, first: int, last: int) -> Iterator[Entry]:
+    """Yield the available Raft log entries from index `first` to `last`, reading only the segments that hold them.
+
+    Raises CorruptLogError or StorageError.
+    """
+    paths = segment_paths(directory)
+    starts = [int(path.stem.removeprefix("log-")) for path in paths]
+    for path in paths[max(bisect_right(starts, first) - 1, 0) : bisect_right(starts, last)]:
+        if (segment := read_segment(path, is_last=path == paths[-1])) is not None:
+            start = segment.scan.first_index
+            for offset in segment.scan.offsets[max(first - start, 0) : last + 1 - start]:
+                yield decode_record(segment.data, offset).entry
 
 
 def newest_snapshot(directory: Path) -> Snapshot | None:

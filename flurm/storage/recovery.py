@@ -29,6 +29,7 @@ from flurm.storage.records import (
 )
 
 _SECTOR_BYTES = 512
+_ZERO_BLOCK = bytes(16_384)
 DAMAGE_ADVICE = (
     "Nothing was changed. On one of several controllers, move raft, snapshots and blobs out of the state directory: "
     "it then copies the leader's log. Restore a single controller from a backup, "
@@ -66,7 +67,7 @@ def scan_segment(path: Path, data: bytes, is_last: bool) -> SegmentScan | None:
 
     Return None if it is the last segment and its creation was interrupted. Raises CorruptLogError.
     """
-    used = len(data.rstrip(b"\0"))
+    used = _used_length(data)
     try:
         first_index, previous_term = decode_header(data)
     except InvalidRecordError as error:
@@ -85,6 +86,18 @@ def scan_segment(path: Path, data: bytes, is_last: bool) -> SegmentScan | None:
         scan.offsets.append(scan.end)
         scan.end, scan.last_term = record.end, record.entry.term
     return scan
+
+
+def _used_length(data: bytes) -> int:
+    """Return the length of `data` without trailing zeros.
+
+    One `rstrip` of a preallocated segment would hold the GIL for longer than a heartbeat interval.
+    """
+    end = len(data)
+    while data.endswith(_ZERO_BLOCK, 0, end):
+        end -= len(_ZERO_BLOCK)
+    start = max(end - len(_ZERO_BLOCK), 0)
+    return start + len(data[start:end].rstrip(b"\0"))
 
 
 def _check_order(path: Path, scan: SegmentScan, entry: Entry) -> None:

@@ -52,7 +52,7 @@ def add_jobs(index: SingletonIndex, jobs: Iterable[Job]) -> SingletonIndex:
         key = job.spec.user_id, job.script.name
         ids = updates.get(key) or (index.get(key) if index else None)
         updates[key] = job.id if ids is None else _add_id(ids, job.id)
-    return index.update(updates)
+    return index.update(pair for pair in updates.items())  # A generator lets other threads run meanwhile.
 
 
 def _add_id(ids: _Ids | None, job_id: int) -> _Ids:

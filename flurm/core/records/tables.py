@@ -32,7 +32,6 @@ _RUNNING, _SUSPENDED = _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 _PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_TIME
 """Enum member lookups would take as long as all other per-job work here."""
 INDEXES = ("pending", "active", "ended", "timed", "dependent", "planned")
-_ID = attrgetter("id")
 _COUNTED = attrgetter("state", "spec", "array", "possible_partitions")
 """Everything that determines how a job counts against submit limits."""
 _INDEXED = attrgetter(
@@ -106,10 +105,9 @@ def rebuild_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
     rebooting = {name: 1 for name, node in cluster.nodes.items() if node.reboot is not None}
     for run in cluster.programs.values():
         cluster = cluster.with_(mails=update_mail_counts(cluster.mails, run, 1))
-    jobs = sorted(jobs, key=_ID)
-    return _add_to_indexes(
-        cluster.with_(jobs=Map(zip(map(_ID, jobs), jobs, strict=True)), rebooting=Map(rebooting)), jobs
-    )
+    # The lambda and the generator keep each of these C calls from holding the GIL throughout.
+    jobs = sorted(jobs, key=lambda job: job.id)
+    return _add_to_indexes(cluster.with_(jobs=Map((job.id, job) for job in jobs), rebooting=Map(rebooting)), jobs)
 
 
 def _add_to_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
@@ -140,7 +138,11 @@ def _add_to_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
         conditions=cluster.conditions + sum(dependent.values()),
         singleton_index=singleton_index.add_jobs(cluster.singleton_index, [job for job in jobs if job.id not in ended]),
         tasks_without_record=cluster.tasks_without_record + task_delta,
-        **{name: getattr(cluster, name).update(entries) for name, entries in zip(INDEXES, additions, strict=True)},
+        # A generator lets other threads run during a large update.
+        **{
+            name: getattr(cluster, name).update(pair for pair in entries.items())
+            for name, entries in zip(INDEXES, additions, strict=True)
+        },
     )
 
 
