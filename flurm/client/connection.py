@@ -1,7 +1,7 @@
 """The RPC client for a cluster's controllers, with authentication and failover.
 
 The configuration is discovered by `flurm.config.discovery`. Any controller can serve any request, so the first
-response is used.
+response is used. `flurm.client.failover` decides when to move on from a silent controller.
 
 A controller that received a request but did not respond may have executed it. The next controller therefore gets the
 identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.core.request_dedup`).
@@ -9,7 +9,9 @@ identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.
 
 from __future__ import annotations
 
+import contextlib
 import copy
+import errno
 import socket
 import sys
 import time
@@ -21,12 +23,13 @@ import protocol.messages.credentials as credential_messages
 from flurm.aliases import install_aliases
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
+from flurm.client.failover import Failover
 from flurm.config.discovery import discover_config
 from flurm.config.errors import ConfigError
 from flurm.config.personal import ForeignListenerError, check_server
 from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
-from flurm.net.rpc import NotConnectedError, UnreachableError, send
+from flurm.net.rpc import NotConnectedError, UnreachableError
 from protocol.auth.identity import FrameSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
@@ -122,34 +125,51 @@ class ControllerClient:
         backoff response, except for submissions, whose callers decide how long to retry.
         """
         retries = 0 if msg_type in _SUBMISSIONS else MAX_BACKOFFS
+        version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
+        # The cluster recognizes a repeated request only by its MUNGE credential.
+        can_repeat = isinstance(self.signer, Signer)
         while True:
             try:
-                return self._request_once(msg_type, record, address, version)
+                with self._failover([address] if address else self.addresses, version, can_repeat) as failover:
+                    return self._request_once(msg_type, record, failover, version)
             except RpcError as error:
                 if error.number != Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF or error.may_have_executed or not retries:
                     raise
             retries -= 1
             time.sleep(BACKOFF_S)
 
-    def _request_once(
-        self, msg_type: MessageType, record: Record | None, address: tuple[str, int] | None, version: int
-    ) -> Record:
+    def _failover(
+        self, addresses: Sequence[tuple[str, int]], version: int, can_repeat: bool
+    ) -> contextlib.closing[Failover]:
+        """Prepare the attempts of one request. Controllers that failed before come last, since they may hang."""
+        failover = Failover(
+            sorted(addresses, key=self.failed_addresses.__contains__),
+            lambda: self._make_ping(version),
+            self.check_server,
+            timeout_s=self.timeout_s,
+            silence_s=self.config.tcp_timeout,
+            can_repeat=can_repeat,
+        )
+        return contextlib.closing(failover)
+
+    def _make_ping(self, version: int) -> bytes:
+        """Return a REQUEST_PING frame with a new credential."""
+        return make_request(MessageType.REQUEST_PING, None, version, self.signer, time.time())
+
+    def _request_once(self, msg_type: MessageType, record: Record | None, failover: Failover, version: int) -> Record:
         """Try each controller in turn until one handles the request."""
-        version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
-        request = unanswered = b""
-        timed_out = False
-        # Try controllers that failed before last, since they may hang.
-        targets = [address] if address else sorted(self.addresses, key=self.failed_addresses.__contains__)
-        for target in targets:
+        request, timed_out = b"", False
+        unanswered: set[tuple[str, int]] = set()
+        for target in failover:
             try:
-                request = unanswered or make_request(msg_type, record, version, self.signer, time.time())
-                response = send(target, request, timeout_s=self.timeout_s, check=self.check_server)
+                request = request if unanswered else make_request(msg_type, record, version, self.signer, time.time())
+                response = failover.send(target, request)
             except EncodeError as error:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
             except (UnreachableError, ProtocolError) as error:
                 self._record_failure(target, error)
                 if not isinstance(error, NotConnectedError):
-                    unanswered = request
+                    unanswered.add(target)
                     timed_out |= isinstance(error.__cause__, TimeoutError)
                     # Only a MUNGE credential identifies a request. Without one, resending could duplicate the job.
                     if msg_type in _SUBMISSIONS and not isinstance(self.signer, Signer):
@@ -157,8 +177,11 @@ class ControllerClient:
                 continue
             self.is_unreachable = False
             self.failed_addresses.discard(target)
+            unanswered.discard(target)
             if code := _return_code(response.msg_type, response.body):
-                if code in STANDBY_ERRORS and (unanswered or target != targets[-1]):
+                if code in STANDBY_ERRORS and (unanswered or not failover.is_exhausted):
+                    continue
+                if failover.has_pending and code in _REPEAT_ERRORS:
                     continue
                 if code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                     self._print_auth_error(target)
@@ -225,6 +248,8 @@ _CONNECTION_ERRNO, _TIMEOUT_ERRNO = (
 _SUBMISSION_IN_DOUBT_MESSAGE = (
     "the job was sent, but the controller did not reply; check squeue before you submit it again"
 )
+_REPEAT_ERRORS = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, errno.EAGAIN)
+"""Rejections of a repeated request that say nothing about the original. A shared munged rejects it as a replay."""
 _RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 

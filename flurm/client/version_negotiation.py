@@ -231,7 +231,9 @@ class NegotiatingClient(ControllerClient):
 
     def _on_controller_failure(self, address: tuple[str, int], error: Exception) -> None:
         """Exclude a failed controller from version probes, unless it hung up or sent an invalid reply."""
-        if not _is_hangup_or_bad_reply(error):
+        if _is_hangup_or_bad_reply(error):
+            self._unreachable.discard(address)
+        else:
             self._unreachable.add(address)
 
     def _print_auth_error(self, address: tuple[str, int]) -> None:
@@ -239,19 +241,23 @@ class NegotiatingClient(ControllerClient):
 
     def _probe_version(self, versions: Sequence[int] = PROBE_VERSIONS) -> int | None:
         """Return the first of `versions` in which a ping succeeds, or None."""
-        for address in (candidate for candidate in self.addresses if candidate not in self._unreachable):
-            for version in versions:
-                try:
-                    response = rpc.call(
-                        address, MessageType.REQUEST_PING, None, version=version, signer=self.signer,
-                        timeout_s=self.timeout_s, connect_s=self.config.tcp_timeout or None, check=self.check_server,
-                    )  # fmt: skip
-                except (rpc.UnreachableError, ProtocolError) as error:
-                    if _is_hangup_or_bad_reply(error):
-                        continue
-                    break
-                if isinstance(response.body, ReturnCode) and response.body.return_code not in _VERSION_MISMATCH_ERRORS:
-                    return version
+        silent = self._unreachable & self.failed_addresses  # A postponed controller may have responded after all.
+        addresses = [address for address in self.addresses if address not in silent]
+        remaining = {address: list(versions) for address in addresses}
+        with self._failover(addresses, versions[0], can_repeat=True) as failover:
+            for address in failover:
+                # A postponed controller comes up again, and then answers the ping that it was last sent.
+                while remaining[address]:
+                    version = remaining[address][0]
+                    try:
+                        body = failover.send(address, self._make_ping(version)).body
+                        if isinstance(body, ReturnCode) and body.return_code not in _VERSION_MISMATCH_ERRORS:
+                            return version
+                    except (rpc.UnreachableError, ProtocolError) as error:
+                        if not _is_hangup_or_bad_reply(error):
+                            self.failed_addresses.add(address)
+                            break
+                    del remaining[address][0]
         return None
 
 

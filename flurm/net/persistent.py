@@ -55,18 +55,20 @@ class PersistentConnection:
         timeout_s: float = DEFAULT_TIMEOUT_S,
         source: str = "",
         check: ServerCheck | None = None,
+        handshake_s: float = DEFAULT_TIMEOUT_S,
     ) -> None:
         """Connect to an accounting daemon or federation sibling, and complete the handshake with `init`.
 
         `version` is the Slurm protocol version to offer, and `source` a local address to bind if possible. `check` may
-        reject the server before anything is sent. Raises UnreachableError or PersistentRpcError.
+        reject the server before anything is sent. `handshake_s` limits each wait until the connection is open. Raises
+        UnreachableError or PersistentRpcError.
         """
         self._peer = "{}:{}".format(*address)
         self._client = PersistClient(
             PersistTarget.CONTROLLER if init.persist_type == PersistType.FED else PersistTarget.ACCOUNTING, version
         )
         try:
-            self._socket = _open_socket(address, min(timeout_s, DEFAULT_TIMEOUT_S), source, check)
+            self._socket = _open_socket(address, min(timeout_s, handshake_s), source, check)
             enable_keepalive(self._socket)
         except OSError as error:
             raise UnreachableError(f"{self._peer}: {error}") from error
@@ -142,24 +144,38 @@ def connect_to_accounting(
     source: str = "",
     max_version: int = NEWEST,
     check: ServerCheck | None = None,
+    silence_s: float = 0,
 ) -> PersistentConnection:
     """Connect to the first accounting daemon that responds, in the newest protocol version that it supports.
 
-    Binds to the address `source` if possible. Raises UnreachableError or PersistentRpcError.
+    Binds to the address `source` if possible. With `silence_s`, a daemon that is silent for that long is tried again
+    after the others. Raises UnreachableError or PersistentRpcError.
     """
     init = PersistInit(cluster_name=cluster, persist_type=PersistType.DBD)
     failures: dict[tuple[str, int], UnreachableError] = {}
-    for address in addresses:
+    first_timeout_s = silence_s if silence_s and len(addresses) > 1 else DEFAULT_TIMEOUT_S
+    attempts = [(address, first_timeout_s) for address in addresses]
+    while attempts:
+        address, handshake_s = attempts.pop(0)
         for version in sorted((item for item in Version if item <= max_version), reverse=True):
             try:
                 return PersistentConnection(
-                    address, init, signer, version=version, timeout_s=RESPONSE_TIMEOUT_S, source=source, check=check
+                    address,
+                    init,
+                    signer,
+                    version=version,
+                    timeout_s=RESPONSE_TIMEOUT_S,
+                    source=source,
+                    check=check,
+                    handshake_s=handshake_s,
                 )
             except PersistentRpcError as rejection:
                 if rejection.code in _FATAL_ERRORS or version == OLDEST:
                     raise
             except UnreachableError as error:
                 failures[address] = error
+                if isinstance(error.__cause__, TimeoutError) and handshake_s < DEFAULT_TIMEOUT_S:
+                    attempts.append((address, DEFAULT_TIMEOUT_S))
                 if not isinstance(error.__cause__, ConnectionResetError | DecodeError):
                     break
     cause = next((item.__cause__ for item in reversed(failures.values())), None)

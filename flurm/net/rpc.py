@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import selectors
 import socket
 import time
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
@@ -48,6 +50,35 @@ class RpcResponse(NamedTuple):
     body: Record | None
 
 
+class PendingRpc:
+    """A Slurm RPC that was sent and whose response has not been read."""
+
+    def __init__(self, address: tuple[str, int], connection: socket.socket, deadline_s: float) -> None:
+        """Take over the connection to `address`, on which the response is due by a monotonic deadline."""
+        self.address, self.connection, self.deadline_s = address, connection, deadline_s
+
+    def result(self, limit: int = 1 << 30) -> RpcResponse:
+        """Wait for a response of at most `limit` bytes and close. Raises UnreachableError or ProtocolError."""
+        try:
+            with contextlib.closing(self):
+                data = receive(self.connection, self.deadline_s, limit)
+        except OSError as error:
+            raise UnreachableError(f"{self.address[0]}:{self.address[1]}: {error}") from error
+        return decode_response(data, self.address)
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.connection.close()
+
+
+def first_readable(requests: Iterable[PendingRpc], timeout_s: float) -> PendingRpc | None:
+    """Wait for the peer of any request to respond or hang up, and return that request, or None on a timeout."""
+    with selectors.DefaultSelector() as selector:
+        for request in requests:
+            selector.register(request.connection, selectors.EVENT_READ, request)
+        return next((key.data for key, _ in selector.select(timeout_s)), None)
+
+
 def call(
     address: tuple[str, int],
     msg_type: int,
@@ -88,6 +119,18 @@ def send(
     response size in bytes, and `check` may reject the server before anything is sent. Raises UnreachableError if there
     is no response, or ProtocolError if its frame is malformed.
     """
+    return start_request(address, request, timeout_s=timeout_s, connect_s=connect_s, check=check).result(limit)
+
+
+def start_request(
+    address: tuple[str, int],
+    request: bytes,
+    *,
+    timeout_s: float,
+    connect_s: float | None = None,
+    check: ServerCheck | None = None,
+) -> PendingRpc:
+    """Send a request as `send` does, but return without waiting for the response. Raises UnreachableError."""
     peer = f"{address[0]}:{address[1]}"
     connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
     try:
@@ -99,14 +142,13 @@ def send(
     except OSError as error:
         raise NotConnectedError(f"{peer}: {error}") from error
     try:
-        with contextlib.closing(connection):
-            connection.settimeout(timeout_s)
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection.sendall(request, NO_SIGNAL)
-            data = receive(connection, deadline_s, limit)
+        connection.settimeout(timeout_s)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.sendall(request, NO_SIGNAL)
     except OSError as error:
+        connection.close()
         raise UnreachableError(f"{peer}: {error}") from error
-    return decode_response(data, address)
+    return PendingRpc(address, connection, deadline_s)
 
 
 def decode_response(data: bytes | None, address: tuple[str, int]) -> RpcResponse:

@@ -123,6 +123,7 @@ def _connect(program: str, controller: ControllerClient, max_version: int) -> Pe
                 controller.signer,
                 max_version=max_version,
                 check=controller.check_server,
+                silence_s=config.tcp_timeout,
             )
         except UnreachableError as error:
             # If slurm.conf names no accounting storage, a FLURM controller serves it, but slurmctld disconnects.

@@ -14,6 +14,7 @@ import pytest
 from flurm.client import batch_submit, connection, submit_retry
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.failover import Failover
 from flurm.client.sbatch import command as sbatch
 from flurm.client.srun import step
 from flurm.client.steps import allocation
@@ -88,11 +89,11 @@ def test_possibly_delivered_submission_is_resent_only_with_same_credential(
 ):
     sent = []
 
-    def send(address, request, timeout_s, check):
+    def send(failover, address, request):
         sent.append(request)
         raise failure
 
-    monkeypatch.setattr(connection, "send", send)
+    monkeypatch.setattr(Failover, "send", send)
     with pytest.raises(RpcError):
         ControllerClient([("c1", 1), ("c2", 1), ("c3", 1)], signer).request(
             MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription()
@@ -104,13 +105,13 @@ def stub_hosts(monkeypatch, **outcome_by_host):
     """Make each host raise an exception or return a code; return the client and the hosts it contacts."""
     contacted = []
 
-    def send(address, request, timeout_s, check):
+    def send(failover, address, request):
         contacted.append(address[0])
         if not isinstance(code := outcome_by_host[address[0]], int):
             raise code
         return rpc.RpcResponse(None, MessageType.RESPONSE_SLURM_RC, ReturnCode(code))
 
-    monkeypatch.setattr(connection, "send", send)
+    monkeypatch.setattr(Failover, "send", send)
     return ControllerClient([(name, 1) for name in outcome_by_host], SIGNER), contacted
 
 
@@ -141,7 +142,7 @@ def test_wait_for_booting_nodes_survives_controller_outage(monkeypatch):
 def test_allocation_lookup_and_step_creation_retry_after_outage(monkeypatch):
     script = []
 
-    def send(address, request, timeout_s, check):
+    def send(failover, address, request):
         if isinstance(outcome := script.pop(0), type):
             raise outcome
         return rpc.RpcResponse(None, 0, outcome)
@@ -150,7 +151,7 @@ def test_allocation_lookup_and_step_creation_retry_after_outage(monkeypatch):
         inbox = SimpleNamespace(port=1, next_event=lambda until_s: None)
         return step.create(StepCreateRequest(), connection.VERSION, controller, inbox, reporter, None)
 
-    monkeypatch.setattr(connection, "send", send)
+    monkeypatch.setattr(Failover, "send", send)
     monkeypatch.setattr(allocation.time, "sleep", lambda seconds: None)
     controller, reporter = ControllerClient([("c1", 1)], SIGNER), CommandLog("srun", is_quiet=True)
     script[:] = rpc.NotConnectedError, rpc.NoResponseError, Allocation(job_id=7)
@@ -175,12 +176,12 @@ def script_replies(monkeypatch, *script):
     """Script the replies of two controllers; return the client, the unused replies and the retry pauses."""
     remaining, pauses = list(script), []
 
-    def send(address, request, timeout_s, check):
+    def send(failover, address, request):
         if isinstance(outcome := remaining.pop(0), type):
             raise outcome
         return rpc.RpcResponse(None, MessageType.RESPONSE_SLURM_RC, outcome)
 
-    monkeypatch.setattr(connection, "send", send)
+    monkeypatch.setattr(Failover, "send", send)
     monkeypatch.setattr(submit_retry, "time", SimpleNamespace(sleep=pauses.append))
     return ControllerClient([("c1", 1), ("c2", 1)], SIGNER), remaining, pauses
 
