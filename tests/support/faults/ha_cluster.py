@@ -50,7 +50,7 @@ _NODE = """
 name = "{name}"
 address = "{address}"
 port = {port}
-cpus = 2
+cpus = {cpus}
 memory = 1000
 """
 _SLURMD = """
@@ -101,6 +101,7 @@ class HaCluster:
 
     addresses: ClassVar[dict[str, str]] = {f"c{number}": f"127.0.0.{number}" for number in range(1, 6)}
     node_address = "127.0.0.1"
+    node_cpus = 2
 
     def __init__(self, members: tuple[str, ...] = ("c1", "c2", "c3"), snapshot_interval: int = 10_000, **settings: Any):
         settings = RELAXED_TIMINGS | settings
@@ -154,7 +155,10 @@ class HaCluster:
             controllers=controllers,
             snapshot_interval=self._snapshot_interval,
             settings=tls_settings + self._settings,
-        ) + "".join(_NODE.format(name=node, address=self.node_address, port=port) for node, port in NODES.items())
+        ) + "".join(
+            _NODE.format(name=node, address=self.node_address, port=port, cpus=self.node_cpus)
+            for node, port in NODES.items()
+        )
 
     def __enter__(self) -> HaCluster:
         return self
@@ -247,11 +251,11 @@ class HaCluster:
             time.sleep(0.05)
         return result
 
-    def start_submitting(self, clients: int, seconds: float) -> None:
-        """Start clients that submit jobs back to back for `seconds`."""
+    def start_submitting(self, clients: int, seconds: float, pause_ms: int = 0) -> None:
+        """Start clients that submit jobs for `seconds`, with `pause_ms` between submissions."""
         for number in range(clients):
             out = f"{CLUSTER_DIR}/client-{len(self._clients)}.out"
-            args = ["bash", "-c", f"exec {CLUSTER_DIR}/submitter client{number} {seconds:g} > {out}"]
+            args = ["bash", "-c", f"exec {CLUSTER_DIR}/submitter client{number} {seconds:g} {pause_ms} > {out}"]
             self._clients.append((self.sandbox.spawn(args, f"{CLUSTER_DIR}/clients.log"), out))
 
     def stop_submitting(self) -> list[list[Submission]]:

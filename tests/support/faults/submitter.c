@@ -1,6 +1,6 @@
 /* Submits held batch jobs one at a time through the public libslurm API, for SECONDS or until SIGTERM.
  *
- *   submitter NAME SECONDS
+ *   submitter NAME SECONDS [PAUSE_MS]
  *
  * Prints one line per request: start and end time (CLOCK_MONOTONIC, in milliseconds), the job ID or 0, and Slurm's
  * error number or 0. The jobs are named NAME-1, NAME-2 and so on.
@@ -31,8 +31,8 @@ static double now_ms(void)
 
 int main(int argc, char **argv)
 {
-	if (argc != 3) {
-		fprintf(stderr, "usage: submitter NAME SECONDS\n");
+	if (argc != 3 && argc != 4) {
+		fprintf(stderr, "usage: submitter NAME SECONDS [PAUSE_MS]\n");
 		return 2;
 	}
 	struct sigaction action = {.sa_handler = request_stop};
@@ -46,6 +46,8 @@ int main(int argc, char **argv)
 		unsigned id = submit_job(name, 1);
 		printf("%.1f %.1f %u %d\n", start_ms, now_ms(), id, id ? 0 : errno);
 		fflush(stdout);
+		if (argc == 4 && atoi(argv[3]))
+			usleep(atoi(argv[3]) * 1000);
 	}
 	return 0;
 }
