@@ -39,6 +39,8 @@ from flurm.storage.writer import LogWriter
 
 TICK_MS = 200
 """The maximum interval between ticks, even if no Raft deadline is due."""
+MIN_STALL_MS = 20
+"""A tick that is at least this late means that the actor was kept from running."""
 MAX_APPLY_LAG = 200
 """How many entries a candidate's applied state may lag behind its log. This many can be applied during an election."""
 RECOVERY_TIMEOUT_S = 5.0
@@ -185,9 +187,7 @@ class Consensus(GenServer[ControllerEnvironment]):
         """Handle the timers for the Raft tick and for the timeout of the state manager's recovery."""
         match message:
             case v.Tick(due_ms):
-                if due_ms == state.next_tick_ms:
-                    state.next_tick_ms = None
-                self._step_raft(state)
+                self._step_raft(state, is_timer_spent=due_ms == state.next_tick_ms)
                 self._update_peers(state)
                 self._publish_status(state)
                 self._transfer_if_disk_stalled(state)
@@ -199,19 +199,24 @@ class Consensus(GenServer[ControllerEnvironment]):
                 self._finish_recovery(state, sender)
         return NoReply(state)
 
-    def _step_raft(self, state: State, event: v.Event | None = None) -> None:
-        """Pass any due tick and `event` to the Raft server, execute the effects and schedule the next tick."""
+    def _step_raft(self, state: State, event: v.Event | None = None, *, is_timer_spent: bool = False) -> None:
+        """Pass any due tick and `event` to the Raft server, execute the effects and schedule the next tick.
+
+        `is_timer_spent` says that the timer for `state.next_tick_ms` has fired.
+        """
         now_ms = int(self.monotonic_s() * 1000)
         if now_ms != state.server.now_ms:
             self._update_apply_lag(state)
             self._update_machine_version(state)
-        if state.next_tick_ms is None or now_ms >= state.next_tick_ms:
-            self._execute_effects(state, state.server.handle(v.Tick(now_ms)))
+        if is_timer_spent or state.next_tick_ms is None or now_ms >= state.next_tick_ms:
+            self._execute_effects(state, state.server.handle(_build_tick(state, now_ms)))
         if event is not None:
             self._execute_effects(state, state.server.handle(event, now_ms))
-        deadline_ms, latest_ms = state.server.next_deadline_ms, now_ms + TICK_MS
+        # Two ticks per election timeout notice a stall or a dead leader before that timeout expires.
+        interval_ms = TICK_MS if state.server.alone else min(TICK_MS, state.server.timing.election_ms[0] // 2 + 1)
+        deadline_ms, latest_ms = state.server.next_deadline_ms, now_ms + interval_ms
         due_ms = latest_ms if deadline_ms is None else min(max(deadline_ms, now_ms + 1), latest_ms)
-        if state.next_tick_ms is None or due_ms < state.next_tick_ms:
+        if is_timer_spent or state.next_tick_ms is None or due_ms < state.next_tick_ms:
             state.next_tick_ms = due_ms
             self.send_after((due_ms - now_ms) / 1000, v.Tick(due_ms))
 
@@ -381,6 +386,14 @@ class Consensus(GenServer[ControllerEnvironment]):
     def format_status(self, state: State) -> Any:
         """Return the Raft server's role and status as a dict."""
         return {"role": state.server.role.value, **msgspec.structs.asdict(state.server.status())}
+
+
+def _build_tick(state: State, now_ms: int) -> v.Tick:
+    """Return a Raft tick that says for how long the actor did not run, and whether the leader is down."""
+    server = state.server
+    late_ms = 0 if state.next_tick_ms is None else now_ms - max(state.next_tick_ms, server.now_ms)
+    is_leader_down = state.peers is not None and server.leader is not None and state.peers.is_down(server.leader)
+    return v.Tick(now_ms, late_ms if late_ms >= MIN_STALL_MS else 0, is_leader_down)
 
 
 def _initial_configuration(config: Config) -> Configuration:

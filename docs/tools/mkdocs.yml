@@ -136,4 +136,5 @@ nav:
           - decisions/026-pykka-actors.md
           - decisions/027-supervised-threads.md
           - decisions/028-stuck-actors.md
+          - decisions/029-election-backoff.md
   - Changelog: changelog.md

@@ -11,7 +11,8 @@ from flurm.cli.common import evaluate_and_print, format_table, json_option, read
 from flurm.cli.group import config_option
 
 CHANGE_TIMEOUT_S = 40.0
-ADD_TIMEOUT_S = 100.0
+ADD_TIMEOUT_S = 370.0
+"""Longer than the controller takes to give up on a slow host, so that its error message arrives."""
 
 
 def _reject_empty_name(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:

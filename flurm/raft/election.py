@@ -7,6 +7,8 @@ A member that has heard from a leader within the minimum election timeout ignore
 transfers (thesis, section 4.2.3). A leader that has not heard from a majority for an election timeout steps down
 (section 6.2), so that clients look elsewhere and a new leader can be elected.
 
+These timeouts grow on a slow host (``backoff``), and they exclude the time for which the member itself did not run.
+
 A member whose state machine lags cannot serve yet and lets others campaign first. If it must refuse a candidate with a
 shorter log, it campaigns instead, replicates the entries and transfers leadership to that candidate.
 
@@ -30,11 +32,35 @@ def tick(me: Member) -> None:
     if me.sole_voter and not me.installing:
         if me.role is Role.FOLLOWER and not is_bound_by_lease(me):
             campaign(me)
-    elif me.now_ms >= (me.election_due_ms or 0):
+    elif me.now_ms >= deadline_ms(me):
+        _suspect_leader(me)
         me.reset_election_timer()
         start_pre_vote(me)
     elif me.ballot is not None and me.ballot.requests_sent and me.now_ms >= me.ballot.resend_due_ms:
         _send_vote_requests(me, me.ballot)
+
+
+def deadline_ms(me: Member) -> int:
+    """Return when the election timer expires, with backoff."""
+    due_ms = me.election_due_ms or 0
+    extended_ms = due_ms + me.backoff.extend(me.election_timeout_ms) - me.election_timeout_ms
+    if me.ballot is not None and not me.ballot.pre:
+        # A voter that loses its disk relies on its forgotten vote expiring (``joining``).
+        return max(due_ms, min(extended_ms, me.ballot.started_ms + me.timing.max_candidacy_ms))
+    return extended_ms
+
+
+def discount_stall(me: Member, stalled_ms: int) -> None:
+    """Exclude from the timeouts a period in which this member could neither send nor receive.
+
+    Leases and a candidate's votes still expire by the clock.
+    """
+    me.backoff.record_delay(stalled_ms)
+    if me.role is Role.LEADER:
+        me.silent_since_ms = max(me.silent_since_ms, _quorum_contact_ms(me))
+    elif me.role is Role.FOLLOWER and me.election_due_ms is not None:
+        me.election_due_ms += stalled_ms
+    me.silent_since_ms = min(me.silent_since_ms + stalled_ms, me.now_ms)
 
 
 def start_pre_vote(me: Member, successor: str | None = None) -> None:
@@ -65,7 +91,9 @@ def campaign(me: Member, transfer: bool = False, successor: str | None = None) -
     me.role = Role.CANDIDATE
     me.hard_state = HardState(me.term + 1, me.member, me.hard_state.identity)
     me.following = FollowerState(me.commit_index)
-    me.ballot = Ballot(term=me.term, pre=False, transfer=transfer, successor=successor, votes={})
+    me.ballot = Ballot(term=me.term, pre=False, transfer=transfer, successor=successor, votes={}, started_ms=me.now_ms)
+    if not transfer:
+        me.backoff.record_campaign()
     me.reset_election_timer()
     me.save_hard_state()
 
@@ -140,6 +168,8 @@ def handle_pre_vote(me: Member, request: RequestVote) -> None:
     is_willing = request.term > me.term and should_consider_vote(me, request)
     granted = is_willing and log_is_current(me, request)
     me.send(request.sender, VoteReply(me.member, request.term if granted else me.term, granted, pre=True))
+    if granted:
+        _suspect_leader(me)
     if is_willing and not granted and me.state_lags and me.role is Role.FOLLOWER and me.ballot is None:
         me.reset_election_timer()
         start_pre_vote(me, successor=request.sender)
@@ -167,15 +197,39 @@ def handle_timeout_now(me: Member, _message: TimeoutNow) -> None:
 
 def check_quorum(me: Member) -> None:
     """Step down if the leader has not heard from a majority within the maximum election timeout."""
+    me.silent_since_ms = max(me.silent_since_ms, _quorum_contact_ms(me))
+    silence_ms = me.now_ms - me.silent_since_ms
+    if silence_ms < me.quorum_silence_ms:  # Only a silence that has ended shows that the followers are slow.
+        me.backoff.record_delay(me.quorum_silence_ms - me.timing.heartbeat_ms)
+    me.quorum_silence_ms = silence_ms
+    if silence_ms > me.reply_timeout_ms:
+        me.backoff.suspected_term = me.term
+        me.become_follower(None)
+
+
+def is_contact_overdue(me: Member) -> bool:
+    """Return whether the leader may have been replaced, going by the clock and the configured timeout alone."""
+    contact_ms = _quorum_contact_ms(me) if me.role is Role.LEADER else me.last_contact_ms
+    return contact_ms is None or me.now_ms - contact_ms > me.timing.election_ms[1]
+
+
+def _quorum_contact_ms(me: Member) -> int:
+    """Return the latest time since which the leader has heard from a majority."""
     contact_ms = {name: progress.last_contact_ms for name, progress in me.progress.items()}
     contact_ms[me.member] = me.now_ms
-    if me.now_ms - quorum.joint_index(me.voters, me.outgoing, contact_ms) > me.timing.election_ms[1]:
-        me.become_follower(None)
+    return quorum.joint_index(me.voters, me.outgoing, contact_ms)
+
+
+def _suspect_leader(me: Member) -> None:
+    """Remember that this member gave up on its leader, in case that leader turns out to be alive."""
+    if me.leader is not None:
+        me.backoff.suspected_term = me.term
 
 
 def delay_election(me: Member) -> None:
     """Postpone this member's next election after a storage failure, so that others campaign first."""
-    me.election_due_ms = me.now_ms + 2 * me.timing.election_ms[1] + me.random.randint(*me.timing.election_ms)
+    me.election_timeout_ms = 2 * me.timing.election_ms[1] + me.random.randint(*me.timing.election_ms)
+    me.election_due_ms = me.now_ms + me.election_timeout_ms
 
 
 def is_bound_by_lease(me: Member) -> bool:
@@ -194,7 +248,7 @@ def _has_recent_leader(me: Member) -> bool:
     """Return whether a leader was heard within the minimum election timeout or may still hold a lease."""
     if me.leader is None or me.last_contact_ms is None:
         return is_bound_by_lease(me)
-    return me.now_ms - me.last_contact_ms < me.timing.election_ms[0]
+    return me.now_ms - me.silent_since_ms < me.backoff.extend(me.timing.election_ms[0])
 
 
 def _send_vote_requests(me: Member, ballot: Ballot) -> None:

@@ -36,6 +36,10 @@ class Tick(msgspec.Struct, frozen=True):
     """A timer tick for a Raft server; ``now_ms`` comes from a monotonic clock."""
 
     now_ms: int
+    stalled_ms: int = 0
+    """For how long before this tick the server should have run but did not, as on a starved or suspended host."""
+    is_leader_down: bool = False
+    """Whether the leader's process is known to have ended, because its host refuses connections."""
 
 
 class Propose(msgspec.Struct, frozen=True):

@@ -24,14 +24,19 @@ def record_leader_contact(me: Member, leader: str) -> None:
         me.longest_silence_ms = 0
     elif me.last_contact_ms is not None:
         me.longest_silence_ms = max(me.longest_silence_ms, me.now_ms - me.last_contact_ms)
-    me.last_contact_ms = me.now_ms
+    me.last_contact_ms = me.silent_since_ms = me.now_ms
+    me.backoff.record_leader()
     me.reset_election_timer()
 
 
 def handle_append_entries(me: Member, message: AppendEntries) -> None:
     """Append the leader's entries if the logs match, or else reject them with a hint where they may match."""
-    record_leader_contact(me, message.sender)
     following = me.following
+    if message.round > following.round > 0:
+        # Heartbeats that were sent on time but lost, as in a partition, do not count as a delay.
+        expected_ms = (message.round - following.round) * me.timing.heartbeat_ms
+        me.backoff.record_delay(me.now_ms - me.silent_since_ms - expected_ms)
+    record_leader_contact(me, message.sender)
     following.round = max(following.round, message.round)
     following.leader_commit = max(following.leader_commit, message.commit_index)
     following.postponed = None

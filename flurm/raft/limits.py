@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import msgspec
 
+MAX_CATCH_UP_FACTOR = 4
+"""The most by which backoff multiplies the time that a new member has to answer and to catch up."""
+
 
 class Timing(msgspec.Struct, frozen=True):
     """The timeouts of a Raft server. Each election timeout is drawn at random from the range ``election_ms``."""
@@ -26,6 +29,8 @@ class Timing(msgspec.Struct, frozen=True):
     """
     min_probe_timeout_ms: int = 3_000
     """The time that running peers need to connect to a member that has just started."""
+    max_election_ms: int = 6_000
+    """The limit to which ``backoff`` extends the maximum election timeout. Clients wait for ten seconds."""
 
     @property
     def probe_timeout_ms(self) -> int:
@@ -34,6 +39,11 @@ class Timing(msgspec.Struct, frozen=True):
         This is longer than any election.
         """
         return max(self.min_probe_timeout_ms, 4 * self.election_ms[1])
+
+    @property
+    def max_candidacy_ms(self) -> int:
+        """The limit to which backoff extends an election. Votes must expire well within ``probe_timeout_ms``."""
+        return self.probe_timeout_ms // 2
 
     @property
     def lease_ms(self) -> int:

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.raft.backoff import Backoff
 from flurm.raft.effects import (
     Append,
     Commit,
@@ -57,6 +58,7 @@ class Ballot(msgspec.Struct):
     votes: dict[str, bool] = {}
     requests_sent: bool = False
     resend_due_ms: int = 0
+    started_ms: int = 0
 
 
 class FollowerState(msgspec.Struct):
@@ -172,7 +174,15 @@ class Member:
         self.joining: JoinState | None = None
         self.ballot: Ballot | None = None
         self.election_due_ms: int | None = None
+        """When the election timer expires without backoff."""
+        self.election_timeout_ms = 0
+        """The random timeout with which the election timer was last started."""
+        self.backoff = Backoff(timing)
         self.last_contact_ms: int | None = None
+        self.silent_since_ms = 0
+        """The last contact with the leader (on the leader, with a majority), plus this member's stalls since then."""
+        self.quorum_silence_ms = 0
+        """On the leader, for how long a majority had been silent at the last tick."""
         self.recovered_ms: int | None = None
         """The time of the first tick after recovery."""
         self.longest_silence_ms = 0
@@ -209,6 +219,11 @@ class Member:
     def has_stored_members(self) -> bool:
         """Whether the Raft membership comes from the log or a snapshot, rather than being the initial one."""
         return self.configuration is not self.initial_configuration
+
+    @property
+    def reply_timeout_ms(self) -> int:
+        """How long a leader waits for other members: the maximum election timeout, with backoff."""
+        return self.backoff.extend(self.timing.election_ms[1])
 
     @property
     def installing(self) -> bool:
@@ -410,7 +425,8 @@ class Member:
         """
         shortest_ms, longest_ms = self.timing.election_ms
         delay_ms = longest_ms if self.state_lags else 0
-        self.election_due_ms = self.now_ms + delay_ms + self.random.randint(shortest_ms, longest_ms)
+        self.election_timeout_ms = delay_ms + self.random.randint(shortest_ms, longest_ms)
+        self.election_due_ms = self.now_ms + self.election_timeout_ms
 
 
 install_aliases(__name__)

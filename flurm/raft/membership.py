@@ -16,6 +16,7 @@ import msgspec
 from flurm.raft import machine_versions, replication, transfer
 from flurm.raft.effects import RejectReason
 from flurm.raft.events import ChangeMembership
+from flurm.raft.limits import MAX_CATCH_UP_FACTOR
 from flurm.raft.member import Member, PendingChange, PendingProposal
 from flurm.raft.messages import TimeoutNow
 from flurm.raft.records import Configuration, EntryKind, Role
@@ -145,18 +146,16 @@ def _await_learners(me: Member, pending: PendingChange) -> None:
     behind, version_error = _lagging_new_voters(me, target), _check_machine_versions(me, pending.request)
     silent = [name for name in behind if name in me.progress and me.progress[name].supported_versions is None]
     elapsed_ms = me.now_ms - pending.started_ms
+    factor = min(me.backoff.factor, MAX_CATCH_UP_FACTOR)
+    answer_ms, catch_up_ms = int(factor * me.timing.answer_ms), int(factor * me.timing.catch_up_ms)
     if version_error:
         _abort_change(me, pending, version_error)
     elif not behind:
         _enter_joint(me, target)
-    elif silent and elapsed_ms >= me.timing.answer_ms:
-        _abort_change(
-            me, pending, f"{', '.join(silent)} did not answer within {me.timing.answer_ms} ms", RejectReason.SILENT
-        )
-    elif elapsed_ms >= me.timing.catch_up_ms:
-        _abort_change(
-            me, pending, f"{', '.join(behind)} did not catch up with the Raft log within {me.timing.catch_up_ms} ms"
-        )
+    elif silent and elapsed_ms >= answer_ms:
+        _abort_change(me, pending, f"{', '.join(silent)} did not answer within {answer_ms} ms", RejectReason.SILENT)
+    elif elapsed_ms >= catch_up_ms:
+        _abort_change(me, pending, f"{', '.join(behind)} did not catch up with the Raft log within {catch_up_ms} ms")
 
 
 def _abort_change(me: Member, pending: PendingChange, detail: str, reason: RejectReason = RejectReason.INVALID) -> None:

@@ -137,3 +137,7 @@ class Status(msgspec.Struct, frozen=True):
     """Whether `configuration` comes from the log or a snapshot, rather than being the initial one."""
     not_voting: str = ""
     """Why this member's storage does not allow it to vote; empty if it does."""
+    timeout_factor: float = 1.0
+    """The factor by which this member has extended its election timeout because of delays."""
+    is_contact_overdue: bool = False
+    """Whether the leader or, on the leader, a majority has been silent for the configured election timeout."""

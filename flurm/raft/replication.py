@@ -25,6 +25,8 @@ def become_leader(me: Member) -> None:
     me.leader = me.member
     me.ballot = None
     me.progress = {}
+    me.backoff.record_leader()
+    me.quorum_silence_ms = 0
     me.rounds_sent.clear()
     me.snapshot_wanted = me.sent_index = me.machine_proposed = 0
     me.heartbeat_due_ms = me.now_ms + me.timing.heartbeat_ms
@@ -41,7 +43,7 @@ def sync_progress(me: Member) -> None:
         if name in me.others:
             progress.leaving_until_ms = None
         elif progress.leaving_until_ms is None:
-            progress.leaving_until_ms = me.now_ms + 2 * me.timing.election_ms[1]
+            progress.leaving_until_ms = me.now_ms + 2 * me.reply_timeout_ms
 
 
 def heartbeat(me: Member) -> None:
@@ -148,13 +150,14 @@ def _send_append(me: Member, name: str, previous: int, entries: tuple[Entry, ...
 
 def is_responsive(me: Member, progress: Progress) -> bool:
     """Return whether a member has replied within the maximum election timeout."""
-    return me.now_ms - progress.last_contact_ms < me.timing.election_ms[1]
+    return me.now_ms - progress.last_contact_ms < me.reply_timeout_ms
 
 
 def handle_append_reply(me: Member, reply: AppendReply) -> None:
     """Update a member's progress from its reply, then advance the commit index or backtrack."""
     progress = me.progress.get(reply.sender)
     if me.role is not Role.LEADER or progress is None:
+        me.backoff.record_late_message(reply.term)
         return
     if not reply.accepted and reply.round > progress.round and reply.index < progress.match_index:
         progress.match_index = 0  # not a stale reply, so the member lost its disk and must start over

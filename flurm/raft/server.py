@@ -120,6 +120,8 @@ class RaftServer(Member):
             last_term=self.log.last_term,
             has_stored_members=self.has_stored_members,
             not_voting=joining.describe(self, self.joining) if self.joining else "",
+            timeout_factor=round(self.backoff.factor, 2),
+            is_contact_overdue=election.is_contact_overdue(self),
         )
 
     @property
@@ -135,7 +137,7 @@ class RaftServer(Member):
             )
         due = [self.now_ms + _RETRY_MS] if self._needs_storage_retry or self.sole_voter else []
         if self.election_due_ms is not None and election.can_campaign(self):
-            due.append(self.election_due_ms)
+            due.append(election.deadline_ms(self))
         if self.ballot is not None and self.ballot.requests_sent:
             due.append(self.ballot.resend_due_ms)
         if self.transfer is not None:
@@ -237,6 +239,11 @@ class RaftServer(Member):
     def _tick(self, event: Tick) -> None:
         """Advance the clock, retry failed writes and run the timers of the current role."""
         self.now_ms = max(self.now_ms, event.now_ms)
+        self.backoff.decay(self.now_ms)
+        if event.stalled_ms:
+            election.discount_stall(self, event.stalled_ms)
+        if event.is_leader_down and self.role is Role.FOLLOWER:
+            self.backoff.is_leader_down = True
         self.save_term_first()
         if self.recovered_ms is None and self.role is not Role.RECOVERING:
             self.recovered_ms = self.now_ms
@@ -383,6 +390,7 @@ class RaftServer(Member):
         """Reply with the current term to a leader or candidate of an older term, so that it steps down."""
         match message:
             case AppendEntries() | InstallSnapshot():
+                self.backoff.record_late_message(message.term)
                 self.send(message.sender, AppendReply(self.member, self.term, accepted=False, index=0))
             case RequestVote():
                 self.send(message.sender, VoteReply(self.member, self.term, granted=False))

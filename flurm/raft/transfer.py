@@ -30,7 +30,7 @@ def begin(me: Member, event: TransferLeadership) -> None:
     if problem is not None or target is None:
         me.reject(event.token, RejectReason.INVALID, problem or "")
         return
-    me.transfer = PendingTransfer(target, event.token, me.term, me.now_ms + me.timing.election_ms[1])
+    me.transfer = PendingTransfer(target, event.token, me.term, me.now_ms + me.reply_timeout_ms)
 
 
 def try_transfer_to(me: Member, successor: str) -> None:

@@ -211,8 +211,15 @@ class RaftWorld:
         if member.server is not None:
             member.server = None
             member.disk.crash()
+            self.call_later(TIMING.heartbeat_ms, lambda: self._report_crash(member))
             if self._recorder is not None:
                 self._recorder.record_step(self, member, None)
+
+    def _report_crash(self, crashed: SimMember) -> None:
+        """Tell the followers of a crashed leader that it refuses connections, if they have backed off."""
+        for member in self.members.values():
+            if member.server and member.server.leader == crashed.name and member.server.backoff.factor > 1:
+                self.deliver(member, v.Tick(member.clock_ms(self.now), is_leader_down=True))
 
     def deliver(self, member: SimMember, event: v.Event) -> None:
         """Deliver an event to a member and execute the resulting effects.
@@ -278,7 +285,10 @@ class RaftWorld:
         if deadline_ms is not None and deadline_ms > member.clock_ms(self.now):
             self._schedule_tick(member, member.server)
         else:
-            self.deliver(member, v.Tick(member.clock_ms(self.now)))
+            now_ms = member.clock_ms(self.now)
+            was_paused = tick_at == member.paused_until and deadline_ms is not None
+            stalled_ms = now_ms - max(deadline_ms or 0, member.server.now_ms) if was_paused else 0
+            self.deliver(member, v.Tick(now_ms, stalled_ms))
 
     def _execute_effects(
         self,

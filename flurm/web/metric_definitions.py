@@ -95,6 +95,7 @@ SECTIONS = {
         _gauge(
             "flurm_consensus_longest_silence_seconds", "Longest gap between two messages received from the Raft leader"
         ),
+        _gauge("flurm_consensus_timeout_factor", "Factor by which delays have extended the Raft election timeout"),
         _gauge(
             "flurm_state_diverged",
             "1 if this controller's cluster state differs from that of the majority, otherwise 0",

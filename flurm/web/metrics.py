@@ -265,7 +265,7 @@ def _munge_metrics(service: MungeService | None) -> Iterator[Metric]:
 
 
 def _raft_metrics(published: Published) -> Iterator[Metric]:
-    """Yield metrics on the Raft term, commit index, leadership and longest silence, if known."""
+    """Yield metrics on the Raft term, commit index, leadership, longest silence and backoff, if known."""
     status = published.consensus
     if status is None:
         return
@@ -276,6 +276,7 @@ def _raft_metrics(published: Published) -> Iterator[Metric]:
     yield _family("flurm_consensus_is_leader", is_leader)
     silence_s = status.longest_silence_ms / 1000
     yield _family("flurm_consensus_longest_silence_seconds", silence_s)
+    yield _family("flurm_consensus_timeout_factor", status.timeout_factor)
 
 
 def _replica_metrics(env: ControllerEnvironment) -> Iterator[Metric]:

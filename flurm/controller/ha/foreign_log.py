@@ -21,8 +21,9 @@ import msgspec
 
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.peers import PeerError, Peers, Responder
+from flurm.raft.limits import MAX_CATCH_UP_FACTOR
 from flurm.raft.records import Status
-from flurm.storage import dump
+from flurm.storage import read_only
 from flurm.storage.errors import StorageError
 from flurm.util.threads import background_thread
 
@@ -90,7 +91,8 @@ def has_foreign_log(env: BaseEnvironment, status: Callable[[], Status], member: 
     Raises JoinerUnreachableError.
     """
     assert env.peers is not None
-    remote = _tail_decoder.decode(_fetch_log_tail(env.peers, member, address))
+    factor = min(status().timeout_factor, MAX_CATCH_UP_FACTOR)
+    remote = _tail_decoder.decode(_fetch_log_tail(env.peers, member, address, factor))
     return logs_conflict(remote, LogTail(status().last_index, _read_checksums(env, remote.last_index)))
 
 
@@ -112,17 +114,17 @@ def logs_conflict(remote: LogTail, local: LogTail) -> bool:
     return not (shares_prefix and is_uncommitted and is_superseded)
 
 
-def _fetch_log_tail(peers: Peers, member: str, address: str) -> bytes:
+def _fetch_log_tail(peers: Peers, member: str, address: str, timeout_factor: float) -> bytes:
     """Fetch a joining controller's encoded log tail, trying through each member in turn.
 
     The controller accepts only the members that it knows. Raises JoinerUnreachableError.
     """
-    deadline_s = time.monotonic() + STARTUP_TIMEOUT_S
+    deadline_s, timeout_s = time.monotonic() + timeout_factor * STARTUP_TIMEOUT_S, timeout_factor * CALL_TIMEOUT_S
     for via in itertools.cycle([peers.member, *sorted(peers.status().keys() - {member})]):
         with contextlib.suppress(PeerError):
             if via == peers.member:
-                return peers.call_at(member, address, LOG_TAIL_CALL, b"", CALL_TIMEOUT_S)
-            return peers.call(via, RELAY_CALL, _encoder.encode((member, address)), CALL_TIMEOUT_S)
+                return peers.call_at(member, address, LOG_TAIL_CALL, b"", timeout_s)
+            return peers.call(via, RELAY_CALL, _encoder.encode((member, address)), timeout_s)
         if time.monotonic() >= deadline_s:
             break
         time.sleep(RETRY_DELAY_S)
@@ -133,6 +135,6 @@ def _read_checksums(env: BaseEnvironment, last_index: int) -> dict[int, tuple[in
     """Return (term, CRC) by index for the last local log entries up to `last_index`."""
     checksums = {}
     with contextlib.suppress(StorageError, OSError):  # The log is appended to and truncated concurrently.
-        for entry in dump.entries(Path(env.config.state_dir), last_index - TAIL_ENTRIES + 1, last_index):
+        for entry in read_only.read_entries(Path(env.config.state_dir), last_index - TAIL_ENTRIES + 1, last_index):
             checksums[entry.index] = entry.term, zlib.crc32(entry.payload)
     return checksums

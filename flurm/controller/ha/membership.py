@@ -19,14 +19,15 @@ from flurm.controller.peers import PeerError
 from flurm.otp import OtpError, SystemPort
 from flurm.raft.effects import Reject, RejectReason, TransferEnded
 from flurm.raft.events import Campaign, ChangeMembership, TransferLeadership
+from flurm.raft.limits import MAX_CATCH_UP_FACTOR
 from flurm.raft.records import Configuration, Status
 from flurm.util.threads import background_thread
 
 MEMBERSHIP_CALL = "consensus"
 """The peer call kind for membership and leadership requests."""
 TIMEOUT_S = 30.0
-ADD_TIMEOUT_S = foreign_log.STARTUP_TIMEOUT_S + foreign_log.CALL_TIMEOUT_S + 65.0
-"""Gives a new member a minute to catch up on the log after it first responds."""
+ADD_TIMEOUT_S = MAX_CATCH_UP_FACTOR * (foreign_log.STARTUP_TIMEOUT_S + foreign_log.CALL_TIMEOUT_S + 65.0)
+"""Gives a new member a minute to catch up on the log after it first responds, and longer on a slow host."""
 ELECTION_TIMEOUT_S = 10.0
 CAMPAIGN_INTERVAL_S = 1.0
 """How often to campaign again. A candidate loses if its log lacks the leader's latest entries."""
@@ -214,7 +215,7 @@ class Membership:
         match reply:
             case Reject(reason=RejectReason.NOT_LEADER | RejectReason.LEADERSHIP_LOST):
                 return MembershipResult(retry=True)
-            case Reject(reason=RejectReason.BUSY, detail=detail):
+            case Reject(reason=RejectReason.BUSY | RejectReason.TRANSFERRING, detail=detail):
                 return MembershipResult(detail, retry=True)
             case Reject(reason=RejectReason.SILENT):
                 return MembershipResult(self._unreachable_message(request))

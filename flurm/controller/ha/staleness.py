@@ -46,6 +46,8 @@ class StalenessTracker:
         self._last_tick_s = now_s
         if now_s < self._trusted_from_s or published.is_diverged:
             return
+        if published.consensus is not None and published.consensus.is_contact_overdue:
+            return  # Raft may wait longer than configured before it gives up on a leader.
         if published.is_active_leader:
             self._target = 0, now_s
         elif self._target is None and published.leader is not None and published.consensus is not None:

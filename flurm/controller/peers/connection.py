@@ -174,7 +174,9 @@ class PeerConnection:
         self.flush()
         while not self._closing.is_set():
             poll.register(fd, select.POLLIN | (select.POLLOUT if self._blocked else 0))
-            for ready, events in poll.poll(self._poll_timeout_s() * 1000):
+            timeout_s = self._poll_timeout_s()
+            due_s = time.monotonic() + timeout_s
+            for ready, events in poll.poll(timeout_s * 1000):
                 if ready == self._wakeup_fd:
                     self._clear_wakeup()
                     continue
@@ -182,7 +184,7 @@ class PeerConnection:
                     self._blocked = False
                 if events & ~select.POLLOUT:
                     self._read(receive)
-            self._keep_alive()
+            self._keep_alive(due_s)
             if self._flush() and not self._blocked:
                 self.wake()
 
@@ -222,9 +224,14 @@ class PeerConnection:
                 self.counters.received += 1
                 receive(frame)
 
-    def _keep_alive(self) -> None:
-        """Queue a keepalive if one is due. Raises ConnectionError if the peer has timed out."""
+    def _keep_alive(self, due_s: float) -> None:
+        """Queue a keepalive if one is due. Raises ConnectionError if the peer has timed out.
+
+        This thread should have run by `due_s`. If it is much later, that time does not count against the peer.
+        """
         now_s = time.monotonic()
+        if now_s - due_s > self._keepalive.interval_s:
+            self._received_s = min(self._received_s + now_s - due_s, now_s)
         if now_s - self._received_s >= self._keepalive.timeout_s:
             raise ConnectionError(f"no data from the other controller for {self._keepalive.timeout_s:g} s")
         if now_s - self._sent_s >= self._keepalive.interval_s and not self._has_unsent():

@@ -62,6 +62,8 @@ class Link:
         """
         self.name, self.address, self.lane, self.counters = name, address, lane, counters
         self.last_error = ""
+        self.is_refused = False
+        """Whether the last connection attempt found the peer's port closed."""
         self.certificate_expires_s = 0
         self._context = context
         self._limits = wire.LIMITS[lane]
@@ -144,8 +146,10 @@ class Link:
             try:
                 tls = self._connect()
             except (OSError, FrameError, UntrustedPeerError, ValueError) as error:
+                self.is_refused = isinstance(error, ConnectionRefusedError)
                 self._on_failure(f"{type(error).__name__}: {error}", is_certificate_error=_is_certificate_error(error))
             else:
+                self.is_refused = False
                 self._serve(tls)
             if not self._closed:
                 self._back_off()

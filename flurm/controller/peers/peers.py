@@ -200,6 +200,11 @@ class Peers:
         """Return the connection status of each other controller, by name."""
         return {name: _peer_status(name, peer) for name, peer in self._peers.items()}
 
+    def is_down(self, name: str) -> bool:
+        """Return whether a controller's host refuses connections, which it never does for one that is only slow."""
+        peer = self._peers.get(name)
+        return peer is not None and peer.links[Lane.RAFT].is_refused
+
     def certificate_errors(self) -> dict[str, str]:
         """Return the error for each running peer that cannot be reached because of a rejected certificate."""
         return {

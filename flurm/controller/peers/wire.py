@@ -21,7 +21,7 @@ from flurm.controller.peers.frames import (
 )
 
 CONNECT_TIMEOUT_S = 0.5
-HANDSHAKE_TIMEOUT_S = 2.0
+HANDSHAKE_TIMEOUT_S = 5.0
 BULK_BYTES_PER_S = 64 << 20
 """The rate limit for snapshots, which leaves bandwidth for other traffic."""
 
@@ -39,10 +39,12 @@ class LaneLimits(msgspec.Struct, frozen=True):
     max_bytes: int
     keepalive: KeepaliveSettings
     is_urgent: bool
+    ack_timeout_s: float = 5.0
+    """How long the peer's kernel may take to acknowledge data. It does so even for a process that gets no CPU."""
 
 
 LIMITS = {
-    Lane.RAFT: LaneLimits(4096, 32 << 20, KeepaliveSettings(0.4, 1.5), is_urgent=True),
+    Lane.RAFT: LaneLimits(4096, 32 << 20, KeepaliveSettings(0.4, 5.0), is_urgent=True, ack_timeout_s=1.5),
     Lane.BULK: LaneLimits(64, 32 << 20, KeepaliveSettings(1.0, 5.0), is_urgent=False),
     Lane.CALL: LaneLimits(8192, 64 << 20, KeepaliveSettings(1.0, 5.0), is_urgent=True),
 }
@@ -54,7 +56,7 @@ def configure_socket(sock: socket.socket, lane: Lane) -> None:
     They are no delay, a TCP user timeout, the type of service, and pacing for snapshots.
     """
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    timeout_ms = int(LIMITS[lane].keepalive.timeout_s * 1000)
+    timeout_ms = int(LIMITS[lane].ack_timeout_s * 1000)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
     if sock.family == socket.AF_INET:
         tos = _IPTOS_THROUGHPUT if lane is Lane.BULK else _IPTOS_LOWDELAY

@@ -40,6 +40,8 @@ LIVENESS_INTERVAL_S = 1.0
 """How long a controller may work on a request before its liveness is checked."""
 LIVENESS_TIMEOUT_S = 0.5
 """How long the liveness check may take before another route is tried."""
+MAX_LIVENESS_TIMEOUT_S = 2.0
+"""On a slow host, that time grows with the election timeout up to this limit."""
 BACKOFF_S = 3.0
 """How long a controller is avoided after a timeout."""
 RELAY_DELAY_S = 0.4
@@ -212,8 +214,10 @@ class Forwarder:
 
     def _is_alive(self, peer: str) -> bool:
         """Return whether the controller `peer` responds and knows a Raft leader."""
+        status = self._published.consensus
+        timeout_s = min(LIVENESS_TIMEOUT_S * (status.timeout_factor if status else 1), MAX_LIVENESS_TIMEOUT_S)
         try:
-            return bool(self._peers.call(peer, LIVENESS_CALL, b"", LIVENESS_TIMEOUT_S))
+            return bool(self._peers.call(peer, LIVENESS_CALL, b"", timeout_s))
         except PeerError:
             return False
 

@@ -178,5 +178,9 @@ class SimPeers:
         """Return an empty status of the peer connections, because no trigger needs it in the simulation."""
         return {}
 
+    def is_down(self, name: str) -> bool:
+        """Return False, because a simulated host that crashes falls silent instead of refusing connections."""
+        return False
+
     def set_members(self, members: dict[str, str]) -> None:
         """Do nothing, because simulated peers need no addresses."""

@@ -53,6 +53,7 @@ DOCUMENTED_METRICS = {
     "flurm_storage_checkpoint_failures": "counter",
     "flurm_storage_checkpoint_failing": "gauge",
     "flurm_consensus_longest_silence_seconds": "gauge",
+    "flurm_consensus_timeout_factor": "gauge",
 }
 
 

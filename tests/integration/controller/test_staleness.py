@@ -27,7 +27,7 @@ class FakeMember:
     def __init__(self, is_leader):
         self.now_s, self.published = 0.0, Published()
         self.published.is_active_leader, self.published.leader = is_leader, "c2"
-        self.published.consensus = SimpleNamespace(known_commit=0)
+        self.published.consensus = SimpleNamespace(known_commit=0, is_contact_overdue=False)
         self.staleness = StalenessTracker(self.published, SimpleNamespace(monotonic=lambda: self.now_s))
 
     def is_stale_after(self, seconds):
@@ -44,6 +44,13 @@ def test_paused_controller_is_stale_immediately_and_recovers(is_leader):
     assert not member.is_stale_after(10)
     member.now_s += 60
     assert [member.is_stale_after(seconds) for seconds in (0, 1, 1)] == [True, True, False]
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+def test_longer_election_timeout_does_not_prolong_stale_reads(is_leader):
+    member = FakeMember(is_leader)
+    member.published.consensus.is_contact_overdue = True
+    assert [member.is_stale_after(seconds) for seconds in (2, 1)] == [False, True]
 
 
 def test_lagging_follower_is_stale_until_fully_caught_up():

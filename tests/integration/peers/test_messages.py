@@ -88,6 +88,7 @@ def test_restarted_member_is_reconnected(network):
     a, b = network.connected_pair()
     b.peers.close()
     wait_until(lambda: not a.is_connected_to("b"), "it is missed")
+    wait_until(lambda: a.peers.is_down("b"), "its closed port is noticed")
     restarted = network.add_member("b", port=b.address[1])
     network.start_members(restarted, extra_addresses={"a": "{}:{}".format(*a.address)})
 
@@ -97,6 +98,7 @@ def test_restarted_member_is_reconnected(network):
 
     wait_until(try_send_heartbeat, "it hears again")
     wait_until(lambda: a.is_connected_to("b"), "all lanes are open again")
+    assert not a.peers.is_down("b")
     assert a.peers.status()["b"].lanes["raft"].connects == 2
 
 
