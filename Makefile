@@ -130,8 +130,9 @@ failover: compiled slurm ## measure failover by killing the leader 20 times unde
 roots: $(READY) slurm ## build Debian root file systems with Slurm 24.11 and 26.05 for compatibility tests (needs root)
 	$(PY) -m tests.support.slurm.chroots
 
-sim: $(READY) ## simulate a three-controller cluster with injected faults (SEEDS=1000 runs of MINUTES=5, in JOBS=2 processes)
-	$(PY) -m flurm.cli.main simulate --seeds $(SEEDS) --minutes $(MINUTES) --jobs $(JOBS)
+sim: $(READY) ## simulate a three-controller cluster with injected faults (SEEDS=1000 site runs and basic runs of MINUTES=5, in JOBS=2 processes)
+	$(PY) -m flurm.cli.main simulate --seeds $(SEEDS) --minutes 0.5 --jobs $(JOBS)
+	$(PY) -m flurm.cli.main simulate --basic --seeds $(SEEDS) --minutes $(MINUTES) --jobs $(JOBS)
 
 fuzz: $(READY) $(NATIVE) ## fuzz every decoder, then repeat under sanitizers (SECONDS=60; failing inputs are saved in this directory)
 	$(VENV)/bin/pip install -q -e '.[fuzz]' || echo 'no atheris here: mutations without guidance'

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import multiprocessing
 import os
@@ -19,6 +20,7 @@ import msgspec
 from flurm.cli.group import config_option
 from flurm.util.optional_deps import missing_extra_message
 
+GC_THRESHOLD = 50_000
 HASH_SEED = "0"
 MAX_MINUTES = 1e6
 RUNS_PER_PROCESS = 50
@@ -46,6 +48,12 @@ RUNS_PER_PROCESS = 50
     default="3",
     show_default=True,
     help="Number of simulated controllers.",
+)
+@click.option(
+    "--basic",
+    is_flag=True,
+    help="Simulate only plain batch jobs, without accounting, reconfiguration or membership changes. --trace "
+    "implies this.",
 )
 @click.option(
     "--plan",
@@ -84,6 +92,7 @@ def command(
     seeds: int,
     minutes: float,
     controllers: str,
+    basic: bool,
     plan_path: Path | None,
     jobs: int,
     trace: Path | None,
@@ -119,10 +128,11 @@ def command(
 
     if plan_path is not None:
         fault_plans = [_load_plan(plan_path)]
+        if trace is not None and fault_plans[0].site:
+            raise click.UsageError('--trace cannot record a plan with "site": true')
     else:
-        fault_plans = [
-            plans.generate_plan(run_seed, int(controllers), minutes * 60) for run_seed in range(seed, seed + seeds)
-        ]
+        generate = plans.generate_plan if basic or trace is not None else plans.generate_site_plan
+        fault_plans = [generate(run_seed, int(controllers), minutes * 60) for run_seed in range(seed, seed + seeds)]
     failed = sum(_print_report(report, trail) for report in _run_plans(fault_plans, jobs, trace))
     click.echo(f"{len(fault_plans)} runs, {failed} failed")
     sys.exit(1 if failed else 0)
@@ -172,6 +182,7 @@ def _run_plan(plan: Any, trace: Path | None) -> Any:
     from flurm.simulation.tree.recording import JobTraceRecorder
     from flurm.simulation.tree.world import run
 
+    gc.set_threshold(GC_THRESHOLD)
     if trace is None:
         return run(plan)
     with (trace / f"seed-{plan.seed}.jsonl").open("wb") as file:

@@ -13,6 +13,7 @@ Start reading at `world`. docs/internals/simulation.md lists which parts are rea
 - `scripts`, `power_save`: site scripts that the controller runs.
 - `invariants`: properties that are checked throughout the run.
 - `linearizability`: checks the request history at the end.
+- `site`: adds accounting, scheduling features, reconfiguration and membership changes.
 - `recording`: job traces for validation against the TLA+ specification.
 
 The import rules of `flurm.simulation` apply here too.

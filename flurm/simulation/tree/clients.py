@@ -48,13 +48,14 @@ class Operation(msgspec.Struct, eq=False):
     controller: str = ""
     maybe_forwarded: bool = False
     """Whether a standby controller may have forwarded the request before it gave up."""
-
-
-NODE_POLL_INTERVAL_S = 0.5
+    is_purged: bool = False
+    """Whether the job had finished and been purged when the response arrived."""
 
 
 class SimClient:
     """A simulated user who sends one request at a time."""
+
+    uid = USER_UID
 
     def __init__(self, name: str, world: Any) -> None:
         """Create a simulated user with no jobs in the simulated cluster `world`. `run` sends its requests."""
@@ -84,10 +85,15 @@ class SimClient:
 
     def _submit_job(self, name: str, held: bool, cpus: int) -> None:
         """Submit a batch job that needs zero to two GPUs, and record the request and its result."""
+        gpus = (None, "gres/gpu:1", "gres/gpu:2")[len(self.jobs) % 3]
+        if job_id := self.submit(name, held, min_cpus=cpus, num_tasks=cpus, tres_per_node=gpus):
+            self.world.known_jobs.append((job_id, name))
+
+    def submit(self, name: str, held: bool = False, **fields: Any) -> int:
+        """Submit a batch job with the given `JobDescription` fields. Return its ID, or 0 if none was received."""
         record = JobDescription(
-            user_id=USER_UID, group_id=USER_UID, name=name, script=f"#!/bin/sh\n# {name}\n", environment=["A=b"],
-            work_dir="/tmp", min_cpus=cpus, num_tasks=cpus, time_limit=10,
-            tres_per_node=(None, "gres/gpu:1", "gres/gpu:2")[len(self.jobs) % 3],
+            user_id=self.uid, group_id=self.uid, name=name, script=f"#!/bin/sh\n# {name}\n", environment=["A=b"],
+            work_dir="/tmp", time_limit=10, **fields,
         )  # fmt: skip
         if held:
             record.priority = 0
@@ -95,10 +101,14 @@ class SimClient:
         op.held = held
         response = self._call_controller(op, MessageType.REQUEST_SUBMIT_BATCH_JOB, record)
         if isinstance(response, SubmitResponse):
-            op.job_id, op.code = response.job_id, response.error_code
+            op.job_id, op.code = response.job_id, 0  # An error code beside a job ID is only a warning.
             self.jobs.append((op.job_id, name))
-            self.world.known_jobs.append((op.job_id, name))
         self._finish_operation(op, response)
+        return op.job_id
+
+    def request(self, msg_type: int, record: Any) -> Any:
+        """Send a request that the linearizability check does not model, and return the response or None."""
+        return self._call_controller(Operation(self.name, "other", "", self.scheduler.now_s), msg_type, record)
 
     def change_job(self, kind: str, job_id: int, name: str) -> None:
         """Cancel, hold or release a job."""
@@ -108,7 +118,7 @@ class SimClient:
             record: Any = KillStep(step_id=StepId(job_id=job_id), sjob_id=str(job_id), signal=9)
             response = self._call_controller(op, MessageType.REQUEST_KILL_JOB, record)
         else:
-            record = JobDescription(job_id=job_id, job_id_str=str(job_id), user_id=USER_UID)
+            record = JobDescription(job_id=job_id, job_id_str=str(job_id), user_id=self.uid)
             record.priority, record.alloc_sid = (0, ALLOC_SID_USER_HOLD) if kind == "hold" else (INFINITE, 0)
             response = self._call_controller(op, MessageType.REQUEST_UPDATE_JOB, record)
         self._finish_operation(op, response)
@@ -131,7 +141,9 @@ class SimClient:
             response = self._call_controller(op, MessageType.REQUEST_NODE_INFO, NodeInfoRequest())
             op.code = 0 if isinstance(response, NodeInfoResponse) else None
             self._finish_operation(op, response)
-            self.scheduler.wait_for(lambda: False, self.scheduler.random.expovariate(1 / NODE_POLL_INTERVAL_S), [])
+            self.scheduler.wait_for(
+                lambda: False, self.scheduler.random.expovariate(1 / self.world.node_poll_interval_s), []
+            )
 
     def _start_operation(self, kind: str, name: str) -> Operation:
         """Record the start of a client request in the simulation's history and return the record.
@@ -158,7 +170,7 @@ class SimClient:
         """
         names = list(self.world.controllers)
         start = self.scheduler.random.randrange(len(names))
-        data = encode_request(msg_type, record, USER_UID)
+        data = encode_request(msg_type, record, self.uid)
         for name in (*names[start:], *names[:start]):
             controller = self.world.controllers[name]
             exchange = SimExchange(self.world.network, self.name, name)

@@ -21,6 +21,7 @@ from flurm.controller.build_environment import attach_environment
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha import blob_sync
 from flurm.controller.names import CONSENSUS
+from flurm.controller.peers import PeerRemoteError
 from flurm.controller.published import Published
 from flurm.controller.rpc import forwarding
 from flurm.controller.rpc.dispatch import RpcService
@@ -96,7 +97,7 @@ class SimRequestIdGenerator:
 class SimAuthenticator:
     """An authenticator that accepts the identity in a frame without verifying it."""
 
-    signer = None
+    signer = provider = None
     launch_signer = Signer(MungeKey(b"simulated" * 4), 0, 0)
 
     def identify(self, frame: Frame, now_s: float, host: str) -> Identity:
@@ -142,13 +143,16 @@ class SimPeerResponder:
         """Send `payload` as the reply to the calling controller."""
         self._exchange.reply(payload)
 
-    def fail(self, _detail: str) -> None:
-        """Close the connection without a reply."""
-        self._exchange.disconnect()
+    def fail(self, detail: str) -> None:
+        """Tell the calling controller why its call failed."""
+        self._exchange.reply(PeerRemoteError(detail, sent=True))
 
 
 class SimController:
     """A simulated controller host, which runs the supervision tree while it is up."""
+
+    tree_spec = TREE_SPEC
+    peers_class = SimPeers
 
     def __init__(self, config: Config, network: SimNetwork, directory: Path, world: Any) -> None:
         """Create a powered-off controller host with its own simulated disk and clock.
@@ -210,7 +214,7 @@ class SimController:
         control: Any = self
         published = ObservedPublished(lambda name, value: self.world.checker.on_publish(self, name, value))
         listener: Any = SimListener(published)
-        peers: Any = SimPeers(self.network, self.name, self.world.get_controller)
+        peers: Any = self.peers_class(self.network, self.name, self.world.get_controller)
         env = attach_environment(
             system,
             self.config,
@@ -237,7 +241,7 @@ class SimController:
     def _run_tree(self, system: Simulation[ControllerEnvironment]) -> None:
         """Run the supervision tree. If it exits, restart the controller as a service manager would."""
         try:
-            system.start(TREE_SPEC, "flurm_sup")
+            system.start(self.tree_spec, "flurm_sup")
             self.has_started = True
             reason = system.wait("flurm_sup")
         except OtpError as error:
@@ -294,8 +298,8 @@ class SimController:
         return True
 
     def accept_request(self, data: bytes, exchange: SimExchange) -> bool:
-        """Queue a frame from a client or node. Return False if the controller is down or still starting."""
-        if self.system is None or not self.has_started:
+        """Queue a frame from a client or node. Return False if the controller is down or refuses clients."""
+        if self.system is None or not self.has_started or not self.system.env.listener.is_open:
             return False
         listener: Any = self.system.env.listener
         listener.accept_request(data, exchange)

@@ -226,7 +226,7 @@ def _make_stop_request() -> Any:
 
 
 class SimRLock:
-    """A reentrant lock for simulation tasks, used as a context manager in place of an `RLock`."""
+    """A reentrant lock for simulation tasks, used in place of an `RLock`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         """Create an unlocked reentrant lock whose waiters block in the virtual time of `scheduler`."""
@@ -237,12 +237,22 @@ class SimRLock:
 
     def __enter__(self) -> None:
         """Acquire the lock, suspending the current simulation task while another one holds it."""
-        current_task = self._scheduler.running
-        self._scheduler.wait_for(lambda: self._owner in (None, current_task), None, self._waiters)
-        self._owner = current_task
-        self._depth += 1
+        self.acquire()
 
     def __exit__(self, *_exc: object) -> None:
+        """Release one level of the lock."""
+        self.release()
+
+    def acquire(self, timeout: float | None = None) -> bool:
+        """Acquire the lock, or return False if another task still holds it after `timeout` virtual seconds."""
+        current_task = self._scheduler.running
+        if not self._scheduler.wait_for(lambda: self._owner in (None, current_task), timeout, self._waiters):
+            return False
+        self._owner = current_task
+        self._depth += 1
+        return True
+
+    def release(self) -> None:
         """Release one level of the lock, and wake the waiting simulation tasks once it is free."""
         self._depth -= 1
         if not self._depth:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Protocol
 
@@ -20,7 +20,7 @@ from flurm.simulation.tree.network import SimNetwork
 from flurm.simulation.tree.nodes import SimNode
 from flurm.simulation.tree.plan import Fault, Plan
 
-__all__ = ["FAULT_INJECTORS", "FaultContext"]
+__all__ = ["FAULT_INJECTORS", "FaultContext", "active_leader_name", "cut_links", "schedule_fault_end"]
 
 MAX_BLACKOUT_SLOWDOWN_S = 3.0
 """The maximum time for which disks are slow before a blackout."""
@@ -35,19 +35,25 @@ class FaultContext(Protocol):
     plan: Plan
     scheduler: Scheduler
     network: SimNetwork
-    controllers: dict[str, SimController]
     nodes: dict[str, SimNode]
     clients: list[SimClient]
-    checker: InvariantChecker
     has_disk_faults: bool
     corrupted_controllers: set[str]
+
+    @property
+    def controllers(self) -> Mapping[str, SimController]:
+        """The controller hosts by name."""
+
+    @property
+    def checker(self) -> InvariantChecker:
+        """The run's invariant checker."""
 
 
 def _inject_power_loss(world: FaultContext, fault: Fault) -> None:
     """Power off a controller until the fault ends."""
     controller = world.controllers[fault.target]
     controller.lose_power()
-    _schedule_fault_end(world, fault, controller.start)
+    schedule_fault_end(world, fault, controller.start)
 
 
 def _inject_daemon_kill(world: FaultContext, fault: Fault) -> None:
@@ -63,7 +69,7 @@ def _inject_blackout(world: FaultContext, fault: Fault) -> None:
     In half of the cases the leader's disk stays fast, so that its log is ahead of the others, and the leader restarts
     last.
     """
-    leader = _active_leader_name(world, fault.target) if fault.amount < 0.5 else ""
+    leader = active_leader_name(world, fault.target) if fault.amount < 0.5 else ""
     for name, controller in world.controllers.items():
         controller.disk.slow_s = 0.0 if name == leader else 0.2 + fault.amount
 
@@ -79,14 +85,14 @@ def _inject_blackout(world: FaultContext, fault: Fault) -> None:
             restart_s += world.scheduler.random.uniform(0.1, 1.0 if name != leader else 10.0)
             world.scheduler.call_at(restart_s, world.controllers[name].start)
 
-    _schedule_fault_end(
+    schedule_fault_end(
         world, msgspec.structs.replace(fault, for_s=min(fault.for_s, MAX_BLACKOUT_SLOWDOWN_S)), cut_power
     )
 
 
 def _inject_lagging_follower(world: FaultContext, fault: Fault) -> None:
     """Block the leader's messages to one follower, then restore the link and power off the leader."""
-    leader = _active_leader_name(world, fault.target)
+    leader = active_leader_name(world, fault.target)
     link = (leader, fault.other if fault.other != leader else fault.target)
 
     def power_off_leader() -> None:
@@ -96,7 +102,7 @@ def _inject_lagging_follower(world: FaultContext, fault: Fault) -> None:
         world.scheduler.call_at(world.scheduler.now_s + 1.0 + 20.0 * fault.amount, world.controllers[leader].start)
 
     world.network.cut_links.add(link)
-    _schedule_fault_end(world, fault, power_off_leader)
+    schedule_fault_end(world, fault, power_off_leader)
 
 
 def _inject_actor_kill(world: FaultContext, fault: Fault) -> None:
@@ -109,7 +115,7 @@ def _inject_actor_kill(world: FaultContext, fault: Fault) -> None:
 
 def _inject_isolation(world: FaultContext, fault: Fault) -> None:
     """Cut the target off from all other controllers, nodes and clients."""
-    _cut_links(
+    cut_links(
         world,
         fault,
         [(fault.target, name) for name in _all_host_names(world) if name != fault.target],
@@ -119,19 +125,19 @@ def _inject_isolation(world: FaultContext, fault: Fault) -> None:
 
 def _inject_link_cut(world: FaultContext, fault: Fault) -> None:
     """Cut the link between two controllers, in one or both directions."""
-    _cut_links(world, fault, [(fault.target, fault.other)], bidirectional=fault.amount < 0.3)
+    cut_links(world, fault, [(fault.target, fault.other)], bidirectional=fault.amount < 0.3)
 
 
 def _inject_partition(world: FaultContext, fault: Fault) -> None:
     """Partition the controllers into two halves. Nodes and clients can still reach both."""
     names = list(world.controllers)
     half = {name for position, name in enumerate(names) if (position + int(fault.amount * 10)) % 2}
-    _cut_links(world, fault, [(a, b) for a in half for b in names if b not in half], bidirectional=True)
+    cut_links(world, fault, [(a, b) for a in half for b in names if b not in half], bidirectional=True)
 
 
 def _inject_node_isolation(world: FaultContext, fault: Fault) -> None:
     """Cut the target compute node off from all controllers until the fault ends."""
-    _cut_links(world, fault, [(fault.target, name) for name in world.controllers], bidirectional=True)
+    cut_links(world, fault, [(fault.target, name) for name in world.controllers], bidirectional=True)
 
 
 def _inject_message_loss(world: FaultContext, fault: Fault) -> None:
@@ -142,7 +148,7 @@ def _inject_message_loss(world: FaultContext, fault: Fault) -> None:
         """Stop dropping and duplicating messages on the simulated network."""
         world.network.loss_rate = world.network.duplication_rate = 0.0
 
-    _schedule_fault_end(world, fault, end_fault)
+    schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_message_delay(world: FaultContext, fault: Fault) -> None:
@@ -153,7 +159,7 @@ def _inject_message_delay(world: FaultContext, fault: Fault) -> None:
         """Stop adding extra delay to messages on the simulated network."""
         world.network.delay_rate = 0.0
 
-    _schedule_fault_end(world, fault, end_fault)
+    schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_slow_disk(world: FaultContext, fault: Fault) -> None:
@@ -165,7 +171,7 @@ def _inject_slow_disk(world: FaultContext, fault: Fault) -> None:
         """Remove the extra sync latency from the controller's simulated disk."""
         disk.slow_s = 0.0
 
-    _schedule_fault_end(world, fault, end_fault)
+    schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_full_disk(world: FaultContext, fault: Fault) -> None:
@@ -178,7 +184,7 @@ def _inject_full_disk(world: FaultContext, fault: Fault) -> None:
         """Let the controller's simulated disk accept writes again."""
         disk.full = False
 
-    _schedule_fault_end(world, fault, end_fault)
+    schedule_fault_end(world, fault, end_fault)
 
 
 def _inject_sync_failure(world: FaultContext, fault: Fault) -> None:
@@ -207,7 +213,7 @@ def _trigger_election(world: FaultContext, fault: Fault) -> None:
 
 def _trigger_contested_election(world: FaultContext, fault: Fault) -> None:
     """Make two followers start an election at the same moment."""
-    leader = _active_leader_name(world, fault.target)
+    leader = active_leader_name(world, fault.target)
     for name in [name for name in world.controllers if name != leader][:2]:
         _start_election(world, name)
 
@@ -216,14 +222,14 @@ def _inject_node_power_loss(world: FaultContext, fault: Fault) -> None:
     """Power off the target compute node, losing its jobs, and start it again when the fault ends."""
     node = world.nodes[fault.target]
     node.lose_power()
-    _schedule_fault_end(world, fault, node.start)
+    schedule_fault_end(world, fault, node.start)
 
 
 def _inject_node_daemon_crash(world: FaultContext, fault: Fault) -> None:
     """Stop the target node's daemon, leaving its jobs running, and restart it when the fault ends."""
     node = world.nodes[fault.target]
     node.stop_daemon()
-    _schedule_fault_end(world, fault, node.start)
+    schedule_fault_end(world, fault, node.start)
 
 
 def _inject_snapshot_bit_flip(world: FaultContext, fault: Fault) -> None:
@@ -238,7 +244,7 @@ def _inject_snapshot_bit_flip(world: FaultContext, fault: Fault) -> None:
         data = bytearray(files[-1].read_bytes())
         data[int(fault.amount * (len(data) - 1))] ^= 1 << (fault.steps % 8)
         files[-1].write_bytes(data)
-    _schedule_fault_end(world, fault, controller.start)
+    schedule_fault_end(world, fault, controller.start)
 
 
 FAULT_INJECTORS: dict[str, Callable[[FaultContext, Fault], None]] = {
@@ -267,24 +273,24 @@ FAULT_INJECTORS: dict[str, Callable[[FaultContext, Fault], None]] = {
 """The function that injects each fault kind in `plan.FAULT_WEIGHTS`."""
 
 
-def _schedule_fault_end(world: FaultContext, fault: Fault, action: Callable[[], None]) -> None:
+def schedule_fault_end(world: FaultContext, fault: Fault, action: Callable[[], None]) -> None:
     """Schedule `action` for the end of a fault, but always before the recovery phase."""
     due_s = min(fault.at_s + fault.for_s, world.plan.seconds - 5)
     world.scheduler.call_at(max(due_s, world.scheduler.now_s), action)
 
 
-def _active_leader_name(world: FaultContext, default: str) -> str:
+def active_leader_name(world: FaultContext, default: str) -> str:
     """Return the name of the active leader, or `default` if there is none."""
     return next(
         (name for name, controller in world.controllers.items() if controller.published.is_active_leader), default
     )
 
 
-def _cut_links(world: FaultContext, fault: Fault, pairs: list[tuple[str, str]], bidirectional: bool) -> None:
+def cut_links(world: FaultContext, fault: Fault, pairs: list[tuple[str, str]], bidirectional: bool) -> None:
     """Block the (sender, receiver) pairs until the fault ends."""
     links = set(pairs) | ({(b, a) for a, b in pairs} if bidirectional else set())
     world.network.cut_links |= links
-    _schedule_fault_end(world, fault, lambda: world.network.cut_links.difference_update(links))
+    schedule_fault_end(world, fault, lambda: world.network.cut_links.difference_update(links))
 
 
 def _all_host_names(world: FaultContext) -> list[str]:

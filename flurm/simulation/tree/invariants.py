@@ -90,12 +90,20 @@ class InvariantChecker:
             if index > self.highest_index:
                 self.highest_index = index
                 self._record_trace(controller, index, cluster)
-                self._check_resources(cluster)
-                self._check_steps(cluster)
+                self._check_new_state(cluster)
             if len(self.states) > MAX_RETAINED_STATES:
                 del self.states[next(iter(self.states))]  # Evict the oldest state.
         elif expected is not cluster:
             self._compare_states(controller, index, expected, cluster)
+
+    def _check_new_state(self, cluster: Cluster) -> None:
+        """Check a state that no controller has reached before."""
+        self._check_resources(cluster)
+        self._check_steps(cluster)
+
+    def with_purged_jobs(self, cluster: Cluster) -> Cluster:
+        """Return the state with the finished jobs that it no longer has. The basic simulation purges none."""
+        return cluster
 
     def _record_trace(self, controller: Any, index: int, cluster: Cluster) -> None:
         """Pass a new state to the trace recorder, if any, and report a mismatch with its log replay."""
@@ -174,7 +182,7 @@ class InvariantChecker:
 
     def _check_new_leader(self, controller: Any) -> None:
         """Check that a new active leader has every acknowledged job."""
-        cluster: Cluster = controller.published.cluster
+        cluster = self.with_purged_jobs(controller.published.cluster)
         missing = [job_id for job_id in self.acknowledged if job_id not in cluster.jobs]
         if missing:
             self.record_violation(f"{controller.name} became the active leader without acknowledged jobs {missing[:5]}")
@@ -248,7 +256,7 @@ class InvariantChecker:
         if len(dumps) != 1:
             self.record_violation("controllers end in different states")
         cluster: Cluster = running[0].published.cluster
-        self._check_jobs(cluster)
+        self._check_jobs(self.with_purged_jobs(cluster))
         if self._world.plan.on_demand and (powered_on := power_save.nodes_not_powered_down(self._world, cluster)):
             self.record_violation(f"idle nodes were not powered down: {powered_on}")
 
@@ -259,11 +267,11 @@ class InvariantChecker:
             self.record_violation(f"acknowledged jobs were lost: {lost[:5]}")
         id_by_name: dict[str, int] = {}
         for job in cluster.jobs.values():
-            if job.script.name in id_by_name:
+            submitted_id = job.array.job_id if job.array else job.id
+            if id_by_name.setdefault(job.script.name, submitted_id) != submitted_id:
                 self.record_violation(
                     f"{job.script.name} was submitted once and exists as {id_by_name[job.script.name]} and {job.id}"
                 )
-            id_by_name[job.script.name] = job.id
         for job_id, name in self.acknowledged.items():
             if job_id in cluster.jobs and cluster.jobs[job_id].script.name != name:
                 self.record_violation(

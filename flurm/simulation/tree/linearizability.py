@@ -126,7 +126,7 @@ def next_states(op: Operation, state: str) -> tuple[str, ...]:
             return (next_state,)
         return () if op.code == 0 else (state,)
     if op.code in _NOT_FOUND_CODES:
-        return (state,) if state == ABSENT else ()
+        return (state,) if state == ABSENT or (state == FINISHED and op.is_purged) else ()
     if op.code in _FINISHED_CODES:
         return (state,) if state == FINISHED else ()
     return (state,)

@@ -16,7 +16,8 @@ from flurm.net.server.request_memory import MemoryAccount
 from flurm.otp.ports import ProcessPort
 from flurm.simulation.tree.network import SimExchange
 
-CLIENT_ADDRESS = ("10.1.0.1", 40_000)
+CLIENT_ADDRESS = ("127.0.0.1", 40_000)
+"""The controller would ask the real DNS for the name of any other address."""
 
 
 class SimListener:
@@ -32,6 +33,16 @@ class SimListener:
         self._idle = IdleHandlers()
         self._open_exchanges: dict[SimExchange, None] = {}
         self._has_power = True
+        self.is_open = True
+
+    def open(self) -> None:
+        """Accept clients."""
+        self.is_open = True
+
+    def refuse(self) -> bool:
+        """Stop accepting clients, and return whether they were accepted until now."""
+        was_open, self.is_open = self.is_open, False
+        return was_open
 
     def accept_request(self, data: bytes, exchange: SimExchange) -> None:
         """Queue a frame from a client or node."""
@@ -42,7 +53,10 @@ class SimListener:
         """Queue a request that another controller forwarded."""
         self._open_exchanges[exchange] = None
         connection = ForwardedConnection(request, lambda reply: self.finish_exchange(exchange, reply), self._published)
-        self.enqueue(IncomingRequest(connection, request.peer, request.data, MemoryAccount(), request))
+        if self.is_open:
+            self.enqueue(IncomingRequest(connection, request.peer, request.data, MemoryAccount(), request))
+        else:
+            connection.refuse()
 
     def enqueue(self, arrival: IncomingRequest) -> None:
         """Queue a request for the next free handler."""

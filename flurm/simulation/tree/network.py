@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flurm.controller.peers import PeerTimeoutError, PeerUnreachableError, TimeoutExtender
+from flurm.controller.peers import PeerRemoteError, PeerTimeoutError, PeerUnreachableError, TimeoutExtender
 from flurm.otp.runtime.sim import Scheduler, SimEvent
 from flurm.raft import messages
 from flurm.raft.messages import Message
@@ -147,13 +147,13 @@ class SimPeers:
 
     def __init__(self, network: SimNetwork, member: str, get_controller: Callable[[str], Any]) -> None:
         """Create the transport from the controller `member` to peers that `get_controller` finds by name."""
-        self._network, self._member, self._get_controller = network, member, get_controller
+        self._network, self.member, self._get_controller = network, member, get_controller
 
     def send(self, to: str, message: Message) -> None:
         """Encode a Raft message and send it to a peer as a datagram."""
         data = messages.encode(message)
         self._network.send_datagram(
-            self._member, to, lambda: self._get_controller(to).deliver_raft_message(self._member, data)
+            self.member, to, lambda: self._get_controller(to).deliver_raft_message(self.member, data)
         )
 
     def call(
@@ -163,12 +163,14 @@ class SimPeers:
 
         After a timeout, `longer` can return more seconds to wait.
         """
-        exchange = SimExchange(self._network, self._member, to)
+        exchange = SimExchange(self._network, self.member, to)
         if exchange.call(
-            lambda connection: self._get_controller(to).handle_peer_call(self._member, kind, payload, connection),
+            lambda connection: self._get_controller(to).handle_peer_call(self.member, kind, payload, connection),
             timeout_s,
             longer,
         ):
+            if isinstance(exchange.response, PeerRemoteError):
+                raise exchange.response
             response: bytes = exchange.response
             return response
         error_type = PeerUnreachableError if exchange.is_closed else PeerTimeoutError

@@ -27,7 +27,6 @@ from protocol.versions import Version
 VERSION = Version.V24_11
 RunKey = tuple[int, int]
 """A job ID and its restart count, which identify one run of the job."""
-RUN_TIME_RANGE_S = (0.2, 20.0)
 KILL_DELAY_RANGE_S = (0.05, 2.0)
 TIMEOUT_S = 10.0
 ACKNOWLEDGED_CODES = (
@@ -128,7 +127,12 @@ class SimNode:
         match msg_type:
             case MessageType.REQUEST_BATCH_JOB_LAUNCH:
                 self._reply(exchange, self._launch_job(record))
-            case MessageType.REQUEST_TERMINATE_JOB | MessageType.REQUEST_KILL_TIMELIMIT | MessageType.REQUEST_ABORT_JOB:
+            case (
+                MessageType.REQUEST_TERMINATE_JOB
+                | MessageType.REQUEST_KILL_TIMELIMIT
+                | MessageType.REQUEST_KILL_PREEMPTED
+                | MessageType.REQUEST_ABORT_JOB
+            ):
                 self._reply(exchange, self._terminate_job(record))
             case MessageType.REQUEST_NODE_REGISTRATION_STATUS:
                 self._register()
@@ -157,7 +161,7 @@ class SimNode:
         cpus = record.cpus_per_node[0]  # The batch script runs on the job's first node.
         job.running[key], job.terminating = cpus, False
         self.world.checker.on_job_started(self, key)
-        due_s = self.scheduler.now_s + self.scheduler.random.uniform(*RUN_TIME_RANGE_S)
+        due_s = self.scheduler.now_s + self.scheduler.random.uniform(*self.world.run_time_range_s)
         self.scheduler.call_at(due_s, lambda: self._on_run_ended(key, 0))
         return 0
 

@@ -18,6 +18,8 @@ FAULT_WEIGHTS = {
     "rivals": 3,
 }  # fmt: skip
 """The fault kinds and their relative frequencies."""
+SITE_FAULT_KINDS = ("database", "history_gap", "leader_node_cut", "wipe", "wipe_laggard", "membership")
+"""The fault kinds that only a simulated site has."""
 _CLUSTER_WIDE_KINDS = ("split", "lossy", "late", "blackout", "rivals")
 """Fault kinds that need no target."""
 NODES = ("n1", "n2", "n3", "n4")
@@ -56,6 +58,10 @@ class Plan(msgspec.Struct, frozen=True):
     """Whether simulated srun clients create job steps."""
     on_demand: bool = False
     """Whether the nodes are cloud nodes that are powered up only when jobs need them."""
+    site: bool = False
+    """Whether accounting and the other features of `flurm.simulation.tree.site` are in use."""
+    shared_database: bool = False
+    """Whether the site's controllers share one accounting database instead of keeping a copy each."""
 
     def encode(self) -> str:
         """Return the cluster simulation's settings and faults as formatted JSON, for a later replay."""
@@ -71,16 +77,16 @@ class Plan(msgspec.Struct, frozen=True):
         if plan.controllers < 1:
             raise msgspec.ValidationError(f"cannot simulate {plan.controllers} controllers: expected 1 or more")
         for fault in plan.faults:
+            if fault.kind in SITE_FAULT_KINDS and not plan.site:
+                raise msgspec.ValidationError(f'fault {fault.kind} requires "site": true')
             _validate_fault(fault, controller_names(plan.controllers))
         return plan
 
 
 def _validate_fault(fault: Fault, controllers: Sequence[str]) -> None:
     """Raise `msgspec.ValidationError` if a simulated fault has an unknown kind or an invalid target."""
-    if fault.kind not in FAULT_WEIGHTS:
-        raise msgspec.ValidationError(
-            f"unknown fault kind {fault.kind!r}; valid kinds are {', '.join(sorted(FAULT_WEIGHTS))}"
-        )
+    if fault.kind not in (kinds := (*FAULT_WEIGHTS, *SITE_FAULT_KINDS)):
+        raise msgspec.ValidationError(f"unknown fault kind {fault.kind!r}; valid kinds are {', '.join(sorted(kinds))}")
     targets = _valid_targets(fault.kind, controllers)
     if fault.target not in targets and (fault.target or fault.kind not in _CLUSTER_WIDE_KINDS):
         raise msgspec.ValidationError(
@@ -112,24 +118,45 @@ def generate_plan(
     weights = [FAULT_WEIGHTS[kind] for kind in selected_kinds]
     faults, at_s = [], 3.0
     while (at_s := at_s + rng.expovariate(1 / mean_interval_s)) < seconds - 20:
-        kind = rng.choices(selected_kinds, weights)[0]
-        target = rng.choice(_valid_targets(kind, names))
-        other = rng.choice([name for name in names if name != target])
-        if kind == "process":
-            other = rng.choice(KILLABLE_ACTORS)
-        faults.append(
-            Fault(
-                at_s=round(at_s, 3),
-                kind=kind,
-                target=target,
-                other=other,
-                for_s=round(min(rng.choice((0.2, 1.0, 3.0, 10.0, 30.0)) * rng.uniform(0.5, 1.5), 40), 3),
-                amount=round(rng.random(), 3),
-                steps=rng.randrange(60) if rng.random() < 0.7 else 0,
-            )
-        )
+        faults.append(_random_fault(rng, rng.choices(selected_kinds, weights)[0], at_s, names))
     programs = random.Random(f"programs/{seed}").random() < 0.5
     return Plan(seed, controllers, seconds, tuple(faults), programs)
+
+
+def generate_site_plan(seed: int, controllers: int = 3, seconds: float = 300.0) -> Plan:
+    """Generate the fault schedule of a simulated site from a seed.
+
+    The site's own faults last long enough for nodes to time out and for the log to be compacted. The basic faults
+    overlap them at a rate that depends on the seed.
+    """
+    rng = random.Random(f"site/{seed}")
+    names = controller_names(controllers)
+    faults, at_s = [], rng.uniform(4, 10)
+    while at_s < seconds - 10:
+        fault = _random_fault(rng, rng.choice(SITE_FAULT_KINDS), at_s, names)
+        faults.append(msgspec.structs.replace(fault, for_s=round(rng.uniform(6, 16), 3)))
+        at_s += rng.uniform(1, 20)
+    mean_interval_s, at_s = rng.choice((4.0, 8.0, 20.0)), 3.0
+    while (at_s := at_s + rng.expovariate(1 / mean_interval_s)) < seconds - 6:
+        faults.append(_random_fault(rng, rng.choices([*FAULT_WEIGHTS], [*FAULT_WEIGHTS.values()])[0], at_s, names))
+    faults.sort(key=lambda fault: fault.at_s)
+    programs, shared_database = rng.random() < 0.2, rng.random() < 0.5
+    return Plan(seed, controllers, seconds, tuple(faults), programs, site=True, shared_database=shared_database)
+
+
+def _random_fault(rng: random.Random, kind: str, at_s: float, controllers: Sequence[str]) -> Fault:
+    """Return a fault of the given kind and start time, with a random target, duration and strength."""
+    target = rng.choice(_valid_targets(kind, controllers))
+    other = rng.choice([name for name in controllers if name != target])
+    return Fault(
+        at_s=round(at_s, 3),
+        kind=kind,
+        target=target,
+        other=rng.choice(KILLABLE_ACTORS) if kind == "process" else other,
+        for_s=round(min(rng.choice((0.2, 1.0, 3.0, 10.0, 30.0)) * rng.uniform(0.5, 1.5), 40), 3),
+        amount=round(rng.random(), 3),
+        steps=rng.randrange(60) if rng.random() < 0.7 else 0,
+    )
 
 
 def shrink_plan(plan: Plan, fails: Callable[[Plan], bool], tries: int = 200) -> Plan:

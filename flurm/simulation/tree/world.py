@@ -12,7 +12,8 @@ import shutil
 import tempfile
 import time
 import traceback
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -48,7 +49,8 @@ ELECTION_TIMEOUT_MS = (500, 1000)
 class SimulationReport(msgspec.Struct):
     """The violations, request history and statistics of one run.
 
-    `took_s` is the CPU time used, and `trail` is the event log.
+    `took_s` is the CPU time used, and `trail` is the event log. `occurrences` counts log events, injected faults and
+    the features that took effect.
     """
 
     plan: Plan
@@ -62,6 +64,7 @@ class SimulationReport(msgspec.Struct):
     steps: int = 0
     took_s: float = 0.0
     trail: list[str] = []
+    occurrences: dict[str, int] = {}
 
     @property
     def failed(self) -> bool:
@@ -72,12 +75,12 @@ class SimulationReport(msgspec.Struct):
 def run(plan: Plan, recorder: JobTraceRecorder | None = None) -> SimulationReport:
     """Simulate a whole cluster under a fault plan, and return its violations and statistics.
 
-    If `recorder` is given, also record a job trace.
+    If `recorder` is given, also record a job trace. Only the basic simulation supports that.
     """
     start_cpu_s = time.process_time()
     shm_dir = Path("/dev/shm")
     directory = Path(tempfile.mkdtemp(prefix="flurm-sim-", dir=shm_dir if shm_dir.is_dir() else None))
-    world = ClusterWorld(plan, directory, recorder)
+    world = _create_world(plan, directory, recorder)
     random_state = random.getstate()
     random.seed(plan.seed)  # For code that uses the global generator instead of the scheduler's.
     try:
@@ -99,8 +102,18 @@ def run(plan: Plan, recorder: JobTraceRecorder | None = None) -> SimulationRepor
         unanswered=sum(op.code is None for op in world.history),
         steps=world.scheduler.total_steps,
         took_s=time.process_time() - start_cpu_s,
-        trail=world.event_log,
+        trail=[line.replace(str(directory), "") for line in world.event_log],
+        occurrences=dict(+world.occurrences),
     )
+
+
+def _create_world(plan: Plan, directory: Path, recorder: JobTraceRecorder | None) -> ClusterWorld:
+    """Build the basic cluster or the site. The site is imported late because it extends this module."""
+    if not plan.site:
+        return ClusterWorld(plan, directory, recorder)
+    from flurm.simulation.tree.site.world import SiteWorld
+
+    return SiteWorld(plan, directory)
 
 
 @contextmanager
@@ -115,7 +128,10 @@ def _capture_logs(world: ClusterWorld) -> Iterator[None]:
         if method in ("error", "exception", "critical"):
             world.checker.on_error_logged(str(event.get("event")), event)
         if method != "debug":
-            world.log_event(f"{method}: {event}")
+            task = world.scheduler.running
+            host = next((c.name for c in world.controllers.values() if task and c.system is task.owner), "-")
+            world.log_event(f"{host} {method}: {event}")
+            world.occurrences[str(event.get("event"))] += 1
         raise structlog.DropEvent
 
     structlog.configure(processors=[capture_event], cache_logger_on_first_use=False)
@@ -129,6 +145,11 @@ class ClusterWorld:
     """A simulated cluster: its controllers, nodes, clients, network and invariant checker."""
 
     fault_injectors = FAULT_INJECTORS
+    controller_class = SimController
+    run_time_range_s = (0.2, 20.0)
+    node_poll_interval_s = 0.5
+    settle_s = 15.0
+    """The time between the end of the faults and `_finish_work`."""
 
     def __init__(self, plan: Plan, directory: Path, recorder: JobTraceRecorder | None = None) -> None:
         """Build a simulation's controllers, nodes, clients and network, without starting them.
@@ -142,16 +163,18 @@ class ClusterWorld:
         self.history: list[Operation] = []
         self.known_jobs: list[tuple[int, str]] = []
         self.event_log: list[str] = []
+        self.occurrences: Counter[str] = Counter()
         self.mean_request_interval_s = 2.0
         self.has_disk_faults = False
         self.corrupted_controllers: set[str] = set()
         self.checker = InvariantChecker(self)
         names = controller_names(plan.controllers)
-        self.controllers: dict[str, SimController] = {}
+        controllers = {}
         for name in names:
             config = _controller_config(name, names, plan.seed, with_scripts=plan.programs and recorder is None)
             config = power_save.with_cloud_nodes(config) if plan.on_demand else config
-            self.controllers[name] = SimController(config, self.network, directory / name, self)
+            controllers[name] = self.controller_class(config, self.network, directory / name, self)
+        self.controllers: Mapping[str, SimController] = controllers
         self.nodes = {name: SimNode(name, NODE_CPUS, self) for name in NODES}
         self.clients = [SimClient(f"u{number}", self) for number in range(1, CLIENT_COUNT + 1)]
 
@@ -185,8 +208,8 @@ class ClusterWorld:
         if self.checker.violations:
             return
         self._heal()
-        self.scheduler.drive(lambda: self.checker.violations, 15.0)
-        self.scheduler.spawn(self._release_all_jobs, owner="clients")
+        self.scheduler.drive(lambda: self.checker.violations, self.settle_s)
+        self.scheduler.spawn(self._finish_work, owner="clients")
         deadline_s = self.scheduler.now_s + RECOVERY_TIMEOUT_S
         while self.scheduler.now_s < deadline_s and not self.checker.violations and not self._is_quiescent():
             self.scheduler.drive(lambda: self.checker.violations, 1.0)
@@ -194,31 +217,36 @@ class ClusterWorld:
             self.checker.check_final_state()
         if not self.checker.violations:
             final_state = next(c.published.cluster for c in self.controllers.values() if c.is_up)
+            final_state = self.checker.with_purged_jobs(final_state)
             self.checker.violations.extend(linearizability.check_history(self.history, final_state))
 
-    def _release_all_jobs(self) -> None:
+    def _finish_work(self) -> None:
         """Release every job that the clients know of, so that held jobs can finish."""
         for job_id, name in list(self.known_jobs):
             self.clients[0].change_job("release", job_id, name)
+
+    def _has_converged(self) -> bool:
+        """Return whether all controllers that can start have applied the same entries, and one of them leads."""
+        published = [c.published for c in self.controllers.values() if not c.start_error]
+        return (
+            all(values.known_cluster is not None for values in published)
+            and len({values.cluster_index for values in published}) == 1
+            and any(values.is_active_leader for values in published)
+        )
 
     def _is_quiescent(self) -> bool:
         """Return whether the controllers have converged under a leader and only held jobs remain.
 
         Recent requests must also have their responses, and cloud nodes must be powered down.
         """
-        controllers = [c for c in self.controllers.values() if not c.start_error]
-        if any(not c.is_up or c.published.known_cluster is None for c in controllers):
-            return False
-        if len({c.published.cluster_index for c in controllers}) != 1 or not any(
-            c.published.is_active_leader for c in controllers
-        ):
+        if not self._has_converged():
             return False
         if any(
             op.code is None and op.returned_s is None and op.invoked_s > self.scheduler.now_s - 15
             for op in self.history
         ):
             return False
-        cluster = controllers[0].published.cluster
+        cluster = next(c.published.cluster for c in self.controllers.values() if c.is_up)
         if self.plan.on_demand and power_save.nodes_not_powered_down(self, cluster):
             return False
         pending_jobs = [cluster.jobs[job_id] for job_id in cluster.pending]
@@ -235,11 +263,15 @@ class ClusterWorld:
     def _inject_fault(self, fault: Fault) -> None:
         """Log a planned fault and apply it, now or after `fault.steps` more simulation scheduler steps."""
         self.log_event(f"FAULT {fault}")
-        action = partial(self.fault_injectors[fault.kind], self, fault)
+        action = partial(self._apply_fault, fault)
         if fault.steps:
             self.scheduler.after_steps(fault.steps, action)
         else:
             action()
+
+    def _apply_fault(self, fault: Fault) -> None:
+        self.occurrences[f"fault {fault.kind}"] += 1
+        self.fault_injectors[fault.kind](self, fault)
 
     def _heal(self) -> None:
         """Remove all network and disk faults, and start the controllers and nodes that are down."""

@@ -1,13 +1,17 @@
 """Checks that the cluster simulation detects deliberate bugs, so that a clean run is meaningful."""
 
+import re
+from itertools import islice
+
 import pytest
 
 from flurm.simulation.tree import plan, world
 from tests.support.simulation import mutants
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 SEEDS = 200
 SECONDS = 90.0
+SITE_SEEDS, SITE_SECONDS, DETECTIONS = 300, 30.0, 3
 QUICK_MUTANTS = (mutants.does_not_sync, mutants.applies_differently_on_followers)
 SELECTED_MUTANTS = mutants.ALL if THOROUGH else QUICK_MUTANTS
 
@@ -17,3 +21,15 @@ SELECTED_MUTANTS = mutants.ALL if THOROUGH else QUICK_MUTANTS
 def test_simulation_detects_mutant(mutant, monkeypatch):
     mutant(monkeypatch)
     assert any(world.run(plan.generate_plan(seed, seconds=SECONDS)).failed for seed in range(SEEDS))
+
+
+@thorough_only
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("mutant", mutants.SITE, ids=lambda mutant: mutant.__name__)
+def test_site_simulation_detects_mutant_with_several_seeds(mutant, monkeypatch):
+    fault_kind, symptom = mutants.SITE[mutant]
+    mutant(monkeypatch)
+    plans = (plan.generate_site_plan(seed, seconds=SITE_SECONDS) for seed in range(1, 1 + SITE_SEEDS))
+    reports = (world.run(p) for p in plans if any(fault.kind == fault_kind for fault in p.faults))
+    seeds = (report.plan.seed for report in reports if re.search(symptom, "\n".join(report.violations)))
+    assert len(list(islice(seeds, DETECTIONS))) == DETECTIONS

@@ -7,16 +7,20 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from actors.state_manager import StateManager
+from flurm.accounting.gaps import LostRange
+from flurm.controller.accounting.recovery import HistoryRecovery
+from flurm.controller.agent import node_probes
 from flurm.controller.rpc.dispatch import RpcService
 from flurm.core import request_dedup, snapshot
 from flurm.core.commands import SubmitJob
 from flurm.core.jobs import lifecycle
-from flurm.raft import election, following, replication
+from flurm.raft import election, following, joining, replication
 from flurm.raft.limits import Timing
 from flurm.raft.messages import AppendReply
-from flurm.raft.records import HardState
+from flurm.raft.records import HardState, StorageIdentity, StorageState
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.segments import SegmentLog
 
@@ -151,6 +155,26 @@ def trusts_its_lease_too_long(patch: Patch) -> None:
     patch.setattr(Timing, "lease_ms", property(lease_ms))
 
 
+def votes_with_a_wiped_disk(patch: Patch) -> None:
+    """Make a member with empty storage take part in elections at once, as on the first start of a cluster."""
+
+    def identify_storage(member: Any, new_id: str) -> None:
+        identity = member.hard_state.identity or StorageIdentity(new_id, member.member, StorageState.BOOTSTRAP)
+        member.hard_state = member.saved = replace(member.hard_state, identity=identity)
+
+    patch.setattr(joining, "identify_storage", identify_storage)
+
+
+def skips_history_that_peers_still_hold(patch: Patch) -> None:
+    """Make a controller give up the accounting records that it lacks, without asking for its peers' queues."""
+    patch.setattr(HistoryRecovery, "find_gap_source", lambda self, outbox, after, upto: LostRange(upto))
+
+
+def marks_nodes_down_without_asking_peers(patch: Patch) -> None:
+    """Make a leader mark silent nodes down as a single controller does."""
+    patch.setattr(node_probes, "other_voters", lambda env: [])
+
+
 ALL: tuple[Mutant, ...] = (
     commits_without_quorum,
     does_not_sync,
@@ -167,3 +191,9 @@ ALL: tuple[Mutant, ...] = (
     reads_without_confirming_leadership,
     trusts_its_lease_too_long,
 )
+SITE: dict[Mutant, tuple[str, str]] = {
+    votes_with_a_wiped_disk: ("wipe_laggard", "without acknowledged jobs|differs from the other|assigned to both"),
+    skips_history_that_peers_still_hold: ("history_gap", "accounting history of .* lacks jobs"),
+    marks_nodes_down_without_asking_peers: ("leader_node_cut", "was marked down although"),
+}
+"""The mutants that only the simulated site detects, with the fault that exposes each and the expected violation."""
