@@ -36,7 +36,7 @@ from flurm.simulation.tree.disk import SimDisk, SimStore
 from flurm.simulation.tree.listener import SimListener
 from flurm.simulation.tree.network import SimExchange, SimNetwork, SimPeers
 from flurm.simulation.tree.scripts import SimScriptdClient
-from flurm.storage.errors import StorageError
+from flurm.storage.errors import CorruptFileError, StorageError
 from protocol.auth import Identity, Signer
 from protocol.auth.munge import MungeKey
 from protocol.frame import Frame
@@ -194,9 +194,13 @@ class SimController:
         """
         if self.is_up or self.start_error:
             return
+        is_disk_failing = self.disk.full or self.disk.failing_syncs
         try:
             self.store = SimStore(self.directory, self.disk, self.world.recorder)
         except StorageError as error:
+            if is_disk_failing and not isinstance(error, CorruptFileError):
+                self.scheduler.call_at(self.scheduler.now_s + 1.0, self.start)  # As a service manager would.
+                return
             self.start_error = str(error)
             self.world.checker.on_start_failure(self, error)
             return
