@@ -274,7 +274,7 @@ def test_flurmdbd_recovers_from_each_thread_failure(tmp_path):
     with subprocess.Popen([sys.executable, "-m", "flurm.cli.slurmdbd", "-D"], env=environment) as daemon:
         try:
             threads = find_long_lived_threads(daemon.pid, workload)
-            assert {"actor flurmdbd_porter", "application: delivers timer messages"} <= threads.keys()
+            assert {"actor flurm_accounting_sup", "application: delivers timer messages"} <= threads.keys()
             for name in sorted(threads):
                 fail_and_recover(daemon.pid, name, threads, workload)
         finally:

@@ -1,4 +1,4 @@
-"""What the failure of a linked thread, a pool task, a service thread and a temporary thread does to the tree."""
+"""Tests of how the supervision tree reacts to the failure of each kind of background thread."""
 
 import errno
 import queue
