@@ -46,7 +46,7 @@ def test_queries_do_not_sleep_in_an_idle_process(monkeypatch, queries, host_dela
 
 @pytest.mark.parametrize("queries", [1, 2, 8])
 @pytest.mark.parametrize("host_delay_s", [0, 0.05])
-def test_all_queries_together_leave_most_of_the_time_to_other_work(monkeypatch, queries, host_delay_s):
+def test_all_queries_together_get_a_third_of_a_busy_process(monkeypatch, queries, host_delay_s):
     assert 0.3 < run_queries(monkeypatch, queries, other_load=1, host_delay_s=host_delay_s)[0] < 0.36
 
 
