@@ -17,6 +17,7 @@ from supervisors import stall_rules
 from tests.support.controller.in_process import http_get, running_controller
 from tests.support.faults.daemons import Daemons
 from tests.support.faults.ha_cluster import CLUSTER_DIR, HaCluster, ha_skip_reason
+from tests.support.flurmd.in_process import InProcessCluster
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -136,3 +137,15 @@ def test_silence_of_all_nodes_makes_the_controller_unhealthy_but_leaves_it_ready
         cluster.wait_until("it is unhealthy", lambda: cluster.fetch_json("/health")["status"] == "unhealthy")
         assert "no node responds" in cluster.run("status").stdout
         assert cluster.fetch_json("/health/ready") == {"ready": True}
+
+
+def test_flurmd_reports_a_job_that_ended_while_its_reporter_was_frozen(monkeypatch):
+    monkeypatch.setitem(stall_rules.FLURMD, "flurmd_reporter", StallRule(0.01, 0.02))
+    release = threading.Event()
+    with contextlib.closing(InProcessCluster()) as cluster, contextlib.ExitStack() as cleanup:
+        cluster.start()
+        cleanup.callback(release.set)
+        cluster.daemon.system.send_sys_request("flurmd_reporter", "replace_state", lambda _: release.wait())
+        cluster.launch(7, "exit 9")
+        threading.Thread(target=cluster.daemon.wait, daemon=True).start()
+        assert cluster.wait_for_completion(7).job_rc == 9 << 8
