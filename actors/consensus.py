@@ -244,7 +244,8 @@ class Consensus(GenServer[ControllerEnvironment]):
         A log entry can change the former, and a hot upgrade the latter.
         """
         cluster = self.system.env.published.known_cluster
-        event = v.MachineKnown(cluster.machine_version if cluster else 0, self.system.env.machine_versions())
+        offered = self.system.env.offered_machine_versions or self.system.env.machine_versions
+        event = v.MachineKnown(cluster.machine_version if cluster else 0, offered())
         if event != v.MachineKnown(state.server.machine_version, state.server.supported_versions):
             self._execute_effects(state, state.server.handle(event))
 

@@ -32,6 +32,7 @@ from flurm.controller.published import WebUiStatus
 from flurm.net.ports import listen_on_families
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.otp.specs import resolve_start
+from flurm.util import inherited_fds
 
 if TYPE_CHECKING:
     from flurm.net.server.http_servers import HttpServerGroup
@@ -166,6 +167,8 @@ def _listen_unix(path: Path) -> socket.socket:
 
     An existing file is stale and is replaced, because this controller holds the state directory.
     """
+    if inherited := inherited_fds.take_unix_socket(str(path)):
+        return inherited
     path.unlink(missing_ok=True)
     sock = socket.socket(socket.AF_UNIX)
     os.fchmod(sock.fileno(), 0o600)  # The file inherits this mode, so it is never exposed to other users by accident.

@@ -100,6 +100,7 @@ nav:
       - internals/wire-protocol.md
       - internals/actor-runtime.md
       - internals/pykka.md
+      - internals/release-handover.md
       - internals/otp-conformance.md
       - internals/simulation.md
       - internals/tla-specs.md
@@ -137,4 +138,5 @@ nav:
           - decisions/027-supervised-threads.md
           - decisions/028-stuck-actors.md
           - decisions/029-election-backoff.md
+          - decisions/030-restart-in-place.md
   - Changelog: changelog.md

@@ -25,10 +25,11 @@ import flurm.bridge.runtime_changes as runtime_changes
 from flurm import __version__
 from flurm.aliases import install_aliases
 from flurm.app import admin_requests, client_conf, startup
+from flurm.app.controller_upgrades import ControllerUpgrades
 from flurm.app.embedded_node import EmbeddedNode
 from flurm.app.peering import Peering
 from flurm.app.reconfigure import ConfigReloader
-from flurm.app.shutdown import leave_service
+from flurm.app.shutdown import drain_for_restart, leave_service
 from flurm.app.startup import StartupError
 from flurm.bridge.admin_requests import AdminRequest
 from flurm.bridge.name_service import set_group_ttl
@@ -57,6 +58,7 @@ from flurm.node import daemon_startup as node_daemon
 from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
 from flurm.storage.layout import Store
+from flurm.util import inherited_fds
 from flurm.util.threads import rename_current_thread
 from protocol.auth import Authenticator, Signer, sack
 from supervisors import stall_rules
@@ -117,6 +119,7 @@ class Application:
         self.failure: str | None = None
         """The fatal error that was reported through `fail`, if any."""
         self._node: EmbeddedNode | None = None
+        self._upgrades: ControllerUpgrades | None = None
         self._reloader: ConfigReloader | None = None
         self._nofile_limits = resource.getrlimit(resource.RLIMIT_NOFILE)
         self.system: ControllerSystem | None = None
@@ -187,8 +190,10 @@ class Application:
             self._start_serving()
             self._await_http()
         client_conf.write(config)
+        assert self._upgrades is not None
         if config.embedded_node_name is not None:
-            self._node = EmbeddedNode(lambda: self.config, self.config_path, self._nofile_limits)
+            self._node = self._upgrades.node = EmbeddedNode(lambda: self.config, self.config_path, self._nofile_limits)
+        self._upgrades.resume()
 
     def _start_serving(self) -> None:
         """Enable scheduling and accept clients: now if there are no peers, otherwise once ready."""
@@ -238,6 +243,8 @@ class Application:
         env.scheduler_plugins = startup.discover_site_plugins(self.config)
         self._loader = startup.create_code_loader(env.scheduler_plugins)
         env.upgrader = Upgrader(system, self._loader, __version__, accept=self._check_machine_version)
+        env.releases = self._upgrades = ControllerUpgrades(system, self._read_config, self._stop.set)
+        env.offered_machine_versions = self._upgrades.machine_versions
         return system
 
     def _refresh_plugins(self, config: Config) -> None:
@@ -323,6 +330,24 @@ class Application:
                 return self._stop_reason
         return self._stop_reason
 
+    def restart_if_due(self) -> None:
+        """Replace this process if `wait` returned for a restart in place. Otherwise return."""
+        assert self._upgrades is not None
+        self._upgrades.hand_over(self._drain_for_restart, lambda: bool(self._stop_reason) and not self.has_failed)
+
+    def _drain_for_restart(self) -> int:
+        """Stop everything except the embedded node daemon, and return its PID or 0. The sockets stay open."""
+        assert self.system is not None
+        try:
+            drain_for_restart(self.system)
+        except Exception:
+            log.exception("draining the requests failed")
+        self._stop_tree()
+        for service in (self.munge, self.sack):
+            if service is not None:
+                service.close()
+        return self._node.detach() if self._node is not None else 0
+
     @property
     def has_failed(self) -> bool:
         """Whether the controller is stopping because of a failure rather than a request."""
@@ -346,21 +371,15 @@ class Application:
     def stop(self) -> None:
         """Stop serving, stop the supervision tree and release all resources. Running jobs continue."""
         self._stop.set()
+        if inherited_fds.is_handing_over():  # This release has failed, and the previous one takes everything back.
+            return
         if self._node is not None:
             self._node.stop()
         if self.system is not None:
             is_running = self.system.whereis("flurm_sup") is not None
             if self.listener.is_open and is_running:
                 leave_service(self.config, Membership(self.system), self.listener)
-            self.system.stop()
-            if is_running and not (self.has_failed or self.system.env.published.is_starting):
-                snapshot_now(self.system.env, is_stopped=True)
-            if self.system.env.primary_programs is not None:
-                self.system.env.primary_programs.close()
-            if self.system.env.accounts is not None:
-                self.system.env.accounts.close()
-            if self.system.env.export is not None:
-                self.system.env.export.close()
+            self._stop_tree()
             for name in (REST_SOCKET, CONTROL_SOCKET):
                 with contextlib.suppress(OSError):
                     Path(self.config.state_dir, name).unlink()
@@ -376,6 +395,22 @@ class Application:
             self.sack.close()
         if self.store is not None:
             self.store.close()
+
+    def _stop_tree(self) -> None:
+        """Stop the actors, save the state and close the services that they have used."""
+        assert self.system is not None and self._upgrades is not None
+        is_running = self.system.whereis("flurm_sup") is not None
+        self.system.stop()
+        if is_running and not (
+            self._upgrades.is_unconfirmed or self.has_failed or self.system.env.published.is_starting
+        ):
+            snapshot_now(self.system.env, is_stopped=True)
+        if self.system.env.primary_programs is not None:
+            self.system.env.primary_programs.close()
+        if self.system.env.accounts is not None:
+            self.system.env.accounts.close()
+        if self.system.env.export is not None:
+            self.system.env.export.close()
 
     def handle_admin_request(self, request: AdminRequest) -> Reply:
         """Execute an administrative request to the controller itself, such as a shutdown."""

@@ -17,6 +17,7 @@ from pathlib import Path
 import structlog
 from msgspec import structs
 
+from flurm.app.node_upgrades import NodeUpgrades
 from flurm.bridge.name_service import uid_and_gid
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
 from flurm.config.auth import reload_keys
@@ -41,6 +42,7 @@ from flurm.node.daemon_startup import SCRIPT_DRAIN_TIMEOUT_S, SpoolLock, check_s
 from flurm.node.spank.daemon_side import SlurmdPlugins
 from flurm.otp import Crash, OtpError, RuntimeEvent, System
 from flurm.storage import trusted_paths
+from flurm.util import inherited_fds
 from flurm.util.log_levels import LEVELS
 from flurm.util.os_errors import describe_error, is_resource_exhausted
 from flurm.util.threads import background_thread, rename_current_thread
@@ -112,6 +114,8 @@ class NodeDaemon:
         self.sack: sack_socket.SackSocket | None = None
         self._uses_client_ids = False
         self.lock: SpoolLock | None = None
+        self.upgrades: NodeUpgrades | None = None
+        self._is_stop_requested = False
 
     def check(self) -> None:
         """Validate the configuration and plugins while another flurmd may still run.
@@ -139,7 +143,7 @@ class NodeDaemon:
         """Start the daemon. Raises ConfigError, SpoolLockedError, OSError or StartError."""
         config, settings, authority = self._load_and_check()
         self.lock = SpoolLock(settings.spool_dir)
-        if self._replace and self.lock.is_held():
+        if self._replace and self.lock.is_held() and not inherited_fds.is_handing_over():
             check_plugins(settings, config)
         self.lock.acquire(replace=self._replace)
         file_limit.raise_soft_limit()
@@ -165,6 +169,8 @@ class NodeDaemon:
         self.system.observers.append(self._observe)
         self.system.start("supervisors.flurmd_sup:SPEC", ROOT)
         self.listener.open()
+        self.upgrades = NodeUpgrades(self.system, self.check, self._stop.set)
+        self.upgrades.resume()
         log.info("node daemon ready", node=settings.node_name, port=self.listener.address[1], pid=os.getpid())
 
     def wait(self) -> bool:
@@ -204,28 +210,47 @@ class NodeDaemon:
 
     def request_stop(self) -> None:
         """Ask the node daemon to shut down, by making `wait` return. Safe to call from any thread."""
+        self._is_stop_requested = True
         self._stop.set()
+
+    def restart_if_due(self) -> None:
+        """Replace this process if `wait` returned for a restart in place. Otherwise return."""
+        assert self.upgrades is not None
+        self.upgrades.hand_over(self._drain_for_restart, lambda: self._is_stop_requested)
+
+    def _drain_for_restart(self) -> int:
+        """Stop serving but keep the sockets and the spool lock. Return 0, because there is no daemon to adopt."""
+        assert self.upgrades is not None
+        self.upgrades.stop_serving()
+        self._stop_serving(lambda listener: listener.hand_over(DRAIN_TIMEOUT_S))
+        return 0
 
     def stop(self) -> None:
         """Drain requests, stop the supervision tree and release all resources. Running jobs continue."""
         self._stop.set()
+        if inherited_fds.is_handing_over():  # This release has failed, and the previous one takes everything back.
+            return
+        self._stop_serving(lambda listener: listener.drain(LISTENER_DRAIN_TIMEOUT_S))
+        if self.listener is not None:
+            self.listener.close()
+        log.info("node daemon stopped")  # Before releasing the lock, since a successor shares this log.
+        if self.lock is not None:
+            self.lock.release()
+
+    def _stop_serving(self, drain: Callable[[Listener], object]) -> None:
+        """Finish the requests in progress, then stop the actors, the credential sockets and the plugins."""
         if self.system is not None:
             _wait_for_scripts(self.system)
             self.system.env.slow_requests.wait(DRAIN_TIMEOUT_S)
-            self.system.env.listener.drain(LISTENER_DRAIN_TIMEOUT_S)
+            drain(self.system.env.listener)
             self.system.env.srun_launches.wait(DRAIN_TIMEOUT_S)
             self.system.env.job_requests.wait(DRAIN_TIMEOUT_S)
             self.system.stop()
-        if self.listener is not None:
-            self.listener.close()
         if self.munge is not None:
             self.munge.close()
         if self.sack is not None:
             self.sack.close()
         self._plugins.stop()
-        log.info("node daemon stopped")  # Before releasing the lock, since a successor shares this log.
-        if self.lock is not None:
-            self.lock.release()
 
     def reconfigure(self, sent: ConfigResponse | None = None) -> None:
         """Reload and apply the configuration. An invalid one changes nothing.

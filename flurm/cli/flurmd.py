@@ -103,9 +103,11 @@ def main(
     from flurm.config import ConfigError, find_config_file
     from flurm.node.daemon_startup import LOG_FILE, SpoolLockedError
     from flurm.otp import OtpError
+    from flurm.upgrade import handover
     from flurm.util import systemd
 
     systemd.claim_environment()
+    handover.record_invocation("flurmd", *sys.argv[1:])
     set_safe_umask()
     dynamic = dynamic or token is not None
     _validate_conf_option(conf, dynamic)
@@ -115,7 +117,7 @@ def main(
         config = read_config()
         if not foreground:
             log_file = log_file or str(Path(config.log_dir) / LOG_FILE)
-            notify_parent = detach()
+            notify_parent = noop_notifier if handover.received else detach()
         streams = _open_log(log_file, config)
         logs.start_logging(config.log_level, streams)
         daemon = NodeDaemon(
@@ -191,8 +193,10 @@ def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, obje
     from flurm.cli.join import ensure_key, hide_argument, load_token
     from flurm.config import load
     from flurm.config.roles import ConfigRole
+    from flurm.upgrade import handover
 
     claims, text = load_token(token)
+    handover.append_arguments("--token", text.strip())  # The token's file may be gone by the time of an upgrade.
     hide_argument(text)
     config = load(path, overrides=overrides, role=ConfigRole.NODE)
     key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")

@@ -58,11 +58,14 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     from flurm.app.embedded_node import machine_with_previous_name
     from flurm.app.startup import StartupError
     from flurm.otp import StartError
+    from flurm.upgrade import handover
 
     log_file = logs.StdioLogFile.from_stderr(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.start_logging(log_level or config.log_level, log_file)
     install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     path = config_path or find_config_file()
+    options = {"--config": config_path, "--log-level": log_level}
+    handover.record_invocation("foreground", *(f"{name}={value}" for name, value in options.items() if value))
     if machine := machine_with_previous_name(config):
         log.info(
             "host name changed; the local node keeps its old name until the controller starts with no jobs on that "
@@ -88,6 +91,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     client_conf.link(config)
     systemd.notify_ready()
     reason = application.wait()
+    application.restart_if_due()
     log.info("controller is stopping", reason=reason)
     client_conf.unlink(config)
     application.stop()

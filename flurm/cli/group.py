@@ -54,7 +54,7 @@ COMMAND_GROUPS = {
         "man-pages": "Install the man pages.",
     },
     "Upgrades": {
-        "upgrade": "Upgrade controllers without restarting them.",
+        "upgrade": "Upgrade running controllers and node daemons.",
         "versions": "List the running, previous and available releases.",
         "release": "Prepare and compare releases for `flurm upgrade`.",
         "reload": "Reload one Python module in the running controller.",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import compileall
+import sys
 import tempfile
 from pathlib import Path
 
@@ -52,6 +54,9 @@ def make_release(version: str, name: str, packages: tuple[str, ...], directory: 
         release = build_release(directory, name, version, packages or nesting.packages(nested))
     except CodeError as error:
         raise click.ClickException(str(error)) from error
+    if not sys.dont_write_bytecode:  # The daemon may lack the permission, and compiling would prolong its restart.
+        for package in release.packages:
+            compileall.compile_dir(directory / package, quiet=2)
     click.echo(f"{directory / 'release.toml'}: {name} {version}, {len(release.modules)} modules")
 
 

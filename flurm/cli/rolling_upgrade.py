@@ -1,9 +1,9 @@
 """Rolling upgrade and rollback of all controllers in a running cluster.
 
 1. Check that every member responds and finds the same release. Otherwise change nothing.
-2. Upgrade the followers one at a time, waiting for each to catch up with the Raft log.
+2. Upgrade the followers one at a time, waiting for each to become healthy and catch up with the Raft log.
 3. Transfer leadership to an upgraded member and upgrade the old leader.
-4. Wait for the new state machine version, which becomes active only when all members support it.
+4. Wait for the new state machine version, which becomes active only when all members support it and are healthy.
 
 If a member fails, the upgraded members are rolled back in reverse order. This module only sequences the steps;
 `UpgradeClient` performs the requests.
@@ -83,13 +83,15 @@ class RollingUpgrade:
     def check(self, location: str) -> None:
         """Check that every member can upgrade to the release at `location`. Raises RollingUpgradeError."""
         try:
-            releases = {
-                name: self._cluster.run(name, "check", location) for name in _member_names(self._cluster.status())
+            replies = {
+                name: self._cluster.run(name, "check", location).partition("\n")
+                for name in _member_names(self._cluster.status())
             }
             # Read the status again: an interrupted upgrade may have finished a step during the checks.
             status = self._cluster.status()
         except MemberError as error:
             raise RollingUpgradeError(f"nothing was changed: {error}") from error
+        releases = {name: reply[0] for name, reply in replies.items()}
         if len(set(releases.values())) > 1:
             details = "; ".join(f"{name}: {release}" for name, release in releases.items())
             raise RollingUpgradeError(f"nothing was changed: the release files differ between controllers: {details}")
@@ -99,7 +101,8 @@ class RollingUpgrade:
             raise RollingUpgradeError(f"nothing was changed: release {version} is already running")
         for name, release in releases.items():
             if name not in self._already_on_target:
-                self._report(f"{name} can be upgraded to release {release}")
+                method = replies[name][2] or "hot upgrade"  # Earlier releases know no other method.
+                self._report(f"{name} can be upgraded to release {release} by a {method}")
 
     def upgrade(self, location: str) -> None:
         """Upgrade all members. On failure, roll back the upgraded ones and raise RollingUpgradeError."""
@@ -110,7 +113,7 @@ class RollingUpgrade:
     def rollback(self) -> None:
         """Roll all members back to the previous release. Raises RollingUpgradeError at the first failure."""
         try:
-            status = self._cluster.status()
+            status = self._await_all_members()
             _check_all_respond(status)
             previous = {name: self._cluster.run(name, "before") for name in _member_names(status)}
         except MemberError as error:
@@ -176,7 +179,7 @@ class RollingUpgrade:
 
         The leader comes last, after its leadership has been transferred.
         """
-        status = self._cluster.status()
+        status = self._await_all_members()
         names, leader = _member_names(status), status["leader"]
         finished = self._changed + self._already_on_target
         remaining = [name for name in names if name not in finished]
@@ -191,6 +194,15 @@ class RollingUpgrade:
             self._report(f"transferring leadership from {leader} to {finished[0]}")
             self._report(self._cluster.transfer(finished[0]))
         return remaining[0]
+
+    def _await_all_members(self) -> dict[str, Any]:
+        """Return the cluster's status, after waiting for members that are slow to answer."""
+        deadline_s = self._now_s() + CATCH_UP_TIMEOUT_S
+        while True:
+            status = self._cluster.status()
+            if all(row["release"] != "?" for row in status["members"]) or self._now_s() > deadline_s:
+                return status
+            self._sleep(POLL_S)
 
     def _await_caught_up(self, member: str) -> None:
         """Wait until there is a leader and `member` reaches the highest log index applied so far."""
@@ -222,8 +234,7 @@ class RollingUpgrade:
         if status["machine_version"] < supported_version:
             self._report(
                 f"all controllers support state machine version {supported_version}; it becomes active once "
-                "the leader has heard "
-                "from all of them"
+                "the leader has heard from all of them that they are healthy"
             )
 
     def _abort(self, action: str, reason: str) -> str:

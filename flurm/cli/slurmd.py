@@ -66,7 +66,9 @@ def main(argv: list[str] | None = None) -> int:
         return 0
     early_signals.defer_signals()
     from flurm.cli.daemons.node import run
+    from flurm.upgrade import handover
 
+    handover.record_invocation("slurmd", *(sys.argv[1:] if argv is None else argv))
     return run(options)
 
 

@@ -1,20 +1,33 @@
-"""`flurm upgrade`: switch one or all controllers to another release without a restart."""
+"""`flurm upgrade`: switch one controller, all controllers or a node daemon to another release."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 from pathlib import Path
 from typing import Any
 
 import click
 
-from flurm.cli.common import NoResponseError, NotRunningError, evaluate, evaluate_and_print, read_config
+from flurm.cli.common import (
+    SECONDS,
+    NoResponseError,
+    NoSocketError,
+    NotRunningError,
+    evaluate,
+    evaluate_and_print,
+    read_config,
+)
 from flurm.cli.group import config_option
+from flurm.cli.local_node import local_node, node_options
 from flurm.cli.rolling_upgrade import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
 from flurm.config import Config
 from flurm.console.fleet import REJECTED
+from flurm.console.formatting import format_value
 from flurm.console.refused import CallRefusedError
-from flurm.console.releases import DIRECTORY
+from flurm.upgrade import node_requests, requests
+from flurm.upgrade.catalog import DIRECTORY
+from flurm.upgrade.node_requests import NodeRequest
 
 TIMEOUT_S = 60.0
 TRANSFER_TIMEOUT_S = 40.0
@@ -27,47 +40,116 @@ TRANSFER_TIMEOUT_S = 40.0
 )
 @click.option("--rollback", is_flag=True, help="Roll back to the previous release.")
 @click.option("--dry-run", is_flag=True, help="Check the upgrade and show the plan without changing anything.")
+@click.option("--restart", is_flag=True, help="Restart in place even if a hot upgrade is possible.")
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=SECONDS,
+    help=f"Roll back if the release is not healthy after this many seconds (default: {requests.TIMEOUT_S:g}).",
+)
+@node_options
 @click.argument("release", required=False)
-def command(config_path: Path | None, whole_cluster: bool, rollback: bool, dry_run: bool, release: str | None) -> None:
-    """Upgrade the running controller to RELEASE without restarting it.
+def command(
+    config_path: Path | None, whole_cluster: bool, rollback: bool, dry_run: bool, release: str | None,
+    node: bool, spool_dir: Path | None, **options: Any,
+) -> None:  # fmt: skip
+    """Upgrade the running controller or node daemon to RELEASE without interrupting jobs or clients.
+
+    The daemon loads the new code while it runs if it can. Otherwise it restarts in place, keeping its PID and its
+    listening sockets. The command says which method is used.
 
     RELEASE is a directory prepared with `flurm release make`, or the version of a release in STATE_DIR/releases. With
     --cluster, the release must be at the same path on every controller.
 
-    If any step of the upgrade fails, the controller keeps its current release and the exit status is 1. With --cluster,
-    controllers that were already upgraded are rolled back.
+    If the new release fails or does not become healthy, the daemon returns to its current release and the exit status
+    is 1. With --cluster, controllers that were already upgraded are rolled back.
 
     \b
     Examples:
       flurm upgrade --cluster /opt/flurm/1.2.0
       flurm upgrade --cluster --rollback
+      flurm upgrade --node /opt/flurm/1.2.0
     """
     if rollback == (release is not None):
         raise click.UsageError("specify either RELEASE or --rollback")
     if rollback and dry_run:
         raise click.UsageError("--rollback has no --dry-run; run `flurm versions` to see the previous release")
-    config = read_config(config_path)
-    location = resolve_release(release or "", Path(config.state_dir) / DIRECTORY)
-    if whole_cluster:
-        _run_rolling_upgrade(RollingUpgrade(_ControlSocketClient(config), click.echo), location, rollback, dry_run)
-    elif dry_run:
-        evaluate_and_print(config, f"releases.plan({location!r})", False, timeout_s=TIMEOUT_S)
+    if whole_cluster and (node or spool_dir):
+        raise click.UsageError("--cluster upgrades the controllers; run `flurm upgrade --node` on each node")
+    options = {name: value for name, value in options.items() if value}  # Earlier releases accept none.
+    if node or spool_dir:
+        with local_node(config_path, spool_dir) as spool:
+            action = "dry_run" if dry_run else "rollback" if rollback else "upgrade"
+            _change_node(spool, NodeRequest(action, resolve_release(release or "", spool / DIRECTORY), **options))
     else:
-        _switch_local(config, "releases.rollback()" if rollback else f"releases.upgrade({location!r})")
+        config = read_config(config_path)
+        location = resolve_release(release or "", Path(config.state_dir) / DIRECTORY)
+        if whole_cluster:
+            rolling = RollingUpgrade(_ControlSocketClient(config, **options), click.echo)
+            _run_rolling_upgrade(rolling, location, rollback, dry_run)
+        elif dry_run:
+            call = f"releases.dry_run({location!r}, {'restart' in options})"
+            older_call = f"dict(method='hot upgrade', steps=releases.plan({location!r}))"
+            source = f"{call} if hasattr(releases, 'dry_run') else {older_call}"
+            evaluate_and_print(config, source, False, timeout_s=requests.MARGIN_S, formatter=_format_plan)
+        else:
+            _switch_local(config, "rollback" if rollback else "upgrade", location, options)
+    if not (dry_run or rollback):
+        click.echo("An ordinary restart runs the installed package, so install this release once you want to keep it.")
 
 
-def _switch_local(config: Config, expression: str) -> None:
-    """Evaluate the upgrade or rollback call `expression` in the local controller; print the result.
+def _format_plan(plan: dict[str, Any]) -> str:
+    """Format the result of a dry run: the steps of a hot upgrade, if any, and the method."""
+    return (f"{format_value(plan['steps'])}\n" if plan["steps"] else "") + f"method: {plan['method']}"
+
+
+def _change_node(spool_dir: Path, request: NodeRequest) -> None:
+    """Send a request to the local flurmd and print its progress and result."""
+    if request.action == "dry_run":
+        click.echo(_format_plan(node_requests.send_request(spool_dir, request)))
+    else:
+        click.echo(node_requests.change_release(spool_dir, request, click.echo))
+
+
+def _switch_local(config: Config, action: str, location: str, options: dict[str, Any]) -> None:
+    """Upgrade or roll back the local controller, and print the progress and the result.
 
     A timeout ends only the wait, not the change of release.
     """
+
+    def call(source: str) -> str:
+        """Evaluate a console call and return its value."""
+        response = evaluate(config, source, timeout_s=TIMEOUT_S, json=True)
+        if response["error"]:
+            raise click.ClickException(response["error"])
+        return str(response["value"])
+
+    def ask() -> str | None:
+        """Return the outcome so far, or None if the restart has interrupted the request."""
+        with contextlib.suppress(NoResponseError, NoSocketError):
+            return call("releases.outcome()")
+        return None
+
     try:
-        evaluate_and_print(config, expression, False, timeout_s=TIMEOUT_S)
+        try:
+            reply = call(f"releases.{action}({_format_arguments([location] if location else [], options)})")
+        except NoResponseError as error:
+            if not isinstance(error.__cause__, ConnectionError | ValueError):
+                raise
+            reply = f"{requests.IN_PROGRESS}the controller closed the connection; waiting for the outcome"
+        click.echo(requests.await_outcome(reply, ask, click.echo, options.get("timeout_s", requests.TIMEOUT_S)))
+    except TimeoutError as error:
+        raise click.ClickException(str(error)) from error
     except click.ClickException as error:
         if isinstance(error, NoResponseError) or error.message.startswith("no result in"):
             reason = error.message.removesuffix("; it was stopped")
             raise click.ClickException(f"{reason}; the release may still change: check `flurm versions`") from error
         raise
+
+
+def _format_arguments(positional: list[str], keywords: dict[str, Any]) -> str:
+    """Return the source of a console call's arguments."""
+    return ", ".join([*map(repr, positional), *(f"{name}={value!r}" for name, value in keywords.items())])
 
 
 def resolve_release(release: str, releases_dir: Path) -> str:
@@ -102,9 +184,9 @@ def _run_rolling_upgrade(rolling: RollingUpgrade, location: str, rollback: bool,
 class _ControlSocketClient:
     """An `UpgradeClient` that works through the local controller's control socket."""
 
-    def __init__(self, config: Config) -> None:
-        """Keep the configuration that locates the local controller's socket, without connecting."""
-        self._config = config
+    def __init__(self, config: Config, **options: Any) -> None:
+        """Keep the configuration that locates the local controller's socket, and the options of each step."""
+        self._config, self._options = config, options
 
     def status(self) -> dict[str, Any]:
         """Return the data of `flurm cluster status --json`. Raises MemberError."""
@@ -117,8 +199,24 @@ class _ControlSocketClient:
         `action` is "check", "upgrade", "rollback" or "before", which returns the previous release. `location` says
         where the new release is. Raises MemberError for a rejection, and OutcomeUnknownError for any other failure.
         """
+
+        def ask() -> str | None:
+            """Return the outcome so far, or None while the controller is restarting."""
+            with contextlib.suppress(OutcomeUnknownError):
+                return self._request(member, "outcome", "")
+            return None
+
+        reply, timeout_s = self._request(member, action, location), self._options.get("timeout_s", requests.TIMEOUT_S)
         try:
-            return str(self._evaluate(f"fleet.run({member!r}, {action!r}, {location!r})", TIMEOUT_S))
+            return requests.await_outcome(reply, ask, lambda text: click.echo(f"{member}: {text}"), timeout_s)
+        except TimeoutError as error:
+            raise OutcomeUnknownError(f"{member}: {error}") from error
+
+    def _request(self, member: str, action: str, location: str) -> str:
+        """Send one request to a controller and return its reply. Raises MemberError."""
+        arguments = _format_arguments([member, action, location], self._options)
+        try:
+            return str(self._evaluate(f"fleet.run({arguments})", TIMEOUT_S))
         except MemberError as error:
             reason = str(error).removeprefix(f"{member}: ")
             error_class = MemberError if reason.startswith(REJECTED) else OutcomeUnknownError

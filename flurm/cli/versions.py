@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import click
 
 from flurm.cli.common import evaluate_and_print, read_config, to_local_time
 from flurm.cli.group import config_option
+from flurm.cli.local_node import local_node, node_options
 from flurm.console.formatting import format_value
+from flurm.upgrade.node_requests import NodeRequest, send_request
 
 
 @click.command(name="versions")
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def command(config_path: Path | None, as_json: bool) -> None:
-    """List the running, previous and available releases of this controller.
+@node_options
+def command(config_path: Path | None, as_json: bool, node: bool, spool_dir: Path | None) -> None:
+    """List the running, previous and available releases of this controller or node daemon.
 
     The state of a release is `runs` (active), `before` (the rollback target), `installed` (used after a restart) or
     `ready` (available to `flurm upgrade`).
@@ -24,6 +28,11 @@ def command(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm versions
     """
+    if node or spool_dir:
+        with local_node(config_path, spool_dir) as spool:
+            rows = send_request(spool, NodeRequest("versions"))
+        click.echo(json.dumps(rows, indent=2) if as_json else _format_releases(rows))
+        return
     evaluate_and_print(read_config(config_path), "versions()", as_json, formatter=_format_releases)
 
 

@@ -8,6 +8,7 @@ import contextlib
 import os
 import secrets
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 
 from flurm.aliases import install_aliases
@@ -19,8 +20,10 @@ SYSTEM_KEY = "/etc/munge/munge.key"
 SYSTEM_SOCKET = "/run/munge/munge.socket.2"
 KEY_FILE_NAME = "munge.key"
 """The name of the generated key in the state directory."""
-_read_key_paths: set[str] = set()
-"""The keys that this process has read. It may since have switched to SlurmUser and lost access to them."""
+loaded_keys: dict[str, bytes] = {}
+"""The keys that this process has read, by path. It may since have switched to SlurmUser and lost access to them."""
+inherited_keys: dict[str, bytes] = {}
+"""The keys that stand in for inaccessible files during a restart in place, by path."""
 DENY_GROUP_AND_OTHERS, DENY_OTHERS, DENY_NONE = 0o066, 0o006, 0
 """Forbidden permission bits of key files. munged applies the first to munge.key, slurmctld the second to slurm.key."""
 MIN_KEY_BYTES, MAX_KEY_BYTES, GENERATED_KEY_BYTES = 32, 16 << 20, 128
@@ -42,7 +45,7 @@ def munge_key_path(config: Config) -> str:
     """Return the path of the MUNGE key in use: the configured, system or generated one."""
     if config.munge_key is not None:
         return config.munge_key
-    use_system_key = SYSTEM_KEY in _read_key_paths or os.access(SYSTEM_KEY, os.R_OK)
+    use_system_key = SYSTEM_KEY in loaded_keys | inherited_keys or os.access(SYSTEM_KEY, os.R_OK)
     return SYSTEM_KEY if use_system_key else f"{config.state_dir}/{KEY_FILE_NAME}"
 
 
@@ -83,6 +86,8 @@ def read_key(path: str, name: str, *, min_bytes: int = MIN_KEY_BYTES, forbidden:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             key = file.read(MAX_KEY_BYTES + 1)
     except OSError as error:
+        if isinstance(error, PermissionError) and path in inherited_keys:
+            return loaded_keys.setdefault(path, inherited_keys[path])
         hint = (
             "copy the key from another host of the cluster; for a new cluster, create a file of at least 32 random "
             f"bytes, or remove the {name} setting so that FLURM generates a key"
@@ -101,8 +106,18 @@ def read_key(path: str, name: str, *, min_bytes: int = MIN_KEY_BYTES, forbidden:
         raise ConfigError(f"expected a key of {min_bytes} bytes or more, found {len(key)}", key=name, value=path)
     if len(key) > MAX_KEY_BYTES:
         raise ConfigError(f"expected a key of at most {MAX_KEY_BYTES >> 20} MiB", key=name, value=path)
-    _read_key_paths.add(path)
+    loaded_keys[path] = key
     return key
+
+
+@contextlib.contextmanager
+def reusing_loaded_keys() -> Iterator[None]:
+    """Read keys during the block as this daemon would after a restart in place."""
+    inherited_keys.update(loaded_keys)
+    try:
+        yield
+    finally:
+        inherited_keys.clear()
 
 
 def create_key(path: str, name: str) -> None:

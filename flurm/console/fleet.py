@@ -16,11 +16,13 @@ from flurm.controller.environment import ControllerSystem
 from flurm.controller.peers import PeerError
 from flurm.core import versions
 from flurm.otp.upgrade import UpgradeError
+from flurm.upgrade.requests import TIMEOUT_S
 from flurm.util.threads import background_thread, create_thread_pool
 
 PEER_CALL_KIND = "release"
 """Identifies these calls on the peer connections."""
 QUERY_TIMEOUT_S = 0.7
+OUTCOME_TIMEOUT_S = 3.0
 UPGRADE_TIMEOUT_S = 60.0
 REJECTED = "rejected: "
 """The prefix of an error that the controller itself replied with. After any other error the outcome is unknown."""
@@ -29,12 +31,14 @@ REJECTED = "rejected: "
 class ReleaseRequest(msgspec.Struct, frozen=True):
     """A request to query or change the FLURM software release that a controller runs.
 
-    `what` is "about" (get its `ControllerInfo`), "before" (get the previous release), "check", "upgrade" or "rollback".
-    `where` is the release to check or upgrade to.
+    `what` is "about" (get its `ControllerInfo`), "before" (get the previous release), "check", "upgrade", "rollback"
+    or "outcome". `where` is the release to check or upgrade to. The other fields are options of `flurm upgrade`.
     """
 
     what: str
     where: str = ""
+    restart: bool = False
+    timeout_s: float = TIMEOUT_S
 
 
 class ControllerInfo(msgspec.Struct, frozen=True):
@@ -61,6 +65,8 @@ class ReleaseReply(msgspec.Struct, frozen=True):
     said: str = ""
     error: str = ""
     about: ControllerInfo | None = None
+    method: str = ""
+    """How a checked release would be loaded. It is not part of `said`, which must be equal on all controllers."""
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -109,9 +115,11 @@ class Fleet:
             raise CallRefusedError(REJECTED + reply.error)
         return reply
 
-    def run(self, member: str, what: str, where: str = "") -> str:
-        """Run "check", "upgrade", "rollback" or "before" (get the previous release) on a controller."""
-        return self.ask(member, ReleaseRequest(what, where)).said
+    def run(self, member: str, what: str, where: str = "", restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
+        """Run "check", "upgrade", "rollback", "outcome" or "before" (get the previous release) on a controller."""
+        request = ReleaseRequest(what, where, restart, timeout_s)
+        reply = self.ask(member, request, OUTCOME_TIMEOUT_S if what == "outcome" else UPGRADE_TIMEOUT_S)
+        return f"{reply.said}\n{reply.method}".strip()
 
     def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
         """Handle another controller's upgrade request in a background thread (internal)."""
@@ -131,13 +139,16 @@ class Fleet:
                 case "about":
                     return ReleaseReply(about=self._local_info(releases))
                 case "check":
-                    return ReleaseReply(releases.check(request.where))
+                    release, _, method = releases.check(request.where, request.restart).partition("\n")
+                    return ReleaseReply(release, method=method)
                 case "upgrade":
-                    return ReleaseReply(releases.upgrade(request.where))
+                    return ReleaseReply(releases.upgrade(request.where, request.restart, request.timeout_s))
                 case "before":
                     return ReleaseReply(releases.before)
                 case "rollback":
-                    return ReleaseReply(releases.rollback())
+                    return ReleaseReply(releases.rollback(request.restart, request.timeout_s))
+                case "outcome":
+                    return ReleaseReply(releases.outcome())
         except UpgradeError as error:
             return ReleaseReply(error=str(error))
         return ReleaseReply(

@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-import re
-import shutil
-import time
-from pathlib import Path
 from typing import Any
 
 import structlog
 
-import flurm
 from flurm import nesting
 from flurm.aliases.importer import current_module_name
 from flurm.controller import messages as m
@@ -19,20 +14,13 @@ from flurm.controller.environment import ControllerSystem
 from flurm.controller.names import SCHEDULER
 from flurm.controller.snapshots import snapshot_now
 from flurm.otp import OtpError
-from flurm.otp.code import CodeError
-from flurm.otp.release import MANIFEST, read_release
-from flurm.otp.release_layout import convert_layout
-from flurm.otp.upgrade import UpgradeError
+from flurm.otp.release import MANIFEST
+from flurm.upgrade.manager import translate_errors
+from flurm.upgrade.requests import TIMEOUT_S
 
 __all__ = ["Releases"]
 
-DIRECTORY = "releases"
-RESHAPED = ".reshaped"
-"""The subdirectory for copies of releases converted between the checkout and wheel layouts."""
 CYCLE_TIMEOUT_S = 35.0
-_INSTALLED = Path(flurm.__spec__.origin or "")
-"""Unlike `__file__`, this path does not change during an upgrade."""
-_VERSION = re.compile(r'^__version__ = "(.+)"$', re.M)
 
 log = structlog.get_logger(__name__)
 
@@ -43,72 +31,35 @@ class Releases:
     def __init__(self, system: ControllerSystem) -> None:
         """Bind the admin console's `releases` calls to the controller's code upgrader, which must exist."""
         self._system = system
-        assert system.env.upgrader is not None
-        self._upgrader = system.env.upgrader
-        self._releases_dir = Path(system.env.config.state_dir) / DIRECTORY
+        assert system.env.upgrader is not None and system.env.releases is not None
+        self._upgrader, self._manager = system.env.upgrader, system.env.releases
 
     def versions(self) -> list[dict[str, Any]]:
         """List the running, previous and available releases."""
-        installed = _installed_version()
-        installed_label = "installed package (used after a restart)"
-        rows = [
-            {
-                "version": generation.version,
-                "state": "runs" if number == 0 else "before",
-                "since": time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(generation.since_s)),
-                "zone": time.strftime("%z", time.localtime(generation.since_s)),
-                "from": str(
-                    generation.directory
-                    or (
-                        installed_label
-                        if generation.version == installed
-                        else "package that was installed when the controller started"
-                    )
-                ),
-            }
-            for number, generation in enumerate(self._upgrader.generations)
-        ]
-        known = {row["version"] for row in rows}
-        if installed is not None and installed not in known:
-            rows.append(
-                {
-                    "version": installed,
-                    "state": "installed",
-                    "since": "",
-                    "zone": "",
-                    "from": "installed package (used after a restart)",
-                }
-            )
-        for path in sorted(self._releases_dir.glob("*/release.toml")):
-            try:
-                version = read_release(path.parent).version
-            except CodeError:
-                version = path.parent.name + " (incomplete)"
-            if version not in known:
-                rows.append({"version": version, "state": "ready", "since": "", "zone": "", "from": str(path.parent)})
-        return rows
+        return self._manager.versions()
+
+    def dry_run(self, where: str, restart: bool = False) -> dict[str, Any]:
+        """Check an upgrade without changing anything, and return its method and steps."""
+        return self._manager.dry_run(where, restart)
 
     def plan(self, where: str) -> list[dict[str, Any]]:
         """Check an upgrade and return its steps without changing anything."""
-        steps = self._upgrader.dry_run(self._prepare_layout(where))
-        return [{"do": step.do, "module": step.module, "extra": step.extra} for step in steps]
+        result = self.dry_run(where)
+        return result["steps"] or [{"do": result["method"], "module": None, "extra": None}]
 
-    def upgrade(self, where: str) -> str:
+    def upgrade(self, where: str, restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
         """Upgrade to a release, given as a directory or as a version in STATE_DIR/releases."""
-        started_s = time.monotonic()
         snapshot_now(self._system.env)
-        generation = self._upgrader.upgrade(self._prepare_layout(where))
-        self._remove_unused_copies()
-        self._run_scheduler_cycle()
-        return f"release {generation.version} is running ({(time.monotonic() - started_s) * 1000:.0f} ms)"
+        return self._manager.upgrade(where, restart, timeout_s)
 
-    def rollback(self) -> str:
+    def rollback(self, restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
         """Roll back to the previous release."""
-        started_s = time.monotonic()
         snapshot_now(self._system.env)
-        generation = self._upgrader.rollback()
-        self._run_scheduler_cycle()
-        return f"release {generation.version} is running again ({(time.monotonic() - started_s) * 1000:.0f} ms)"
+        return self._manager.rollback(restart, timeout_s)
+
+    def outcome(self) -> str:
+        """Return the result of the latest upgrade or rollback, or say that it is in progress."""
+        return self._manager.outcome()
 
     def reload(self, module: str) -> str:
         """Reload one Python module from its source file."""
@@ -117,17 +68,13 @@ class Releases:
         self._run_scheduler_cycle()
         return message
 
-    def check(self, where: str) -> str:
-        """Check that this controller can run a release, and return its version and manifest digest."""
-        directory = self._find_directory(where)
-        try:
-            version = read_release(directory).version
-        except CodeError as error:
-            raise UpgradeError(str(error)) from error
-        if version != self.version:
-            self.plan(where)
-        digest = hashlib.sha256((directory / MANIFEST).read_bytes()).hexdigest()[:12]
-        return f"{version} ({digest})"
+    def check(self, where: str, restart: bool = False) -> str:
+        """Check that this controller can run a release. Return its version and digest, then a line with the method."""
+        with translate_errors():
+            release = self._manager.catalog.find(where)
+            digest = hashlib.sha256((release.directory / MANIFEST).read_bytes()).hexdigest()[:12]
+        method = self.dry_run(where, restart)["method"] if release.version != self.version else ""
+        return f"{release.version} ({digest})\n{method}".strip()
 
     @property
     def version(self) -> str:
@@ -137,7 +84,7 @@ class Releases:
     @property
     def before(self) -> str:
         """The version that `rollback` returns to, or "" if there is none."""
-        return next((generation.version for generation in self._upgrader.generations[1:]), "")
+        return previous.version if (previous := self._manager.previous) else ""
 
     def _run_scheduler_cycle(self) -> None:
         """Run a scheduling cycle, because new code may decide differently for the same state."""
@@ -145,41 +92,3 @@ class Releases:
             self._system.call(SCHEDULER, m.RunCycle(), CYCLE_TIMEOUT_S)
         except OtpError as error:
             log.warning("could not run a scheduling cycle after the code upgrade", reason=str(error))
-
-    def _prepare_layout(self, location: str) -> Path:
-        """Return the directory from which to load the release at `location`, a version or path.
-
-        If it has a checkout's package layout and the running code has a wheel's, or the reverse, make a converted copy
-        and return that. Raises UpgradeError.
-        """
-        directory = self._find_directory(location)
-        if nesting.is_nested(directory) == nesting.IS_NESTED:
-            return directory
-        try:
-            return convert_layout(read_release(directory), nesting.IS_NESTED, self._releases_dir / RESHAPED).directory
-        except CodeError as error:
-            raise UpgradeError(str(error)) from error
-
-    def _remove_unused_copies(self) -> None:
-        """Delete release copies made to convert the package layout, once they are off the import path."""
-        used = {Path(path).parent for path in flurm.__path__}
-        for path in set((self._releases_dir / RESHAPED).glob("*")) - used:
-            shutil.rmtree(path, ignore_errors=True)
-
-    def _find_directory(self, location: str) -> Path:
-        """Return the directory of a release given as a version or path. Raises `UpgradeError`."""
-        candidates = dict.fromkeys((self._releases_dir / location, Path(location)))
-        for path in candidates:
-            if (path / "release.toml").exists():
-                return path.absolute()
-        searched = ", nor in ".join(map(str, reversed(candidates)))
-        raise UpgradeError(f"there is no release in {searched}; create one with `flurm release make`")
-
-
-def _installed_version() -> str | None:
-    """Return the version now installed at the path from which this process started, or None."""
-    try:
-        match = _VERSION.search(_INSTALLED.read_text(encoding="utf-8"))
-    except OSError:
-        return None
-    return match[1] if match else None

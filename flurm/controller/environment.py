@@ -30,6 +30,7 @@ from flurm.core import versions
 from flurm.net.server.munge_service import MungeService
 from flurm.otp.runtime.system import SystemCore
 from flurm.otp.upgrade import Upgrader
+from flurm.upgrade.manager import ReleaseManager
 from flurm.watchdog.monitor import Watchdog
 
 __all__ = ["ControllerEnvironment", "ControllerSystem"]
@@ -60,8 +61,12 @@ class ControllerEnvironment(BaseEnvironment):
     """Performs hot code upgrades."""
     watchdog: Watchdog | None = None
     """Detects stuck actors. None in a simulation."""
+    releases: ReleaseManager | None = None
+    """Changes the release by a hot upgrade or a restart in place. None in a simulation."""
     machine_versions: Callable[[], tuple[int, int]] = staticmethod(versions.supported_range)
     """Returns the oldest and newest state machine versions that this controller supports."""
+    offered_machine_versions: Callable[[], tuple[int, int]] | None = None
+    """Returns the versions that the leader may activate, if these can be fewer than the supported ones."""
     agents: Callable[[BaseEnvironment], AgentPool] = AgentPool
     """Creates the agent pool that executes the node manager's tasks."""
     script_runner_factory: Callable[..., ScriptdClient] = ScriptdClient

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from flurm.net.hosts import LOCALHOST, resolve_host
 from flurm.portable.socket_owners import TCP_ESTABLISHED, query_sock_diag
+from flurm.util import inherited_fds
 
 __all__ = [
     "address_families",
@@ -65,7 +66,7 @@ def listen_on_families(
 
 def _create_server(host: str, port: int, family: socket.AddressFamily, backlog: int | None) -> socket.socket:
     """Open a listening TCP socket in one address family. The host `::` also accepts IPv4."""
-    return socket.create_server(
+    return inherited_fds.take_tcp_socket(family, bind_address(host, family), port) or socket.create_server(
         (bind_address(host, family), port), family=family, backlog=backlog, dualstack_ipv6=host == "::"
     )
 

@@ -76,7 +76,7 @@ def make_listen_error(config: Config, port: int, error: OSError, bind: str = "")
 def check_can_start(config: Config) -> None:
     """Raise ConfigError if flurmd cannot start here because its spool or port is unusable."""
     slurmd = config.slurmd
-    spool_dir = _local_spool_dir(config)
+    spool_dir = local_spool_dir(config)
     try:
         os.close(trusted_paths.make_directory(spool_dir))
         if not os.access(spool_dir, os.W_OK):
@@ -110,10 +110,10 @@ def check_spool_allows_exec(config: Config, spool_dir: Path) -> None:
 
 def is_flurmd_running(config: Config) -> bool:
     """Return whether a flurmd holds the lock on this host's spool directory."""
-    return SpoolLock(_local_spool_dir(config)).is_held()
+    return SpoolLock(local_spool_dir(config)).is_held()
 
 
-def _local_spool_dir(config: Config) -> Path:
+def local_spool_dir(config: Config) -> Path:
     """Return the spool directory of the flurmd on this host."""
     return Path(config.node_spool_dir(config.slurmd.node_name, socket.gethostname().partition(".")[0]))
 

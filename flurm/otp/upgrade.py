@@ -40,7 +40,7 @@ from flurm.otp.runtime.dry_run import try_in_fork
 from flurm.otp.runtime.sender import DOWN, REPLIED
 from flurm.otp.supervisor import SupervisorServer
 
-__all__ = ["Down", "Downgrade", "Generation", "UpgradeError", "Upgrader"]
+__all__ = ["Down", "Downgrade", "Generation", "RestartRequiredError", "UpgradeError", "Upgrader"]
 
 Down = Downgrade
 """Alias for backward compatibility."""
@@ -49,12 +49,23 @@ MAX_GENERATIONS = 2
 SUSPEND_TIMEOUT_FACTOR = 2
 """Suspending all processes may take this multiple of the longest per-process timeout."""
 RESUME_TIMEOUT_S = 0.1
+_RESTART_MARKER = "\0"
+"""Marks the message of a RestartRequiredError, because a dry run returns only text."""
 
 _log = structlog.get_logger(__name__)
 
 
 class UpgradeError(Exception):
     """A hot upgrade failed and changed nothing. The message names the failed step and the cause."""
+
+
+class RestartRequiredError(UpgradeError):
+    """The release cannot be loaded into the running process, but it may work in a new one."""
+
+    @property
+    def reason(self) -> str:
+        """The change that prevents a hot upgrade, without advice."""
+        return str(self).removesuffix(": this change needs a rolling upgrade")
 
 
 class _StalePlanError(UpgradeError):
@@ -207,6 +218,8 @@ class Upgrader:
                 for step in steps
                 if step.do != REMOVE
             }
+        except NotReplaceableError as error:
+            raise RestartRequiredError(str(error)) from error
         except (CodeError, OSError, UnicodeDecodeError) as error:
             raise UpgradeError(str(error)) from error
         if release.version == self.current.version:
@@ -224,14 +237,19 @@ class Upgrader:
 
         def apply_in_fork() -> None:
             """Apply the upgrade in the forked process, where no actor threads are running."""
-            prepared = self._loader.prepare(_sources_to_load(steps, sources))
-            for process, entry in suspended.items():
-                process.suspended = True
-                entry.save()
-            _add_import_paths(release)
-            self._load_and_migrate(prepared, list(suspended.values()), downgrade=False, migrate=_change_code_inline)
+            try:
+                prepared = self._loader.prepare(_sources_to_load(steps, sources))
+                for process, entry in suspended.items():
+                    process.suspended = True
+                    entry.save()
+                _add_import_paths(release)
+                self._load_and_migrate(prepared, list(suspended.values()), downgrade=False, migrate=_change_code_inline)
+            except (NotReplaceableError, RestartRequiredError) as error:
+                raise UpgradeError(f"{_RESTART_MARKER}{error}") from error
 
-        if failure := try_in_fork(apply_in_fork):
+        if (failure := try_in_fork(apply_in_fork)).startswith(_RESTART_MARKER):
+            raise RestartRequiredError(failure.removeprefix(_RESTART_MARKER))
+        if failure:
             raise UpgradeError(failure)
         return steps
 
@@ -380,7 +398,8 @@ class Upgrader:
                 package.__path__ = path
             if isinstance(error, UpgradeError):
                 raise
-            raise UpgradeError(str(error)) from error
+            error_class = RestartRequiredError if isinstance(error, NotReplaceableError) else UpgradeError
+            raise error_class(str(error)) from error
         finally:
             self._system.allow_spawns()
             self._resume(suspended)
@@ -389,7 +408,10 @@ class Upgrader:
         self, prepared: PreparedChanges, suspended: list[_SuspendedProcess], *, downgrade: bool, migrate: MigrateState
     ) -> None:
         """Load the new code and migrate every suspended process. Undo both on any failure."""
-        load = self._loader.apply(prepared)
+        try:
+            load = self._loader.apply(prepared)
+        except CodeError as error:  # Statements that fail beside the old modules may work in a fresh import.
+            raise RestartRequiredError(str(error)) from error
         try:
             for entry in suspended:
                 self._migrate_process(entry, load, downgrade, migrate)
@@ -548,7 +570,7 @@ def _check_environment(env: Any) -> None:
     """Raise UpgradeError if the actors' shared dependencies lack a field that the new code requires."""
     missing = env.missing() if isinstance(env, Environment) else []
     if missing:
-        raise UpgradeError(
+        raise RestartRequiredError(
             f"the running {type(env).__name__} lacks {', '.join(missing)}, which can be created only at startup: "
             "this change needs a rolling upgrade"
         )

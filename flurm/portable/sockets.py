@@ -23,6 +23,7 @@ __all__ = [
     "NO_SIGNAL",
     "POLL_HANGUP",
     "UnixSocket",
+    "admit_new_connections",
     "connect_unix",
     "connection_age_s",
     "drop_new_connections",
@@ -50,7 +51,7 @@ _LAST_DATA_SENT = struct.Struct("44xI")
 _HEADER = struct.Struct("I?")
 """A message's length, and whether the sender waits for an acknowledgement."""
 _TIMEOUT_S = 30.0
-_SO_ATTACH_FILTER = 26
+_SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27
 _ALL_BUT_SYN = ((0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFFFFFF))
 """A classic BPF filter that loads a TCP segment's flags, drops it if SYN is set, and accepts it otherwise."""
 
@@ -118,6 +119,13 @@ def drop_new_connections(listener: socket.socket) -> None:
     filter_program = struct.pack("HP", len(_ALL_BUT_SYN), program.buffer_info()[0])
     with contextlib.suppress(OSError):  # A sandbox may forbid socket filters.
         listener.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, filter_program)
+
+
+def admit_new_connections(listener: socket.socket) -> None:
+    """Undo `drop_new_connections`, if it was called for this socket."""
+    if IS_LINUX:
+        with contextlib.suppress(OSError):
+            listener.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
 
 
 def connect_unix(connection: socket.socket, directory: Path, name: str) -> None:

@@ -25,7 +25,7 @@ from flurm.storage import owner_lock, trusted_paths
 from flurm.storage.errors import StateDirLockedError, from_os_error
 from flurm.storage.files import make_directory
 
-_LOCK, _STARTING = "lock", "starting"
+LOCK_FILE, _STARTING = "lock", "starting"
 
 
 class StateDirLock:
@@ -34,7 +34,7 @@ class StateDirLock:
     def __init__(self, directory: Path) -> None:
         """Prepare the lock on a state directory without taking it."""
         self.directory = directory
-        self._path = directory / _LOCK
+        self._path = directory / LOCK_FILE
         self._fd = -1
 
     def acquire(self) -> None:
@@ -78,7 +78,7 @@ class StateDirLock:
 
 def last_host(directory: Path) -> str | None:
     """Return the host of the process that last locked a state directory, or None if it is unknown."""
-    return _read_holder(directory / _LOCK).get("host")
+    return _read_holder(directory / LOCK_FILE).get("host")
 
 
 def local_holder_pid(directory: Path) -> int | None:
@@ -86,7 +86,7 @@ def local_holder_pid(directory: Path) -> int | None:
 
     Return None if there is no such process that the caller may inspect.
     """
-    for path in (directory / _LOCK, directory / _STARTING):
+    for path in (directory / LOCK_FILE, directory / _STARTING):
         pid = _read_holder(path).get("pid")
         if isinstance(pid, int) and processes.has_open(pid, path):
             return pid

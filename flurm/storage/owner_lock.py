@@ -17,6 +17,7 @@ import signal
 from pathlib import Path
 
 from flurm.storage import trusted_paths
+from flurm.util import inherited_fds
 
 __all__ = ["acquire"]
 
@@ -28,6 +29,8 @@ def acquire(path: Path) -> int:
 
     Raises BlockingIOError if another daemon holds it, or OSError.
     """
+    if (inherited := inherited_fds.take_file(path)) is not None:
+        return inherited
     while True:
         with contextlib.ExitStack() as cleanup:
             fd = _open(path, cleanup)

@@ -40,6 +40,7 @@ from flurm.otp import StartError
 from flurm.storage.clear import check_single_controller, clear
 from flurm.storage.errors import StorageError
 from flurm.tls.files import CertificateError
+from flurm.upgrade import handover
 from flurm.util import systemd
 from flurm.util.gc_tuning import tune_controller_gc
 
@@ -76,17 +77,19 @@ def _run_daemon(options: SlurmctldOptions, slurm_conf: Path) -> int:
     user.check_can_become(CODE_PATHS)
     check_munge_key_readable(config)
     set_process_name(SLURMCTLD)
-    set_umask_and_nice(options.nice)
+    set_umask_and_nice(0 if handover.received else options.nice)
     log_file = _set_up_logging(options, config, user)
     install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
+    handover.append_arguments("-f", str(slurm_conf), *(("-L", str(options.log_file)) if options.log_file else ()))
     os.chdir(config.state_dir if options.chdir_to_state else log_file.path.parent if log_file is not None else "/")
-    notify_ready = make_systemd_notifier() if options.systemd else noop_notifier if options.foreground else detach()
+    keeps_process = options.foreground or handover.received is not None
+    notify_ready = make_systemd_notifier() if options.systemd else noop_notifier if keeps_process else detach()
     pid_file = PidFile(pid_path(config, "SlurmctldPidFile", config.controller_name, config.controller_name))
     if not options.systemd:
         pid_file.acquire(lambda text: print(f"{SLURMCTLD}: {text}", file=sys.stderr), lambda: _preflight(config, user))
         pid_file.chown(user)
     try:
-        if options.clear_state:
+        if options.clear_state and handover.received is None:
             _clear_state(config, user)
         for directory in (config.state_dir, config.log_dir):
             user.chown_tree(Path(directory))
@@ -170,6 +173,7 @@ def _serve(
     serving.log_readiness(application, slurm_conf=config.slurm_conf)
     notify_ready()
     reason = application.wait()
+    application.restart_if_due()
     log.info("controller is stopping", reason=reason)
     application.stop()
     return 1 if application.has_failed else 0

@@ -40,6 +40,7 @@ from flurm.node import slurmd_leftovers
 from flurm.node.daemon_startup import SpoolLockedError
 from flurm.otp import OtpError
 from flurm.storage import trusted_paths
+from flurm.upgrade import handover
 from flurm.util import systemd
 
 __all__ = ["resolve_node_name", "run"]
@@ -88,12 +89,14 @@ def _run_daemon(options: SlurmdOptions) -> int:
     config = read_config()
     name, hostname = config.slurmd.node_name, _short_hostname()
     set_process_name(SLURMD)
-    set_umask_and_nice(options.nice)
+    set_umask_and_nice(0 if handover.received else options.nice)
     log_file = _set_up_logging(options, config)
     install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     spool_dir = Path(config.node_spool_dir(name, hostname))
     # Check for Slurm's job steps first: taking the pid file stops the slurmd that they need.
     slurmd_leftovers.check_no_slurmstepd(spool_dir, name)
+    slurm_conf = slurm_conf_path(options.slurm_conf)
+    handover.append_arguments("-f", str(slurm_conf), *(("-L", str(options.log_file)) if options.log_file else ()))
     os.chdir(
         _ensure_directory(spool_dir)
         if options.chdir_to_spool
@@ -101,7 +104,8 @@ def _run_daemon(options: SlurmdOptions) -> int:
         if log_file is not None
         else "/"
     )
-    notify_ready = make_systemd_notifier() if options.systemd else noop_notifier if options.foreground else detach()
+    keeps_process = options.foreground or handover.received is not None
+    notify_ready = make_systemd_notifier() if options.systemd else noop_notifier if keeps_process else detach()
     daemon = NodeDaemon(
         lambda: _reload_config(read_config),
         log_file=str(log_file.path) if log_file is not None else None,
@@ -123,6 +127,7 @@ def _make_config_loader(options: SlurmdOptions, config_cache: ConfiglessCache | 
 
     In configless mode, it refreshes the files from a controller each time.
     """
+    local_conf = slurm_conf_path(options.slurm_conf)  # Resolve it before the daemon changes its directory.
 
     def read_config() -> Config:
         """Load slurm.conf, from a controller in configless mode, and determine this node's name.
@@ -132,7 +137,7 @@ def _make_config_loader(options: SlurmdOptions, config_cache: ConfiglessCache | 
         if config_cache is not None:
             slurm_conf = config_cache.refresh()
         else:
-            slurm_conf = slurm_conf_path(options.slurm_conf)
+            slurm_conf = local_conf
             wait_for_file(SLURMD, slurm_conf)
         config = load_drop_in(slurm_conf, "SlurmdDebug", verbosity=options.verbosity, role=ConfigRole.NODE)
         # SlurmUser must exist. Otherwise the node would look healthy but reject all the controller's requests.

@@ -32,6 +32,8 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
 
     Return 0 for a requested stop and 1 otherwise, so that the daemon gets restarted. Startup errors propagate.
     """
+    from flurm.upgrade import node_requests
+
     limit_malloc_arenas()
     started = threading.Event()
 
@@ -53,8 +55,12 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
     try:
         daemon.start()
         started.set()
+        assert daemon.upgrades is not None
+        install_signal_handlers({node_requests.SIGNAL: daemon.upgrades.serve_requests})
         notify_ready()
-        return 0 if daemon.wait() else 1
+        is_orderly = daemon.wait()
+        daemon.restart_if_due()
+        return 0 if is_orderly else 1
     finally:
         daemon.stop()
 

@@ -32,6 +32,7 @@ import structlog
 from flurm.net.server.peer_credentials import peer_credentials
 from flurm.portable.files import chmod_socket
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES, NO_SIGNAL
+from flurm.util import inherited_fds
 from flurm.util.supervised_threads import ServiceThread
 from protocol.auth.message_reader import SingleMessageReader
 from protocol.errors import DecodeError
@@ -159,7 +160,7 @@ class CredentialSocket(ABC):
         self._wakeup_writer.setblocking(False)
         self._selector.register(self._socket, selectors.EVENT_READ)
         self._selector.register(self._wakeup_reader, selectors.EVENT_READ)
-        self._closed = False
+        self._closed = self._draining = False
         self._thread = ServiceThread(f"serves the {self.NAME} socket", self._serve)
         self._thread.start()
 
@@ -176,14 +177,21 @@ class CredentialSocket(ABC):
         return len(self._sessions)
 
     def close(self) -> None:
-        """Stop serving and remove the socket file, unless another process has replaced it."""
+        """Stop serving and remove the socket file, unless another process has replaced it.
+
+        In a restart in place, the current clients are answered, and new ones wait for the next release.
+        """
         if self._closed:
             return
+        self._draining = inherited_fds.is_handing_over()
+        deadline_s = time.monotonic() + _TICK_S
+        while self._draining and self._sessions and time.monotonic() < deadline_s:
+            time.sleep(0.01)
         self._closed = True
         self._wake_up()
         self._thread.join(4 * _TICK_S)
         with contextlib.suppress(OSError):
-            if Path(self.path).stat().st_ino == self._inode:
+            if not self._draining and Path(self.path).stat().st_ino == self._inode:
                 Path(self.path).unlink()
         for session in list(self._sessions.values()):
             self._close_session(session)
@@ -194,7 +202,9 @@ class CredentialSocket(ABC):
         """Run the event loop that accepts, answers and times out credential requests, until closed."""
         while not self._closed:
             for key, _ in self._selector.select(_TICK_S if self._sessions else None):
-                if key.fileobj is self._socket:
+                if key.fileobj is self._socket and self._draining:
+                    self._selector.unregister(self._socket)
+                elif key.fileobj is self._socket:
                     self._accept()
                 elif key.fileobj is self._wakeup_reader:
                     self._resume_deferred()
@@ -331,6 +341,9 @@ def _bind(path: str) -> socket.socket:
     """Create a listening socket at `path` that all users can connect to, creating its directory if needed."""
     if len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
         raise SocketPathTooLongError(f"socket path {path} is longer than {MAX_SOCKET_PATH_BYTES} bytes")
+    if inherited := inherited_fds.take_unix_socket(path):
+        inherited.setblocking(False)
+        return inherited
     directory = Path(path).parent
     if not directory.exists():
         directory.mkdir(parents=True)

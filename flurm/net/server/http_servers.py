@@ -12,6 +12,7 @@ import os
 import pwd
 import socket
 import threading
+import time
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
@@ -166,6 +167,12 @@ class HttpServerGroup:
                 asyncio.run_coroutine_threadsafe(_drain_server(http_server.server), loop)
             else:
                 http_server.server.should_exit = True
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait up to `timeout_s` for the servers to exit after `drain`."""
+        deadline_s = time.monotonic() + timeout_s
+        for http_server in self._servers:
+            http_server.thread.join(max(0.0, deadline_s - time.monotonic()))
 
     def stop(self) -> None:
         """Stop the servers and close their listening sockets."""

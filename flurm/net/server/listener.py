@@ -35,7 +35,8 @@ from flurm.net.server.partial_requests import (
 from flurm.net.server.request_memory import MemoryAccount, RequestMemory, largest_account
 from flurm.net.server.sockets import accept_connection, bind_sockets, recv_available
 from flurm.portable.polling import POLL_EXCLUSIVE, Poller, WakeupFd, create_poller
-from flurm.portable.sockets import drop_new_connections
+from flurm.portable.sockets import admit_new_connections, drop_new_connections
+from flurm.util import inherited_fds
 from protocol.errors import DecodeError
 
 BACKLOG = 4096
@@ -44,6 +45,8 @@ MAX_READ_BYTES = 1 << 20
 IDLE_TIMEOUT_S = 60.0
 INLINE_READ_TIMEOUT_S = 0.02
 DRAIN_POLL_S = 0.005
+SILENT_CLIENT_TIMEOUT_S = 2.0
+"""How long a handover waits for a client that has connected and may still be fetching its credential."""
 
 log = structlog.get_logger(__name__)
 
@@ -133,6 +136,7 @@ class Listener:
         self._is_listening = True
         for sock in self._sockets.values():
             sock.listen(BACKLOG)
+            admit_new_connections(sock)
 
     @property
     def is_open(self) -> bool:
@@ -145,6 +149,8 @@ class Listener:
         The ports stay bound and existing connections are served. Return False if clients were already being refused.
         """
         if not self._is_listening or self._draining:
+            return False
+        if inherited_fds.is_handing_over() and not self.is_open:  # This would reset the clients in the backlog.
             return False
         self._is_listening = False
         self._open.clear()
@@ -166,8 +172,32 @@ class Listener:
             drop_new_connections(sock)
             self._accept_backlog(sock)
             sock.close()  # This also removes it from every thread's epoll.
+        return self._await_replies(timeout_s, 0.0)
+
+    def hand_over(self, timeout_s: float, *, has_alternatives: bool = False) -> bool:
+        """Drain like `drain`, but leave the sockets listening for the next release.
+
+        New clients wait in the backlog. If there are other controllers, their connection attempts are left unanswered
+        instead, so that they either connect after the restart or fail over, however long the restart takes.
+        """
+        self._draining = True
+        self._update_accepting()
+        if has_alternatives:
+            for sock in self._sockets.values():
+                drop_new_connections(sock)
+            time.sleep(INLINE_READ_TIMEOUT_S)  # Let the handshakes in progress complete.
+            for sock in self._sockets.values():
+                self._accept_backlog(sock)
+        return self._await_replies(timeout_s, SILENT_CLIENT_TIMEOUT_S)
+
+    def _await_replies(self, timeout_s: float, silent_s: float) -> bool:
+        """Wait until the accepted clients are answered, and for `silent_s` also for those that have sent nothing."""
         start_s = time.monotonic()
-        while (elapsed_s := time.monotonic() - start_s) < 2 * INLINE_READ_TIMEOUT_S or self._has_pending_clients():
+        while (
+            (elapsed_s := time.monotonic() - start_s) < 2 * INLINE_READ_TIMEOUT_S
+            or (elapsed_s < silent_s and self.partial_count())
+            or self._has_pending_clients()
+        ):
             if elapsed_s > timeout_s:
                 return False
             time.sleep(DRAIN_POLL_S)
@@ -203,6 +233,10 @@ class Listener:
             finally:
                 self._idle_handlers -= 1
             for fd in self._fair_order([fd for fd, _ in events]):
+                if self._draining and fd in self._sockets:
+                    with contextlib.suppress(OSError):  # `drain` may have closed it.
+                        self._thread_poller().unregister(fd)
+                    continue
                 incoming = (
                     self._take_completed() if fd == self._ready_signal.fileno() else self._accept(self._sockets[fd])
                 )

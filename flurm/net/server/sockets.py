@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from itertools import product
 
 from flurm.net.ports import address_families, bind_address
+from flurm.util import inherited_fds
 from flurm.util.threads import blocking_section
 
 __all__ = ["accept_connection", "bind_sockets", "recv_available", "send_all", "send_blocks"]
@@ -23,6 +24,10 @@ def bind_sockets(host: str, ports: Iterable[int], *, in_each_family: bool = Fals
     sockets: list[socket.socket] = []
     try:
         for family, port in product(address_families(host)[: None if in_each_family else 1], ports):
+            if inherited := inherited_fds.take_tcp_socket(family, bind_address(host, family), port):
+                inherited.setblocking(False)
+                sockets.append(inherited)
+                continue
             sock = socket.socket(family)
             sockets.append(sock)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -56,9 +56,10 @@ def test_versions_shows_installed_release_after_several_upgrades(controller, upg
 
 
 def test_versions_shows_release_installed_since_startup(controller, tmp_path, monkeypatch):
-    (tmp_path / "__init__.py").write_text('__version__ = "7.1"\n')
-    monkeypatch.setattr(releases, "_INSTALLED", tmp_path / "__init__.py", raising=False)
+    (tmp_path / "flurm").mkdir()
+    (tmp_path / "flurm/__init__.py").write_text('__version__ = "7.1"\n')
+    monkeypatch.setattr(controller.system.env.releases.catalog, "installed", tmp_path)
     rows = releases.Releases(controller.system).versions()
     assert [(row["version"], row["state"]) for row in rows if "a restart" in row["from"]] == [("7.1", "installed")]
-    (tmp_path / "__init__.py").unlink()
+    (tmp_path / "flurm/__init__.py").unlink()
     assert not any("a restart" in row["from"] for row in releases.Releases(controller.system).versions())

@@ -106,7 +106,7 @@ def test_http_server_follows_upgrade_and_stays_reachable(tmp_path):
 
 
 @thorough_only
-def test_incompatible_release_is_rejected_with_reason(tmp_path):
+def test_incompatible_release_restarts_in_place_with_reason(tmp_path):
     with Daemons() as cluster:
         records = {
             "flurm/core/records/cluster.py": (
@@ -114,14 +114,15 @@ def test_incompatible_release_is_rejected_with_reason(tmp_path):
             )
         }
         newer = build_release(tmp_path / "newer", cluster, "9.0", records)
-        refused = cluster.run("upgrade", str(newer))
-        assert refused.returncode == 1
-        assert "flurm.core.records.cluster.Cluster" in refused.stderr and "rolling upgrade" in refused.stderr
         assert cluster.run("upgrade", "nowhere").returncode == 1
         assert cluster.run("upgrade").returncode == 2
         assert "no release before" in cluster.run("upgrade", "--rollback").stderr
         dry_run = cluster.run("upgrade", "--dry-run", str(newer))
-        assert (dry_run.returncode, dry_run.stderr) == (1, refused.stderr)
+        for result in (dry_run, cluster.run("upgrade", str(newer))):
+            assert result.returncode == 0, result.stderr
+            assert (
+                "restart in place, because" in result.stdout and "flurm.core.records.cluster.Cluster" in result.stdout
+            )
         older = build_release(tmp_path / "older", cluster, "8.0")
         diff = cluster.run("release", "diff", str(older), str(newer))
         assert 'module = "flurm.core.records.cluster"' in diff.stdout

@@ -1,9 +1,6 @@
-"""A running controller refuses releases that it cannot load safely, and keeps launching jobs."""
+"""A running controller does not hot-load releases for which that is unsafe, and keeps launching jobs."""
 
 from __future__ import annotations
-
-import re
-from pathlib import Path
 
 import pytest
 
@@ -14,6 +11,7 @@ from flurm.config import load
 from flurm.otp.release import PACKAGES, build_release
 from protocol.constants import JobState
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
+from tests.support.upgrade.next_release import make_release
 from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
     LAST_WITH_OLD_NAMES,
@@ -31,32 +29,19 @@ def cluster():
         yield daemons
 
 
-def rename_module(tree: Path, module: str) -> None:
-    """Give a module a new name, and update the imports of it."""
-    package, _, name = module.rpartition(".")
-    path = tree.joinpath(*module.split(".")).with_suffix(".py")
-    path.rename(path.with_stem(f"{name}_renamed"))
-    for source in tree.rglob("*.py"):
-        if name in (text := source.read_text()):
-            text = re.sub(rf"\b{re.escape(module)}\b", f"{module}_renamed", text)
-            imported = rf"(?m)^( *from {re.escape(package)} import (?:.*, )?){name}(?=,|$)"
-            source.write_text(re.sub(imported, rf"\1{name}_renamed as {name}", text))
-
-
 def assert_job_completes(cluster: Daemons) -> None:
     job_id = cluster.client.submit("true")
     assert cluster.wait_for_jobs({job_id})[job_id].job_state & BASE_STATE_MASK == JobState.COMPLETE
 
 
-def test_release_with_a_renamed_module_is_refused(cluster, tmp_path):
+def test_release_with_a_renamed_module_is_not_hot_loaded(cluster, tmp_path):
     # A second copy of an enum is what breaks the controller, so rename any loaded module of it that defines one.
     module = next(name for name in cluster.evaluate(LOADED_ENUM_MODULES) if name.startswith("flurm.controller."))
-    nesting.copy(CURRENT_SOURCE, tmp_path, nested=False)
-    rename_module(tmp_path, module)
-    build_release(tmp_path, "flurm", "9.0", PACKAGES)
-    result = cluster.run("upgrade", str(tmp_path))
-    assert result.returncode == 1
-    assert f"the loaded module {module}: this change needs a rolling upgrade" in result.stderr
+    result = cluster.run("upgrade", "--dry-run", str(make_release(tmp_path, "9.0", moved=(module,))))
+    assert result.returncode == 0, result.stderr
+    assert (
+        f"restart in place, because release 9.0 removes, renames or moves the loaded module {module}" in result.stdout
+    )
     assert_job_completes(cluster)
 
 

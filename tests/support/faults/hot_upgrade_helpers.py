@@ -78,6 +78,11 @@ def copy_source(directory: Path, *edits: dict[str, tuple[tuple[str, str], ...]])
     """Copy the current source to `directory` and apply `edits`."""
     for package in PACKAGES:
         shutil.copytree(SOURCE_ROOT / package, directory / package, ignore=shutil.ignore_patterns("__pycache__"))
+    apply_edits(directory, *edits)
+
+
+def apply_edits(directory: Path, *edits: dict[str, tuple[tuple[str, str], ...]]) -> None:
+    """Replace the first occurrence of each text in the files of `directory`."""
     for changes in edits:
         for name, pairs in changes.items():
             path = directory / name

@@ -1,0 +1,52 @@
+"""The entry point through which another release checks or starts this one: `release_entry.py check|run FD`.
+
+This is the only path that a running daemon assumes about the release to which it switches, so this file must never
+move. See docs/internals/release-handover.md.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import pkgutil
+import sys
+
+import msgspec
+
+from flurm.nesting import runtime_module_name
+from flurm.upgrade import handover
+
+_NODE_MODULES = ("flurm.cli.flurmd", "flurm.cli.daemons.node", "flurm.node.zygote", "actors.flurmd")
+_CONTROLLER_MODULES = (
+    "flurm.cli.foreground", "flurm.cli.daemons.controller", "flurm.net.server.http_servers", "flurm.web.app",
+    "flurm.accounting.history.database", "actors", "supervisors",
+)  # fmt: skip
+
+
+def check(program: str) -> handover.CheckResult:
+    """Import the code and dependencies of a daemon, and return what this release supports."""
+    from flurm.core.versions import supported_range
+    from protocol import native
+
+    for name in _NODE_MODULES if program in ("flurmd", "slurmd") else _CONTROLLER_MODULES:
+        module = importlib.import_module(runtime_module_name(name))
+        for child in pkgutil.walk_packages(getattr(module, "__path__", []), f"{module.__name__}."):
+            importlib.import_module(child.name)
+    is_missing = native.core is None and os.environ.get("FLURM_NATIVE") != "0"
+    return handover.CheckResult(supported_range(), (f"C extension: {native.native_status()}",) * is_missing)
+
+
+def main() -> None:
+    """Read the handover, then print the result of the check or run the daemon."""
+    mode, received = sys.argv[1], handover.read(int(sys.argv[2]))
+    program = received.command[0]
+    if mode == "check":
+        print(msgspec.json.encode(check(program)).decode())
+        return
+    handover.accept(received)
+    sys.argv = [*received.command] if program == "flurmd" else ["flurm", *received.command]
+    sys.exit(importlib.import_module("flurm.cli.flurmd" if program == "flurmd" else "flurm.cli.main").main())
+
+
+if __name__ == "__main__":
+    main()
