@@ -76,7 +76,7 @@ def measure_kills(cluster: HaCluster, args: argparse.Namespace) -> bool:
     (submissions,) = cluster.stop_submitting()
     gaps = list(itertools.pairwise(sorted([*(row.ended_ms for row in submissions if row.job_id), end_ms])))
     outages_ms = [
-        round(max(later - earlier for earlier, later in gaps if later > start and earlier < end))
+        round(max((later - earlier for earlier, later in gaps if start < later <= end), default=end - start))
         for start, end in itertools.pairwise([*kills_ms, end_ms])
     ]
     _report(f"outages in ms: {outages_ms}")
