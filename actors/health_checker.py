@@ -121,6 +121,8 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             "log_failure": published.written.failure,
             "snapshot_failure": published.snapshots.failure,
             "checkpoint_failure": published.checkpoints.failure,
+            "storage_damage": self.system.env.store.repairs.summary,
+            "storage_repaired": self.system.env.store.repairs.last_finished,
             "state_divergence": published.comparison.problem,
             "clocks": published.clocks.warning,
             "unconfined": count_unconfined_nodes(published.known_cluster),

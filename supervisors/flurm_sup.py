@@ -14,5 +14,6 @@ SPEC = Supervisor(
         Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),
         Child("flurm_federation_sup", "supervisors.flurm_federation_sup:SPEC"),
         Child("flurm_replica_checker", "actors.replica_checker:ReplicaChecker"),
+        Child("flurm_storage_checker", "actors.storage_checker:StorageChecker"),
     ),
 )

@@ -30,6 +30,7 @@ CONTROLLER = {
     "flurm_bookkeeper": _AUXILIARY,
     "flurm_federation_manager": _AUXILIARY,
     "flurm_replica_checker": _AUXILIARY,
+    "flurm_storage_checker": _AUXILIARY,
 }
 FLURMD = {
     # A late write to the spool or the launcher could start a job that its successor does not know.

@@ -139,4 +139,5 @@ nav:
           - decisions/028-stuck-actors.md
           - decisions/029-election-backoff.md
           - decisions/030-restart-in-place.md
+          - decisions/031-self-repair.md
   - Changelog: changelog.md

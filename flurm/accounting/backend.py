@@ -114,6 +114,12 @@ class AccountingBackend(ABC):
             except (OSError, StorageError) as error:  # each step has taken effect in memory
                 log.error("cannot record on disk that the accounting history is divergent", reason=str(error))
 
+    def repair_history(self) -> None:
+        """Start replacing the database with another controller's. Raises `AccountingUnavailableError`."""
+        raise AccountingUnavailableError(
+            "no other controller keeps a copy of this accounting history; restore it from a backup"
+        )
+
     def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
         """Run a named query of `flurm.accounting.queries` on a working job and usage database.
 
@@ -126,9 +132,13 @@ class AccountingBackend(ABC):
         from flurm.accounting.queries import QUERIES
 
         query = QUERIES[name]
-        with (
-            self.store.best_effort_database() if query.allows_stale else self.store.flushed_database()
-        ).reading() as connection:
+        if query.allows_stale:
+            database = self.store.best_effort_database()
+        elif query.allows_gap and self.local_cluster and not self.store.has_peers():
+            database = self.store.database_despite_gap()  # no other controller could answer instead
+        else:
+            database = self.store.flushed_database()
+        with database.reading() as connection:
             return query.run(argument, txn, connection)
 
     def on_connection_accepted(self, init_frame: bytes) -> None:

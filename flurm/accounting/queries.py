@@ -35,6 +35,8 @@ class HistoryQuery(NamedTuple):
     result_type: Any
     allows_stale: bool = False
     """Whether it may skip queued records that cannot be written now."""
+    allows_gap: bool = True
+    """Whether it may run while lost records are being reconstructed. Queries that lead to changes may not."""
 
     def encode_argument(self, argument: Any, version: int) -> bytes:
         """Serialize an accounting query's argument, so that another controller can run the query.
@@ -83,10 +85,10 @@ def _user_usage(argument: tuple[Any, str], txn: RegistryTransaction, connection:
 
 QUERIES = {
     "jobs": HistoryQuery(_pack_matching_jobs, wire.DbJobCond, bytearray),
-    "modify jobs": HistoryQuery(jobs.modify_jobs, wire.DbdModifyJob, wire.DbdLines),
-    "end runaway jobs": HistoryQuery(jobs.end_runaway_jobs, wire.DbdJobs, None),
+    "modify jobs": HistoryQuery(jobs.modify_jobs, wire.DbdModifyJob, wire.DbdLines, allows_gap=False),
+    "end runaway jobs": HistoryQuery(jobs.end_runaway_jobs, wire.DbdJobs, None, allows_gap=False),
     "active jobs": HistoryQuery(
-        lambda _, txn, connection: jobs.find_active_jobs(connection), None, list[jobs.ActiveJob]
+        lambda _, txn, connection: jobs.find_active_jobs(connection), None, list[jobs.ActiveJob], allows_gap=False
     ),
     "events": HistoryQuery(listings.get_events, wire.DbEventCond, wire.DbdEvents),
     "reservations": HistoryQuery(listings.get_reservations, wire.DbReservationCond, wire.DbdReservations),

@@ -8,7 +8,8 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from concurrent.futures import wait
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -16,11 +17,12 @@ from urllib.parse import quote
 import msgspec
 import structlog
 
-from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.errors import AccountingUnavailableError, CorruptHistoryError
 from flurm.accounting.outbox import EventBatch, Outbox
 from flurm.storage.errors import StorageError
-from flurm.storage.files import make_directory, sync_directory, write_atomically
+from flurm.storage.files import link_or_copy, make_directory, sync_directory, write_atomically
 from flurm.storage.install_state import RESTORED_HISTORY
+from flurm.util.threads import run_in_thread
 
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
@@ -31,6 +33,7 @@ LOCK_TIMEOUT_S = 30
 STUCK_S = 2.0
 STALL_TIMEOUT_S = 10.0
 PROBE_INTERVAL_S = 5.0
+GAP_WAIT_S, GAP_POLL_S = 5.0, 0.1
 DIRECTORY = "accounting"
 
 log = structlog.get_logger(__name__)
@@ -66,7 +69,11 @@ class AccountingStore:
         """Callback that recovers the events of log entries `(after, upto]` that the database has missed."""
         self.check_writable: Callable[[], object] = lambda: None
         """Callback run before each write. It raises `AccountingUnavailableError` to forbid the write."""
-        self.has_gap = self.is_closed = False
+        self.has_peers: Callable[[], bool] = lambda: False
+        """Callback that returns whether there are other controllers from which a gap may be filled."""
+        self.is_closed = False
+        self._gap_since_s: float | None = None
+        self._corruption_on_open: str | None = None
         self._restore_dir = state_dir / RESTORED_HISTORY
         self._may_be_restored = True
         self._cluster = cluster
@@ -97,9 +104,29 @@ class AccountingStore:
     @property
     def blocking_operation(self) -> str | None:
         """A description of the long-running restore or copy that blocks the store, or None."""
-        return self._restore_status or (
-            "the accounting history is being copied from another controller" if self.has_gap else None
-        )
+        if self._restore_status or not self.has_gap:
+            return self._restore_status
+        if self.has_peers():
+            return "missing accounting history is being recovered from other controllers or the current jobs"
+        return "the accounting history lacks some records, and is being reconciled with the cluster's current jobs"
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether the database has missed Raft log entries whose events have not been recovered yet."""
+        return self._gap_since_s is not None
+
+    @property
+    def corruption(self) -> str | None:
+        """The damage that SQLite has reported, unless the database is about to be replaced."""
+        if self._must_set_aside:
+            return None
+        database = self._database
+        return database.corruption if database else self._corruption_on_open
+
+    def check_integrity(self) -> None:
+        """Look for `corruption` in the whole database, if it is open. This can take minutes."""
+        if (database := self._database) is not None and not self.is_rebuilding:
+            database.check_integrity()
 
     @property
     def fault(self) -> str | None:
@@ -185,9 +212,13 @@ class AccountingStore:
             if database is not None:
                 database.close()
             target = file.with_name(f"{file.name}.replaced-{time.time_ns()}")
+            # Renaming the files one by one would let a crash separate the database from its write-ahead log.
+            for suffix in ("-wal", "") if file.exists() else ():
+                if Path(f"{file}{suffix}").exists():
+                    link_or_copy(Path(f"{file}{suffix}"), Path(f"{target}{suffix}"))
+            sync_directory(file.parent)
             for suffix in ("", "-wal", "-shm"):
-                with suppress(FileNotFoundError):
-                    Path(f"{file}{suffix}").rename(f"{target}{suffix}")
+                Path(f"{file}{suffix}").unlink(missing_ok=True)
             # A faulty release may be repaired again and again. Only the first and the latest store are kept.
             for old in sorted(file.parent.glob(f"{file.name}.replaced-*[0-9]"))[1:-1]:
                 for suffix in ("", "-wal", "-shm"):
@@ -195,6 +226,7 @@ class AccountingStore:
             sync_directory(file.parent)
             log.warning("rebuilding the accounting history from other controllers", old_store=str(target))
         self._rebuild_marker.unlink(missing_ok=True)
+        self._corruption_on_open = None
         self._must_set_aside, self._failure = False, None
         self.outbox.request_gap_check()
         self.outbox.seal_batch()
@@ -203,7 +235,13 @@ class AccountingStore:
         """Return the database, opening it if necessary, without flushing queued events."""
         if self._database is None:
             with self._locked():
-                self._database = self._database or self._open_database()
+                if self._must_set_aside:
+                    self._set_store_aside()
+                try:
+                    self._database = self._database or self._open_database()
+                except CorruptHistoryError as error:
+                    self._corruption_on_open = str(error)
+                    raise
         return self._database
 
     def _open_database(self) -> Database:
@@ -242,6 +280,18 @@ class AccountingStore:
             with self._locked():  # a rebuild must not swap in an empty store between these two steps
                 if not 0 < self.flush_oldest() < last:
                     return self.database()
+
+    def database_despite_gap(self) -> Database:
+        """Return the flushed database, or the database as it is once filling a gap has taken GAP_WAIT_S.
+
+        Reconciling the history with a large queue takes minutes. It is one transaction, so it does not disturb readers.
+        """
+        flush = None
+        while (since_s := self._gap_since_s) is None or self._failure or time.monotonic() - since_s < GAP_WAIT_S:
+            flush = flush or run_in_thread("writes the accounting history", self.flushed_database)
+            if wait([flush], GAP_POLL_S).done:
+                return flush.result()
+        return self.database()
 
     def best_effort_database(self) -> Database:
         """Return the database, flushing queued events first unless writes are stuck."""
@@ -298,7 +348,7 @@ class AccountingStore:
         else:
             self.database().ensure_schema()  # the database may have been recreated
         self.write_batches(list(batches))
-        self.has_gap, self._writing_since_s = False, None
+        self._gap_since_s = self._writing_since_s = None
 
     def write_batches(self, batches: list[EventBatch]) -> None:
         """Insert event batches into the database, first recovering any Raft log entries that it missed.
@@ -309,7 +359,7 @@ class AccountingStore:
 
         def fill_gap(after: int, upto: int) -> None:
             """Note that the database missed Raft log entries `(after, upto]`, and recover their events."""
-            self.has_gap = True
+            self._gap_since_s = self._gap_since_s or time.monotonic()
             self.fill_gap(self.database(), after, upto)
 
         ingest_batches(self.database(), batches, fill_gap, self._save_rejected)

@@ -157,7 +157,7 @@ class Application:
         """Open the storage, keys and sockets, then start the actors and this host's node daemon, if any."""
         config = self.config
         if self._user is None:
-            self.store = Store(Path(config.state_dir))
+            self.store = startup.open_store(config)
         reading = startup.read_config_files(config)
         set_group_ttl(config.group_update_time)
         ids = (self._user.uid, self._user.gid) if self._user is not None else None
@@ -175,7 +175,7 @@ class Application:
         )
         if self._user is not None:
             self._user.become()
-            self.store = Store(Path(config.state_dir))
+            self.store = startup.open_store(config)
         self.peering = startup.create_peering(config, self.listener)
         self.system = self._set_up_environment(system, authority, reading)
         self.system.env.export = startup.create_trace_exporter(self.system)

@@ -33,6 +33,7 @@ from flurm.otp.code import Loader
 from flurm.otp.release import PACKAGES
 from flurm.otp.runtime.run_queue import RunQueue
 from flurm.portable import IS_LINUX
+from flurm.storage.layout import Store
 from flurm.tls.files import CertificateError
 from flurm.util.optional_deps import missing_extra_message
 from protocol.auth import Authenticator
@@ -57,6 +58,11 @@ def make_directories(config: Config) -> None:
             raise StartupError(
                 f"cannot create {directory}: {error.strerror}; create the directory or configure a different path"
             ) from error
+
+
+def open_store(config: Config) -> Store:
+    """Lock and open the state directory. One of several controllers sets corrupt files aside. Raises StorageError."""
+    return Store(Path(config.state_dir), rejoin_as=config.member_name if len(config.members()) > 1 else None)
 
 
 def read_config_files(config: Config) -> configure.LoadedConfig:

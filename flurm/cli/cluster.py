@@ -118,4 +118,4 @@ def _format_status(status: dict[str, Any]) -> str:
         f"state machine version {status['machine_version']}",
         format_table(status["members"]),
     ]
-    return "\n".join(lines + [f"{key}: {status[key]}" for key in ("warning", "note") if key in status])
+    return "\n".join(lines + [f"{key}: {status[key]}" for key in ("warning", "repaired", "note") if key in status])

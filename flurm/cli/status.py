@@ -26,6 +26,8 @@ _FAILURES = (
     ("closed", "drained", "new jobs are rejected until you run `flurm resume`; reason: "),
     ("log_failure", "disk", "Raft log writes are failing, so this controller cannot store changes: "),
     ("snapshot_failure", "snapshots", "snapshot writes are failing, so the Raft log grows and restarts take longer: "),
+    ("storage_damage", "damaged", ""),
+    ("storage_repaired", "repaired", ""),
     ("not_voting", "raft", "this controller does not vote in Raft elections: "),
     ("checkpoint_failure", "checkpoints", "checkpoint writes are failing, so no recent checkpoint can be restored: "),
     ("scheduler_failure", "scheduler", ""),

@@ -51,6 +51,9 @@ class Consensus:
         warnings += filter(None, [self._system.env.published.clocks.warning])
         if status.not_voting:
             warnings.append(f"{status.member} does not vote: {status.not_voting}")
+        answers = [(name, about) for name, about in info.items() if about is not None]
+        warnings += (f"{name} has damaged {about.storage_damage}" for name, about in answers if about.storage_damage)
+        repaired = [f"{name}: {about.storage_repaired}" for name, about in answers if about.storage_repaired]
         cluster = self._system.env.published.known_cluster
         return {
             "leader": status.leader or "none",
@@ -58,6 +61,7 @@ class Consensus:
             "asked": status.member,
             "commit_index": status.commit_index,
             **({"warning": "; ".join(warnings)} if warnings else {}),
+            **({"repaired": "; ".join(repaired)} if repaired else {}),
             "machine_version": cluster.machine_version if cluster is not None else 0,
             "members": [
                 _member_row(name, status) | _release_columns(info[name]) | {"configuration": configured[name]}

@@ -54,6 +54,8 @@ class ControllerInfo(msgspec.Struct, frozen=True):
     applied_index: int
     time_s: float | None = None
     """The controller's wall-clock time, or None from older releases."""
+    storage_damage: str = ""
+    storage_repaired: str = ""
 
 
 class ReleaseReply(msgspec.Struct, frozen=True):
@@ -166,4 +168,6 @@ class Fleet:
             active_version,
             published.cluster_index,
             self._system.env.clock.time(),
+            storage_damage=self._system.env.store.repairs.summary,
+            storage_repaired=self._system.env.store.repairs.last_finished,
         )

@@ -18,6 +18,7 @@ from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.checkpoints import CheckpointWriter
 from flurm.controller.ha.blob_sync import BlobSync
 from flurm.controller.ha.replica_verifier import ReplicaVerifier
+from flurm.controller.ha.scrubber import Scrubber
 from flurm.controller.join.server import JoinServer
 from flurm.controller.launch_health import LaunchHealth
 from flurm.controller.mailbox_depth import OverloadCounter
@@ -99,6 +100,11 @@ class ControllerEnvironment(BaseEnvironment):
     def launches(self) -> LaunchHealth:
         """The recent failures of batch job launches."""
         return LaunchHealth()
+
+    @cached_property
+    def scrubber(self) -> Scrubber:
+        """The service that finds and repairs corrupt files."""
+        return Scrubber(self, self.blob_exchange)
 
     @cached_property
     def service(self) -> RpcService:

@@ -7,6 +7,7 @@ Start with `layout`, which opens a state directory as a whole.
 - `blobs`, `packs`: job scripts and environments.
 - `snapshot_transfer`, `blob_transfer`: copying between members.
 - `state`, `backup`: rebuilding the cluster state, and saving it in one file.
+- `damaged`, `rejoin`: setting corrupt files aside, so that they can be replaced.
 - `read_only`, `check`, `dump`: inspecting a directory without changing it.
 - `lock`, `files`, `errors`: the directory lock, durable file operations and exceptions.
 - `owner_lock`, `trusted_paths`: locks and files in directories that other users can write, for all daemons.

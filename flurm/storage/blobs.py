@@ -23,6 +23,7 @@ from pathlib import Path
 
 import structlog
 
+from flurm.storage import damaged
 from flurm.storage.errors import CorruptBlobError, StorageError, from_os_error
 from flurm.storage.files import (
     TEMP_SUFFIX,
@@ -87,6 +88,7 @@ class BlobStore:
         self._touched: dict[str, float] = {}
         self._lock = threading.Lock()
         self._is_closed = False
+        self._has_new_damage = bool(self.packs.damaged)
         self.generation = 0
         """The number of calls to `cancel_collection`."""
         for shard in self._shard_directories() if not read_only else ():
@@ -210,15 +212,45 @@ class BlobStore:
             self._remove(digest)
 
     def delete_damaged(self, digests: Iterable[str]) -> None:
-        """Remove those of the given blobs whose content no longer matches their digest."""
+        """Remove those of the given blobs whose content no longer matches their digest, preserving their files."""
         for digest in digests:
             try:
                 self.get(digest)
             except BlobMissingError:
                 self._durable.discard(digest)
             except CorruptBlobError as error:
-                log.warning("deleting a damaged job script or environment", reason=str(error))
+                log.warning("setting a damaged job script or environment aside", reason=str(error))
+                if error.path.parent != self.packs.directory:
+                    damaged.preserve(self.directory.parent, damaged.Part.SCRIPTS, [error.path])
+                elif all(known.path != error.path for known in self.packs.damaged):
+                    self.packs.damaged.append(error)
                 self.delete(digest)
+                self._has_new_damage = True
+
+    def take_damage_notice(self) -> bool:
+        """Return whether opening the store or `delete_damaged` has found damage since the last call."""
+        is_new, self._has_new_damage = self._has_new_damage, False
+        return is_new
+
+    def find_damage(self) -> list[CorruptBlobError]:
+        """Verify all blobs while the store is in use, and return at least one error for each damaged file."""
+        errors = self.packs.find_damage()
+        for digest in yielding({*self._file_digests(), *self._staged_files, *self._durable}, every=1):
+            try:
+                self.get(digest)
+            except BlobMissingError:
+                self._durable.discard(digest)  # Otherwise a fetched copy would not be stored.
+            except CorruptBlobError as error:
+                errors.append(error)
+        return errors
+
+    def discard_files(self, paths: Iterable[Path]) -> None:
+        """Delete files that `find_damage` has reported, keeping their intact blobs. Raises StorageError or OSError."""
+        for path in paths:
+            if path.parent == self.packs.directory:
+                self.packs.discard(path)
+            else:
+                self.delete(path.parent.name + path.name.partition(".")[0])
 
     def garbage(self, keep: Set[str]) -> set[str]:
         """Return the digests of the blobs that are neither in `keep` nor stored too recently to delete."""

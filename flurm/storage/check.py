@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
-from flurm.storage import hard_state, read_only
+from flurm.storage import hard_state, read_only, rejoin
 from flurm.storage.blobs import BlobMissingError, BlobStore
-from flurm.storage.errors import CorruptFileError, StorageError
+from flurm.storage.errors import CorruptFileError, NewerFormatError, StorageError
 from flurm.storage.files import TEMP_SUFFIX
 from flurm.storage.layout import RESTORE_MARKER, check_holds_state
 from flurm.storage.snapshots import SnapshotInfo, SnapshotStore
@@ -88,6 +88,9 @@ class _Checker:
                 "Repeat the restore with `flurm backup restore --force FILE`.",
             )
             return self._report
+        if (repair := rejoin.read_marker(self._directory)) is not None:
+            advice = f"{repair.describe(self._directory)}."
+            self._add_damage(self._directory / rejoin.MARKER, 0, "a repair has not finished", advice)
         self._check_log()
         snapshots = self._check_snapshots()
         self._check_hard_state()
@@ -302,6 +305,9 @@ class _Checker:
             return True
         if isinstance(error, CorruptFileError):
             self._add_corruption(Severity.DAMAGE, error)
+        elif isinstance(error, NewerFormatError):
+            self._add_damage(path, 0, str(error), "Run the check with that release.")
+            self._is_log_intact = False
         else:
             self._add_damage(path, 0, str(error), "Check the disk and the file's permissions.")
         return False

@@ -20,12 +20,21 @@ class LogPoisonedError(StorageError):
     """A sync failed, so the Raft log file's content is unknown; writes are refused until it is reopened."""
 
 
+class NewerFormatError(StorageError):
+    """A file is intact, but has a format that this release does not know. It is never repaired or skipped."""
+
+    def __init__(self, path: Path, problem: str) -> None:
+        """Report what this release does not understand in the file `path`."""
+        super().__init__(f"{path} was written by a newer release: {problem}. Use that release.")
+
+
 class CorruptFileError(StorageError):
     """A file is damaged in a way that a crash cannot explain. Such damage is never skipped."""
 
     def __init__(self, path: Path, offset: int, problem: str, advice: str) -> None:
         """Report `problem` at byte `offset` of a file; `advice` tells the operator what to do."""
-        super().__init__(f"{path} is damaged at offset {offset}: {problem}. {advice}")
+        self.summary = f"{path} is damaged at offset {offset}: {problem}"
+        super().__init__(f"{self.summary}. {advice}")
         self.path, self.offset, self.problem, self.advice = path, offset, problem, advice
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import os
+import shutil
 import stat
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -102,6 +104,20 @@ def write_atomically(path: Path, chunks: Iterable[bytes], mode: int = 0o600, syn
     with atomic_writer(path, mode, sync_name) as file:
         for chunk in chunks:
             file.write(chunk)
+
+
+def link_or_copy(source: Path, target: Path) -> None:
+    """Create `target` as a hard link to `source`, or as a copy where that is impossible.
+
+    The caller must sync the directory. Raises OSError or StorageError.
+    """
+    try:
+        os.link(source, target)
+    except OSError as error:
+        if error.errno not in (errno.EXDEV, errno.EPERM, errno.ENOTSUP, errno.ENOSYS):
+            raise
+        with source.open("rb") as original, atomic_writer(target, sync_name=False) as copy:
+            shutil.copyfileobj(original, copy)
 
 
 def remove_leftovers(directory: Path) -> None:

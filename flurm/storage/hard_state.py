@@ -15,14 +15,14 @@ import msgpack
 import msgspec
 
 from flurm.raft.records import HardState, StorageIdentity, StorageState
-from flurm.storage.errors import CorruptLogError, from_os_error
+from flurm.storage.errors import CorruptLogError, NewerFormatError, from_os_error
 from flurm.storage.files import make_directory, remove_leftovers, write_atomically
 
 IDENTITY = "identity"
 _CRC_SIZE = 4
 ADVICE = (
-    "This controller has lost the record of its Raft term and vote. Restore a single controller from a backup. If "
-    "there are several controllers, remove this one from the cluster and add it again."
+    "This controller has lost the record of its Raft term and vote. Restore a single controller from a backup. One of "
+    "several controllers repairs this by itself when it starts, if `controllers` lists the others."
 )
 
 
@@ -33,6 +33,8 @@ class HardStateFile:
         """Use `path` for the Raft term and vote, creating its directory and removing temporary files there."""
         self.path = path
         self._saved_identity: StorageIdentity | None = None
+        self.stored: HardState | None = None
+        """The expected content of the files, or None before they are loaded and after a failed write."""
         make_directory(path.parent)
         remove_leftovers(path.parent)
 
@@ -41,7 +43,26 @@ class HardStateFile:
 
         Raises CorruptLogError or StorageError.
         """
-        return read(self.path)
+        self.stored = read(self.path)
+        return self.stored
+
+    def find_damage(self) -> CorruptLogError | None:
+        """Return an error if the files differ from what was last loaded or saved. Raises StorageError."""
+        try:
+            if self.stored is None or read(self.path) == self.stored:
+                return None
+        except CorruptLogError as error:
+            return error
+        return CorruptLogError(self.path, 0, "this file or the storage identity was removed or replaced", ADVICE)
+
+    def rewrite(self) -> None:
+        """Write both files again with what was last loaded or saved. Raises StorageError."""
+        if (state := self.stored) is not None:
+            self._saved_identity = None
+            try:
+                self.save(state)
+            finally:
+                self.stored = state
 
     def save(self, state: HardState) -> None:
         """Make the Raft term, vote and storage identity durable.
@@ -49,7 +70,7 @@ class HardStateFile:
         The identity has its own file. Raises StorageError, in which case each file is either unchanged or fully
         replaced.
         """
-        identity = state.identity
+        identity, self.stored = state.identity, None
         files = [(self.path, msgpack.packb((state.term, state.voted_for)))]
         if identity is not None and identity != self._saved_identity:
             # A crash between the two writes must leave the member without a vote rather than with an unearned one.
@@ -57,7 +78,7 @@ class HardStateFile:
             files.insert(position, (self.path.with_name(IDENTITY), msgspec.msgpack.encode(identity)))
         for path, body in files:
             write_atomically(path, [google_crc32c.value(body).to_bytes(_CRC_SIZE, "little"), body])
-        self._saved_identity = identity
+        self._saved_identity, self.stored = identity, state
 
 
 def read(path: Path) -> HardState:
@@ -66,8 +87,11 @@ def read(path: Path) -> HardState:
     A missing file gives the initial values. Raises CorruptLogError or StorageError.
     """
     vote, identity = _read_checked(path), _read_checked(path.with_name(IDENTITY))
-    term, voted_for = msgpack.unpackb(vote) if vote else (0, None)
-    return HardState(term, voted_for, msgspec.msgpack.decode(identity, type=StorageIdentity) if identity else None)
+    try:
+        term, voted_for = msgspec.msgpack.decode(vote, type=tuple[int, str | None]) if vote else (0, None)
+        return HardState(term, voted_for, msgspec.msgpack.decode(identity, type=StorageIdentity) if identity else None)
+    except msgspec.DecodeError as error:
+        raise NewerFormatError(path, str(error)) from error
 
 
 def _read_checked(path: Path) -> bytes | None:

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
-from flurm.storage import trusted_paths
+from flurm.storage import damaged, rejoin, trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.layout import RESTORE_MARKER
@@ -52,8 +52,10 @@ def check_empty(directory: Path, advice: str) -> None:
 def find_old_state_dir(directory: Path, subdir: str) -> Path:
     """Return the directory that holds a subdirectory of the state being replaced. Raises OSError.
 
-    An interrupted attempt may already have moved it aside.
+    An interrupted attempt or an unfinished repair may already have moved it aside.
     """
+    if (repair := rejoin.read_marker(directory)) is not None and not repair.keeps_log:
+        return directory / damaged.DIRECTORY / Path(repair.archive).name
     return next((path for path in _interrupted_archives(directory) if (path / subdir).is_dir()), directory)
 
 

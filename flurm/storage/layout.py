@@ -4,12 +4,15 @@
     raft/hard_state         term and vote
     raft/identity           the storage's ID, its owner, and whether that member may vote
     raft/log-*.seg          the segment log
+    raft/repair             a repair that waits for the other controllers
     snapshots/*.snap        the last two snapshots
     blobs/                  job scripts and environments
     checkpoint/             a backup of the latest state, read only on request
+    damaged/                the files that repairs have replaced
 
 Opening takes the lock, finds the newest intact snapshot, and checks that the log continues from it. A corrupt snapshot
-is reported and moved aside, and the previous one is used if the log reaches back that far.
+is reported and moved aside, and the previous one is used if the log reaches back that far. Other damage is an
+error, unless the controller has peers from which it can recover (`flurm.storage.rejoin`).
 """
 
 from __future__ import annotations
@@ -22,11 +25,14 @@ from pathlib import Path
 import structlog
 
 from flurm.raft.events import Recovered
-from flurm.raft.records import Configuration
+from flurm.raft.records import Configuration, HardState, StorageState
+from flurm.storage import read_only, rejoin
 from flurm.storage.blobs import BlobStore
+from flurm.storage.damaged import MAX_RECENT, Part, RepairStatus
 from flurm.storage.errors import CorruptLogError, StorageError, from_os_error
 from flurm.storage.files import Device
 from flurm.storage.hard_state import ADVICE, HardStateFile
+from flurm.storage.hard_state import read as read_hard_state
 from flurm.storage.lock import StateDirLock
 from flurm.storage.segments import SEGMENT_BYTES, SegmentLog
 from flurm.storage.snapshot_transfer import SnapshotChunk, SnapshotReader, SnapshotReceiver
@@ -52,13 +58,19 @@ class Store:
         segment_bytes: int = SEGMENT_BYTES,
         device: Device | None = None,
         blob_device: Device | None = None,
+        *,
+        rejoin_as: str | None = None,
     ) -> None:
         """Lock and open a controller's state directory, creating it or recovering from a crash if needed.
 
         `segment_bytes` is the size of a Raft log file. `device` performs the low-level writes, and `blob_device`
-        overrides it for job scripts and environments. Raises StateDirLockedError, CorruptLogError or StorageError.
+        overrides it for job scripts and environments. `rejoin_as` is the name of a controller that has peers, and
+        allows setting a corrupt Raft state aside. Raises StateDirLockedError, CorruptLogError or StorageError.
         """
         self.directory = directory
+        self.repairs = RepairStatus()
+        self.is_closed = False
+        self._rejoin_as = rejoin_as
         self.writer_lock = threading.RLock()
         """Held while reopening the log or replacing its writer, which a killed process may still be doing."""
         self._segment_bytes, self._device = segment_bytes, device
@@ -70,7 +82,7 @@ class Store:
             self.snapshots = SnapshotStore(directory / "snapshots")
             self.blobs = BlobStore(directory / "blobs", device=blob_device or device)
             self._outgoing = SnapshotReader(self.snapshots)
-            self._open_newest()
+            self._open_or_repair()
         except OSError as error:
             self.lock.release()
             raise from_os_error("opening", directory, error) from error
@@ -86,7 +98,7 @@ class Store:
         self.segments.close()
         self._incoming.close()
         try:
-            self._open_newest()
+            self._open_or_repair()
         except OSError as error:
             raise from_os_error("opening", self.directory, error) from error
 
@@ -100,6 +112,64 @@ class Store:
         if (self.directory / RESTORE_MARKER).exists():
             problem = f"restoring a backup to {self.directory}, or clearing that directory, was interrupted"
             raise StorageError(f"{problem}: repeat `flurm backup restore --force FILE` or `flurm slurmctld -c`")
+
+    def _open_or_repair(self) -> None:
+        """Open the snapshot and the Raft log. A controller with peers sets aside what it cannot read."""
+        member, repair = self._rejoin_as, rejoin.read_marker(self.directory)
+        if member is None:
+            if repair is not None and not repair.keeps_log and (repair.is_discarding or self._is_joining()):
+                raise StorageError(f"the cluster state is incomplete: {repair.describe(self.directory)}")
+            self._open_newest()
+            return
+        if repair is not None and repair.is_discarding:
+            rejoin.discard_state(self.directory, member, repair.problem)
+        try:
+            rejoin.check_has_log(self.directory)
+            self._open_newest()
+        except CorruptLogError as error:
+            self._check_has_peers(error)
+            rejoin.discard_state(self.directory, member, error.summary)
+            self._open_newest()
+        try:
+            self._load_hard_state()
+        except CorruptLogError as error:
+            self._check_has_peers(error)
+            rejoin.discard_vote(self.directory, member, error.summary, self.segments.last_term)
+        if (repair := rejoin.read_marker(self.directory)) is not None:
+            self.repairs.report(Part.STATE, repair.describe(self.directory))
+
+    def _check_has_peers(self, error: CorruptLogError) -> None:
+        """Raise CorruptLogError if the stored membership says that no other controller has the damaged state."""
+        if rejoin.is_sole_voter(self.directory):
+            advice = (
+                "Nothing was changed, because the last readable membership has only one voter. Restore a backup. If "
+                "other controllers have joined since and have a leader, move raft, snapshots and blobs out of the "
+                "state directory instead."
+            )
+            raise CorruptLogError(error.path, error.offset, error.problem, advice)
+
+    def _is_joining(self) -> bool:
+        """Return whether the stored identity withholds the vote. The log writer may be running."""
+        return read_hard_state(self.hard_state.path).storage_state is StorageState.JOINING
+
+    def finish_rejoin(self) -> None:
+        """End the repair of the Raft state once this controller may vote again. Raises StorageError or OSError."""
+        if Part.STATE not in self.repairs.unfinished:
+            return
+        with self.writer_lock:
+            if not self._is_joining():
+                repair = rejoin.read_marker(self.directory)
+                (self.directory / rejoin.MARKER).unlink(missing_ok=True)
+                kept = f"; the previous files are in {self.directory / repair.archive}" if repair else ""
+                self.repairs.finish(Part.STATE, f"recovered from the other controllers{kept}")
+
+    def _load_hard_state(self) -> HardState:
+        """Load the term and vote. Raises CorruptLogError if they are unreadable or older than the log."""
+        hard_state = self.hard_state.load()
+        if hard_state.term < self.segments.last_term:
+            problem = f"expected term {self.segments.last_term} or later, found {hard_state.term}"
+            raise CorruptLogError(self.hard_state.path, 0, problem, ADVICE)
+        return hard_state
 
     def _open_newest(self) -> None:
         """Find the newest intact snapshot, open the Raft log that follows it, and log any damage found."""
@@ -115,12 +185,8 @@ class Store:
         Raises CorruptLogError if the hard state is older than the log, for example because its file was lost.
         """
         index, term = self._snapshot_position()
-        hard_state = self.hard_state.load()
-        if hard_state.term < self.segments.last_term:
-            problem = f"expected term {self.segments.last_term} or later, found {hard_state.term}"
-            raise CorruptLogError(self.hard_state.path, 0, problem, ADVICE)
         return Recovered(
-            hard_state=hard_state,
+            hard_state=self._load_hard_state(),
             snapshot_index=index,
             snapshot_term=term,
             entries=tuple(self.segments.read(index + 1, self.segments.last_index)),
@@ -158,6 +224,11 @@ class Store:
         self.snapshots.write(index, term, [content], configuration, is_repair=True)
         self._outgoing.close()
 
+    def remove_snapshots(self, paths: Iterable[Path]) -> None:
+        """Delete damaged snapshots that a new one replaces, and stop sending them to peers. Raises OSError."""
+        self.snapshots.remove(paths)
+        self._outgoing.close()
+
     def read_chunk(self, index: int, offset: int, size: int) -> SnapshotChunk:
         """Read a snapshot chunk to send to another member. Thread-safe, even while new snapshots are written.
 
@@ -168,6 +239,7 @@ class Store:
 
     def close(self) -> None:
         """Close the state directory's files and release its lock; log writers must be stopped first."""
+        self.is_closed = True
         self.segments.close()
         self._incoming.close()
         self._outgoing.close()
@@ -184,14 +256,16 @@ class Store:
         Raises CorruptLogError if entries are missing between the snapshot and the log.
         """
         index, term = self._snapshot_position()
+        if newest.damaged and not read_only.segment_paths(self.directory):
+            error = newest.damaged[0]
+            raise CorruptLogError(error.path, error.offset, error.problem, error.advice)
         segments = SegmentLog(self.directory / "raft", index, term, segment_bytes, device)
         base_index, _ = segments.base
         if base_index > index:
+            segments.close()
             problem = f"expected entry {index + 1}, but the Raft log starts at entry {segments.first_index}"
-            reasons = "".join(f" {damaged}" for damaged in newest.damaged)
-            advice = (
-                f"Entries are missing between the newest readable snapshot and the Raft log.{reasons} Restore a backup."
-            )
+            problem += "".join(f", and {damaged.summary}" for damaged in newest.damaged)
+            advice = "Entries are missing between the newest readable snapshot and the Raft log. Restore a backup."
             raise CorruptLogError(segments.directory, 0, problem, advice)
         # A leader's snapshot is installed before the log is reset. A crash in between leaves a log that ends before the
         # snapshot or conflicts with it, and that log is discarded.
@@ -204,7 +278,10 @@ class Store:
         """Log the damage and torn writes found while opening, and move corrupt snapshots aside."""
         for damaged in newest.damaged:
             moved_to = damaged.path.rename(damaged.path.with_suffix(".damaged"))
-            log.error("snapshot is damaged; using the previous snapshot", reason=str(damaged), moved_to=str(moved_to))
+            self.repairs.report(Part.SNAPSHOT, damaged.summary)
+            self.repairs.finish(Part.SNAPSHOT, f"using the previous snapshot and the log; the file is now {moved_to}")
+        for old in sorted(self.snapshots.directory.glob("*.damaged"))[1:-MAX_RECENT]:
+            old.unlink()
         for missing in self.blobs.packs.damaged:
             log.warning("stored job script or environment is unreadable", reason=str(missing))
         for torn in self.blobs.packs.torn:

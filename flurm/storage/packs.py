@@ -30,7 +30,7 @@ import google_crc32c
 from flurm.portable.files import drop_page_cache
 from flurm.storage.errors import BlobsLostError, CorruptBlobError, StorageError, from_os_error
 from flurm.storage.files import Device, make_directory, remove_leftovers, sync_directory, write_atomically
-from flurm.util.throttle import yielding
+from flurm.util.throttle import yield_cpu, yielding
 
 PACK_BYTES = 16 * 1024 * 1024
 _HEAD = struct.Struct("<I32s")
@@ -255,6 +255,60 @@ class PackFiles:
             self._suspect.discard(digest)
             self._lost.discard(digest)
 
+    def find_damage(self) -> list[CorruptBlobError]:
+        """Verify the packs while they are in use, and return their errors, including those in `damaged`."""
+        errors = [error for error in self.damaged if error.path.exists()]
+        for number, digests in self._usage_by_pack()[0].items():
+            try:
+                self._verify_pack(number, digests)
+            except CorruptBlobError as error:
+                errors.append(error)
+        return errors
+
+    def _get_for_repair(self, digest: str) -> bytes:
+        """Return a blob as `get` does, but treat a deleted pack file as corrupt."""
+        try:
+            return self.get(digest)
+        except StorageError as error:
+            if not isinstance(error.__cause__, FileNotFoundError):
+                raise
+            raise CorruptBlobError(Path(error.__cause__.filename), 0, "the file is missing", _ADVICE) from error
+
+    def _verify_pack(self, number: int, digests: Iterable[str]) -> None:
+        """Raise CorruptBlobError unless the blobs are intact, and the next start would find them in their pack."""
+        path, offset, last_start = self._path(number), 0, 0
+        for digest in yielding(digests, every=10):
+            with contextlib.suppress(KeyError):  # It was removed concurrently.
+                self._get_for_repair(digest)
+                pack, start, _ = _decode_location(self._index[digest])
+                last_start = max(last_start, start if pack == number else 0)
+        with contextlib.suppress(FileNotFoundError), path.open("rb", _SCAN_BUFFER_BYTES) as file:
+            while file.seek(offset) < last_start:
+                head = file.read(_HEAD.size)
+                if file.read(_CRC.size) != _CRC.pack(google_crc32c.value(head)):
+                    raise CorruptBlobError(path, offset, "checksum mismatch in a record header", _ADVICE)
+                offset += _OVERHEAD + _HEAD.unpack(head)[0]
+                yield_cpu()
+
+    def discard(self, path: Path) -> None:
+        """Move the intact blobs of a damaged pack to another one, and delete it. Raises StorageError or OSError."""
+        number, intact = _pack_number(path), {}
+        with self._exclusive_writer():
+            if number == self._current_pack:
+                self._close_pack()
+        for digest in yielding(self._usage_by_pack()[0][number], every=10):
+            try:
+                with contextlib.suppress(KeyError):
+                    intact[digest] = self._get_for_repair(digest)
+            except CorruptBlobError:
+                self.remove([digest])
+        with self._compaction_lock:
+            if not self._is_closed:
+                self.stage(intact)
+                self.sync()
+                path.unlink(missing_ok=True)
+                self.damaged = [error for error in self.damaged if error.path != path]
+
     def compact(self) -> int:
         """Rewrite each full pack that is less than half used, and return the bytes freed. Raises StorageError."""
         freed, emptied = 0, []
@@ -264,6 +318,8 @@ class PackFiles:
             with self._compaction_lock:
                 if self._is_closed or (number := _pack_number(path)) >= current_pack:
                     break
+                if not path.exists():  # A repair has discarded it.
+                    continue
                 live, used, size = digests_by_pack[number], bytes_by_pack[number], path.stat().st_size
                 if live and used * 2 >= size:
                     continue
@@ -276,7 +332,7 @@ class PackFiles:
                 return 0
             self.sync()
             for path in emptied:
-                path.unlink()
+                path.unlink(missing_ok=True)
         return freed
 
     def _usage_by_pack(self) -> tuple[defaultdict[int, list[str]], Counter[int]]:

@@ -45,6 +45,10 @@ class InvalidRecordError(Exception):
     """The bytes at an offset are not a valid log record or segment header."""
 
 
+class UnknownFormatError(InvalidRecordError):
+    """A log record or segment header has a valid checksum, but a kind or version that this release does not know."""
+
+
 def encode_record(entry: Entry, starts_batch: bool) -> bytes:
     """Encode a Raft entry as a checksummed record; `starts_batch` marks the first of one synced write."""
     kind = entry.kind | _BATCH_START if starts_batch else entry.kind
@@ -83,7 +87,7 @@ def decode_record(data: bytes, offset: int) -> LogRecord:
         entry = Entry(index, term, EntryKind(kind & ~_BATCH_START), data[start:end])
     except ValueError:
         known = ", ".join(str(int(k)) for k in EntryKind)
-        raise InvalidRecordError(
+        raise UnknownFormatError(
             f"invalid Raft log record: expected an entry kind of {known}, found {kind & ~_BATCH_START}"
         ) from None
     return LogRecord(entry, bool(kind & _BATCH_START), end)
@@ -115,5 +119,5 @@ def decode_header(data: bytes) -> tuple[int, int]:
             f"invalid Raft log file: expected a segment header with CRC-32C {expected:08x}, found {actual:08x}"
         )
     if version != _VERSION:
-        raise InvalidRecordError(f"unsupported Raft log file: expected format version {_VERSION}, found {version}")
+        raise UnknownFormatError(f"unsupported Raft log file: expected format version {_VERSION}, found {version}")
     return first_index, previous_term

@@ -15,24 +15,27 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.portable.files import drop_page_cache
 from flurm.raft.records import Entry
-from flurm.storage.errors import CorruptLogError
+from flurm.storage.errors import CorruptLogError, NewerFormatError
 from flurm.storage.records import (
     HEADER_SIZE,
     RECORD_OVERHEAD,
     RECORD_PREFIX_SIZE,
     InvalidRecordError,
     LogRecord,
+    UnknownFormatError,
     decode_header,
     decode_record,
     peek_index,
 )
+from flurm.util.throttle import yield_cpu
 
 _SECTOR_BYTES = 512
 _ZERO_BLOCK = bytes(16_384)
 DAMAGE_ADVICE = (
-    "Nothing was changed. On one of several controllers, move raft, snapshots and blobs out of the state directory: "
-    "it then copies the leader's log. Restore a single controller from a backup, "
+    "One of several controllers repairs this by itself when it starts, if `controllers` lists the others. "
+    "On a single controller, nothing was changed. Restore a backup or checkpoint with `flurm backup restore --force`, "
     "or remove the damaged segment and all later ones if losing their entries is acceptable."
 )
 
@@ -65,11 +68,13 @@ class SegmentScan(msgspec.Struct):
 def scan_segment(path: Path, data: bytes, is_last: bool) -> SegmentScan | None:
     """Verify the bytes of a Raft log segment and locate its records.
 
-    Return None if it is the last segment and its creation was interrupted. Raises CorruptLogError.
+    Return None if it is the last segment and its creation was interrupted. Raises CorruptLogError or NewerFormatError.
     """
     used = _used_length(data)
     try:
         first_index, previous_term = decode_header(data)
+    except UnknownFormatError as error:
+        raise NewerFormatError(path, str(error)) from None
     except InvalidRecordError as error:
         if is_last and used <= HEADER_SIZE:
             return None
@@ -78,6 +83,8 @@ def scan_segment(path: Path, data: bytes, is_last: bool) -> SegmentScan | None:
     while scan.end < used:
         try:
             record = decode_record(data, scan.end)
+        except UnknownFormatError as error:
+            raise NewerFormatError(path, str(error)) from None
         except InvalidRecordError as error:
             _check_is_torn_tail(path, data, used, scan, str(error), is_last)
             scan.torn = TornTail(str(path), scan.end, used - scan.end, str(error))
@@ -98,6 +105,25 @@ def _used_length(data: bytes) -> int:
         end -= len(_ZERO_BLOCK)
     start = max(end - len(_ZERO_BLOCK), 0)
     return start + len(data[start:end].rstrip(b"\0"))
+
+
+def find_segment_damage(path: Path, end: int) -> CorruptLogError | None:
+    """Verify the first `end` bytes of a segment in use, which were synced and so cannot be torn. Raises OSError."""
+    offset = 0
+    try:
+        with path.open("rb") as file:
+            drop_page_cache(file.fileno())
+            data = file.read(end)
+        decode_header(data)
+        offset = HEADER_SIZE
+        while offset < end:
+            offset = decode_record(data, offset).end
+            yield_cpu()
+    except FileNotFoundError:
+        return CorruptLogError(path, 0, "the file is missing", DAMAGE_ADVICE)
+    except InvalidRecordError as error:
+        return CorruptLogError(path, offset, str(error), DAMAGE_ADVICE)
+    return None
 
 
 def _check_order(path: Path, scan: SegmentScan, entry: Entry) -> None:

@@ -24,6 +24,7 @@ import os
 from array import array
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from flurm.portable.files import drop_page_cache
 from flurm.raft.records import Entry
@@ -43,6 +44,14 @@ SEGMENT_BYTES = 16 * 1024 * 1024
 _MIN_FREE_SEGMENTS = 16
 """Preallocate only if the disk has room for this many segments."""
 _NAME = "log-{:020d}.seg"
+
+
+class Extent(NamedTuple):
+    """The synced bytes of a segment file. They stay the same for as long as `truncations` does."""
+
+    path: Path
+    end: int
+    truncations: int
 
 
 class _Segment:
@@ -105,6 +114,7 @@ class SegmentLog:
         self._device = device or Device()
         self._poison_reason: str | None = None
         self._fd = -1
+        self._truncations = 0
         self._segments: list[_Segment] = []
         self._last_term = base_term
         try:
@@ -138,6 +148,18 @@ class SegmentLog:
     def size(self) -> int:
         """The number of bytes used in all segments."""
         return sum(segment.end for segment in self._segments)
+
+    def extents(self) -> list[Extent]:
+        """Describe the segments that hold entries, oldest first, so that another thread can verify them."""
+        self._check_usable()
+        return [Extent(segment.path, segment.end, self._truncations) for segment in self._segments if segment.offsets]
+
+    def seal(self, path: Path) -> int:
+        """Append no more to the segment `path`. Return its last index, or 0 if it is gone. Raises StorageError."""
+        self._check_usable()
+        if path == self._segments[-1].path and self._segments[-1].offsets:
+            self._roll()
+        return next((segment.last_index for segment in self._segments if segment.path == path), 0)
 
     def has_entry(self, index: int, term: int) -> bool:
         """Return whether the Raft log has the entry (`index`, `term`) or starts directly after it.
@@ -192,6 +214,7 @@ class SegmentLog:
             return
         if first < self.first_index:
             raise StorageError(f"Raft entry {first} is no longer in the log, which begins at {self.first_index}")
+        self._truncations += 1
         try:
             while first < self._segments[-1].first_index:
                 self._segments.pop().path.unlink()
@@ -210,7 +233,7 @@ class SegmentLog:
         """Delete the segments that hold no entry after ``upto``; the last one stays. Raises StorageError."""
         try:
             while len(self._segments) > 1 and self._segments[0].last_index <= upto:
-                self._segments[0].path.unlink()
+                self._segments[0].path.unlink(missing_ok=True)
                 del self._segments[0]
                 sync_directory(self.directory)
         except OSError as error:

@@ -23,8 +23,9 @@ from typing import BinaryIO
 import google_crc32c
 import msgspec
 
+from flurm.portable.files import drop_page_cache
 from flurm.raft.records import Configuration
-from flurm.storage.errors import CorruptSnapshotError, from_os_error
+from flurm.storage.errors import CorruptSnapshotError, NewerFormatError, StorageError, from_os_error
 from flurm.storage.files import atomic_writer, make_directory, remove_leftovers, sync_directory, write_atomically
 
 RETAINED_SNAPSHOTS = 2
@@ -34,6 +35,7 @@ _FOOTER = struct.Struct("<QI")
 _CRC = struct.Struct("<I")
 _MAGIC = b"FLURMSNP"
 _VERSION = 2
+_MAX_FUTURE_VERSION = 64
 _MAX_CONFIGURATION_BYTES = 1024 * 1024
 _READ_BYTES = 1024 * 1024
 _NAME = "snapshot-{:020d}.snap"
@@ -169,6 +171,28 @@ class SnapshotStore:
                 damaged.append(error)
         return LatestSnapshotInfo(None, tuple(damaged))
 
+    def find_damage(self) -> list[CorruptSnapshotError]:
+        """Verify all snapshots, while others may be written. Raises StorageError or OSError."""
+        errors = []
+        for path in self.paths():
+            try:
+                with path.open("rb") as file:
+                    drop_page_cache(file.fileno())
+                self.check(path)
+            except CorruptSnapshotError as error:
+                errors.append(error)
+            except (StorageError, OSError):
+                if path.exists():  # Otherwise a newer snapshot has replaced it.
+                    raise
+        return errors
+
+    def remove(self, paths: Iterable[Path]) -> None:
+        """Durably delete those of the snapshot files `paths` that exist. Raises OSError."""
+        with self._lock:
+            for path in paths:
+                path.unlink(missing_ok=True)
+            sync_directory(self.directory)
+
     def oldest_index(self) -> int:
         """Return the index of the oldest snapshot, or 0 if there is none. Later log entries must be retained."""
         paths = self.paths()
@@ -288,16 +312,31 @@ def _open_snapshot(path: Path) -> tuple[_Header, Iterator[bytes]]:
 
 
 def _read_header(path: Path, file: BinaryIO) -> _Header:
-    """Read and verify the header of an open snapshot file. Raises CorruptSnapshotError."""
+    """Read and verify the header of an open snapshot file. Raises CorruptSnapshotError or NewerFormatError."""
     start = file.read(_START.size)
     magic, version = _START.unpack(start) if len(start) == _START.size else (start, 0)
     if magic != _MAGIC or version not in _HEADERS:
         problem = f"expected a snapshot of format version 1 or {_VERSION}, found {magic!r} of version {version}"
-        raise CorruptSnapshotError(
-            path, 0, problem, f"{_ADVICE} If a newer release wrote the snapshot, use that release."
-        )
+        if magic == _MAGIC and _VERSION < version <= _MAX_FUTURE_VERSION and not _has_known_header(path, file):
+            raise NewerFormatError(path, problem)
+        raise CorruptSnapshotError(path, 0, problem, _ADVICE)
+    return _read_header_as(version, path, file)
+
+
+def _has_known_header(path: Path, file: BinaryIO) -> bool:
+    """Return whether the header's checksum fits a known format, so that only its version number is damaged."""
+    for version in _HEADERS:
+        with contextlib.suppress(CorruptSnapshotError):
+            _read_header_as(version, path, file)
+            return True
+    return False
+
+
+def _read_header_as(version: int, path: Path, file: BinaryIO) -> _Header:
+    """Read and verify a snapshot's header, assuming the format `version`."""
     layout = _HEADERS[version]
-    data = start + file.read(layout.size - _START.size)
+    file.seek(_START.size)
+    data = _START.pack(_MAGIC, version) + file.read(layout.size - _START.size)
     fields = layout.unpack(data) if len(data) == layout.size else (0, 0, 0, 0, 0)
     _, _, index, term, compression, *length = fields
     if length and length[0] <= _MAX_CONFIGURATION_BYTES:
@@ -311,9 +350,7 @@ def _read_header(path: Path, file: BinaryIO) -> _Header:
         configuration = Configuration.decode(encoded) if encoded else None
         return _Header(index, term, Compression(compression), configuration)
     except (ValueError, msgspec.DecodeError) as error:
-        raise CorruptSnapshotError(
-            path, 0, str(error), "The snapshot was written by a newer release: use that release."
-        ) from error
+        raise NewerFormatError(path, str(error)) from error
 
 
 def _read_content(path: Path, file: BinaryIO) -> Iterator[bytes]:

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import queue
 from collections.abc import Callable
-from typing import TypeAlias
+from concurrent.futures import Future
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 import structlog
@@ -35,6 +36,7 @@ MAX_GROUP_BYTES = 4 * 1024 * 1024
 WriterEvent: TypeAlias = Appended | AppendFailed | ChunkStored | ChunkFailed | SnapshotStored
 EventCallback: TypeAlias = Callable[[WriterEvent], None]
 
+T = TypeVar("T")
 log = structlog.get_logger(__name__)
 
 
@@ -56,11 +58,26 @@ class _Compact(msgspec.Struct, frozen=True):
     upto: int
 
 
+class _Call(msgspec.Struct, frozen=True):
+    """A request to the Raft log writer to call `task` between two writes."""
+
+    task: Callable[[], Any]
+    result: Future[Any]
+
+    def run(self) -> None:
+        """Pass the task's result or exception to its caller, unless the caller has stopped waiting."""
+        if self.result.set_running_or_notify_cancel():
+            try:
+                self.result.set_result(self.task())
+            except Exception as error:
+                self.result.set_exception(error)
+
+
 class _Stop(msgspec.Struct, frozen=True):
     """A request to the Raft log writer thread to exit after the work queued before it."""
 
 
-_Request: TypeAlias = Append | StoreChunk | _Compact | _Stop
+_Request: TypeAlias = Append | StoreChunk | _Compact | _Call | _Stop
 
 
 class LogWriter:
@@ -116,6 +133,15 @@ class LogWriter:
         """Queue the removal of segments that hold no entry after ``upto``. Raises queue.Full."""
         self._put(_Compact(upto))
 
+    def call(self, task: Callable[[], T], timeout_s: float) -> T:
+        """Return `task()`, called on the writer thread. Raises its exception, or TimeoutError."""
+        result: Future[T] = Future()
+        self._put(_Call(task, result))
+        try:
+            return result.result(timeout_s)
+        finally:
+            result.cancel()
+
     def _put(self, request: _Request) -> None:
         """Queue a request for the Raft log writer thread, or raise queue.Full instead of blocking."""
         if self._queue.qsize() >= MAX_QUEUED:
@@ -155,6 +181,8 @@ class LogWriter:
                 return False
             if isinstance(request, StoreChunk):
                 self._store_chunk(request)
+            elif isinstance(request, _Call):
+                request.run()
             else:
                 self._compact(request.upto)
             return True

@@ -42,6 +42,8 @@ _REDACTED_FAILURES = {
     "log_failure": "the controller cannot write the Raft log to disk; see flurm status and the log",
     "launch_failure": "job launches are failing; see flurm status and the log",
     "snapshot_failure": "the last snapshot failed; see flurm status and the log",
+    "storage_damage": "stored files are damaged; see flurm status and the log",
+    "storage_repaired": "damaged files were repaired; see flurm status and the log",
     "scheduler_failure": "the scheduler plugin is failing; see flurm status and the log",
     "checkpoint_failure": "the last checkpoint failed; see flurm status and the log",
 }

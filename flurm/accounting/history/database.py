@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
@@ -16,7 +17,7 @@ from typing import Any, cast
 import sqlalchemy as sa
 import structlog
 
-from flurm.accounting.errors import REPAIR_ADVICE, AccountingUnavailableError
+from flurm.accounting.errors import REPAIR_ADVICE, AccountingUnavailableError, CorruptHistoryError
 from flurm.accounting.history import schema
 from flurm.util.optional_deps import missing_extra_message
 
@@ -136,15 +137,31 @@ class Database:
             cause = getattr(error, "orig", error)
             if self._engine.name != "sqlite" or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_READONLY"):
                 self._engine.dispose()  # pooled connections may be read-only or lead to a demoted server
-            raise AccountingUnavailableError(self._describe_error(cause)) from error
+            message = " ".join(str(cause).split())
+            if _is_corruption(cause):
+                raise CorruptHistoryError(self._record_corruption(message)) from error
+            raise AccountingUnavailableError(message) from error
 
-    def _describe_error(self, error: Exception) -> str:
-        """Return a one-line error message, and record it in `corruption` if SQLite reports damage."""
-        message = " ".join(str(error).split())
-        if not getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
-            return message
+    def _record_corruption(self, message: str) -> str:
+        """Set and return `corruption`, given SQLite's message."""
         self.corruption = f"{self._engine.url.database} is damaged ({message}). {REPAIR_ADVICE}"
         return self.corruption
+
+    def check_integrity(self) -> None:
+        """Read a whole SQLite database without blocking its writer, and set `corruption` if it is damaged."""
+        if self._sqlite_file is None or self.corruption:
+            return
+        try:
+            # A pooled connection would check the pages in its cache instead of those in the file.
+            with closing(sqlite3.connect(f"{self._sqlite_file[0].as_uri()}?mode=ro", uri=True)) as connection:
+                (result,) = connection.execute("PRAGMA quick_check(1)").fetchone()
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            if isinstance(error, sqlite3.Error) and not _is_corruption(error):
+                log.warning("cannot check the accounting database for corruption", reason=str(error))
+                return
+            result = str(error)
+        if result != "ok":
+            self._record_corruption(" ".join(result.split()))
 
     @contextmanager
     def writing(self) -> Iterator[sa.Connection]:
@@ -162,6 +179,11 @@ class Database:
     def close(self) -> None:
         """Close the pooled connections."""
         self._engine.dispose()
+
+
+def _is_corruption(error: object) -> bool:
+    """Return whether a driver's error means a damaged SQLite file, as opposed to a full disk or a lock."""
+    return getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB"))
 
 
 def _inode(file: Path) -> int | None:

@@ -71,6 +71,7 @@ class EmbeddedBackend(AccountingBackend):
         self._failover = query_failover.QueryFailover(self, self._env, self._peer_names)
         self._maintenance: Future[bool] | None = None
         self.store.fill_gap, self.store.check_writable = self._fill_gap, self._before_write
+        self.store.has_peers = lambda: bool(self._peer_names())
         if self.store.is_restored and self._env.store.snapshot is not None:
             self._restored_s = int(time.time()) - 1
         if self._has_no_log():
@@ -199,9 +200,7 @@ class EmbeddedBackend(AccountingBackend):
         Raises `AccountingUnavailableError` or StorageError.
         """
         if not self.has_replicas:
-            raise AccountingUnavailableError(
-                "no other controller keeps a copy of this accounting history; restore it from a backup"
-            )
+            super().repair_history()
         if not any(map(self._recovery.has_complete_copy, self._peer_names())):
             raise AccountingUnavailableError(
                 "no other controller with a healthy accounting history is reachable; nothing was changed"

@@ -51,7 +51,8 @@ TREE_SPEC = msgspec.structs.replace(
     children=tuple(
         Child(child.id, METRICS_SPEC) if child.id == "flurm_metrics_sup" else child
         for child in flurm_sup.SPEC.children
-        if child.id not in ("flurm_accounting_sup", "flurm_federation_sup", "flurm_replica_checker")
+        if child.id
+        not in ("flurm_accounting_sup", "flurm_federation_sup", "flurm_replica_checker", "flurm_storage_checker")
     ),
 )
 """The controller's supervision tree without HTTP, accounting and federation, which need sockets or a database.

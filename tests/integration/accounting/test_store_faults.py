@@ -102,7 +102,8 @@ def test_temporary_fault_is_bypassed_and_reported_until_it_ends(cluster, fault, 
     assert cluster.stored("c3") == cluster.ids
 
 
-def test_corrupt_store_is_bypassed_reported_and_repaired(cluster):
+def test_corrupt_store_is_bypassed_reported_and_repaired(cluster, monkeypatch):
+    monkeypatch.setattr("flurm.controller.ha.scrubber.Scrubber._repair_history", lambda self: None)  # not by itself
     corrupt(cluster, "c3")
     with capture_logs() as logs:
         assert cluster.sacct("c3") == cluster.ids

@@ -14,6 +14,7 @@ from flurm.otp.runtime.sim import Simulation
 from flurm.raft.effects import TakeSnapshot
 from flurm.raft.events import SnapshotTaken
 from flurm.raft.records import Configuration
+from flurm.storage.damaged import RepairStatus
 from flurm.storage.errors import StorageFullError
 from flurm.web.metrics import _storage_metrics
 from tests.support.controller_environment import make_controller_env
@@ -31,7 +32,7 @@ class FailingStore:
     """A store whose snapshots fail while `error` is set."""
 
     def __init__(self, error):
-        self.error, self.attempts = error, 0
+        self.error, self.attempts, self.repairs = error, 0, RepairStatus()
 
     def take_snapshot(self, *_):
         self.attempts += 1

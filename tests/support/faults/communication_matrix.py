@@ -71,6 +71,7 @@ NON_ACTOR_PAIRS = {
     ("timer or thread", "flurm_health_checker"): SYNC,
     ("timer or thread", "flurm_tracer"): SYNC,
     ("timer or thread", "flurm_bookkeeper"): ASYNC,
+    ("timer or thread", "flurm_storage_checker"): ASYNC,
 }
 
 

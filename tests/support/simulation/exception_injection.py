@@ -61,6 +61,7 @@ SCENARIO = (
 NOT_SIMULATED = {
     "flurm_prometheus_exporter",
     "flurm_replica_checker",
+    "flurm_storage_checker",
     *supervision_tree.walk_subtree("flurm_accounting_sup"),
     *supervision_tree.walk_subtree("flurm_federation_sup"),
 }

@@ -165,3 +165,9 @@ def write_state_directory(directory, world, snapshot_at=None):
     store.hard_state.save(HardState(5, "a"))
     store.close()
     return directory
+
+
+def flip_byte(path, offset):
+    """Invert one byte of a file in place."""
+    with path.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 0xFF]), offset)

@@ -1,0 +1,137 @@
+"""Turns a state directory that cannot be read into that of a member that has lost its disk.
+
+Such a member copies the leader's log, and votes only afterwards (`flurm.raft.joining`). The steps are ordered so that
+a crash after any of them loses no file and earns no vote:
+
+1. Preserve the log, the snapshots, the job scripts and the vote under `damaged`.
+2. Write `raft/repair`. From now on, the next start repeats these steps.
+3. Give up the right to vote. The term stays above 0, so the member can never help to bootstrap an empty cluster.
+4. Remove the log and the snapshots, and note that in `raft/repair`, which stays until the member votes again.
+
+If only the term and vote are damaged, only their files are replaced.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import uuid
+from pathlib import Path
+
+import msgspec
+
+from flurm.raft.records import Configuration, EntryKind, HardState, StorageIdentity, StorageState
+from flurm.storage import damaged, hard_state, read_only
+from flurm.storage.damaged import Part
+from flurm.storage.errors import CorruptFileError, CorruptLogError
+from flurm.storage.files import TEMP_SUFFIX, sync_directory, write_atomically
+from flurm.storage.records import HEADER_SIZE, InvalidRecordError, decode_record
+from flurm.storage.recovery import DAMAGE_ADVICE
+
+__all__ = ["MARKER", "Rejoin", "check_has_log", "discard_state", "discard_vote", "is_sole_voter", "read_marker"]
+
+MARKER = "raft/repair"
+_HARD_STATE = "raft/hard_state"
+
+
+class Rejoin(msgspec.Struct, frozen=True):
+    """A repair that waits for the other controllers. `archive` is relative to the state directory."""
+
+    problem: str
+    archive: str
+    keeps_log: bool = False
+    is_discarding: bool = False
+
+    def describe(self, directory: Path) -> str:
+        """Tell the operator what happened to the state directory `directory`, and what to do."""
+        return (
+            f"{self.problem}. The previous files are in {directory / self.archive}. This controller does not vote "
+            "until it has caught up with a majority of healthy controllers, so list them in `controllers` and start "
+            "them. If there is no such majority, see Recover from corruption in docs/administration/storage.md"
+        )
+
+
+def read_marker(directory: Path) -> Rejoin | None:
+    """Return the unfinished repair of a state directory, if any. Raises OSError."""
+    try:
+        return msgspec.json.decode((directory / MARKER).read_bytes(), type=Rejoin)
+    except FileNotFoundError:
+        return None
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        # The storage identity withholds the vote, so only the explanation is lost.
+        return Rejoin("the record of an unfinished repair is unreadable", damaged.DIRECTORY)
+
+
+def check_has_log(directory: Path) -> None:
+    """Raise CorruptLogError if the log of a voting member was deleted or emptied, but not its snapshots.
+
+    The member would otherwise vote without the entries that it acknowledged after its last snapshot.
+    """
+    for path in read_only.segment_paths(directory):
+        with path.open("rb") as file:
+            if any(file.read(HEADER_SIZE)):
+                return
+    identity = hard_state.read(directory / _HARD_STATE).identity
+    if identity is not None and identity.state is StorageState.MEMBER and read_only.snapshot_paths(directory):
+        raise CorruptLogError(directory / "raft", 0, "the Raft log is missing or empty", DAMAGE_ADVICE)
+
+
+def is_sole_voter(directory: Path) -> bool:
+    """Return whether the last readable membership has one voter, as after a restore. No peer then has its state.
+
+    Raises StorageError or OSError.
+    """
+    newest = read_only.newest_snapshot(directory)
+    index, members = (newest.index, newest.configuration) if newest else (0, None)
+    for path in read_only.segment_paths(directory):
+        data, offset = path.read_bytes(), HEADER_SIZE
+        with contextlib.suppress(InvalidRecordError):
+            while offset < len(data):
+                entry, _, offset = decode_record(data, offset)
+                if entry.kind is EntryKind.CONFIGURATION and entry.index > index:
+                    members = Configuration.decode(entry.payload)
+    return members is not None and len({*members.voters, *members.outgoing}) == 1
+
+
+def discard_state(directory: Path, member: str, problem: str) -> None:
+    """Set the log, snapshots and vote of `member` aside. Raises StorageError or OSError.
+
+    The job scripts also stay in place, where they are verified whenever they are read.
+    """
+    files = (path for name in ("raft", "snapshots", "blobs") for path in (directory / name).rglob("*"))
+    archive = damaged.preserve(
+        directory, Part.STATE, (path for path in files if path != directory / MARKER and path.suffix != TEMP_SUFFIX)
+    )
+    repair = read_marker(directory)
+    if repair is None or repair.keeps_log:  # Otherwise the earlier attempt has preserved the more complete state.
+        repair = Rejoin(problem, str(archive.relative_to(directory)))
+    _write_marker(directory, msgspec.structs.replace(repair, is_discarding=True))
+    _give_up_vote(directory, member, 0)
+    for path in (*reversed(read_only.segment_paths(directory)), *read_only.snapshot_paths(directory)):
+        path.unlink()
+        sync_directory(path.parent)
+    _write_marker(directory, msgspec.structs.replace(repair, is_discarding=False))
+    damaged.prune(directory, Part.STATE, keep=directory / repair.archive)
+
+
+def discard_vote(directory: Path, member: str, problem: str, log_term: int) -> None:
+    """Replace the term and vote of `member`, whose intact log ends in `log_term`. Raises StorageError or OSError."""
+    path = directory / _HARD_STATE
+    archive = damaged.preserve(directory, Part.VOTE, [path, path.with_name(hard_state.IDENTITY)])
+    if read_marker(directory) is None:
+        _write_marker(directory, Rejoin(problem, str(archive.relative_to(directory)), keeps_log=True))
+    _give_up_vote(directory, member, log_term)
+    damaged.prune(directory, Part.VOTE)
+
+
+def _give_up_vote(directory: Path, member: str, log_term: int) -> None:
+    """Store the identity of new storage, with as much of the term and vote as is known."""
+    file, old = hard_state.HardStateFile(directory / _HARD_STATE), HardState()
+    with contextlib.suppress(CorruptFileError):
+        old = file.load()
+    term = max(old.term, log_term, 1)
+    identity = StorageIdentity(uuid.uuid4().hex, member, StorageState.JOINING)
+    file.save(HardState(term, old.voted_for if term == old.term else None, identity))
+
+
+def _write_marker(directory: Path, repair: Rejoin) -> None:
+    write_atomically(directory / MARKER, [msgspec.json.encode(repair)])
