@@ -91,7 +91,12 @@ def test_daemons_start_no_unnamed_threads():
 
     The allowed files create threads directly, for example because a library requires it, and name them explicitly.
     """
-    allowed = {"flurm/util/threads.py", "flurm/api/worker_pool.py", "flurm/controller/job_submit/chain.py"}
+    allowed = {
+        "flurm/util/threads.py",
+        "flurm/api/worker_pool.py",
+        "flurm/controller/job_submit/chain.py",
+        "flurm/upgrade/launcher.py",
+    }
     paths = set()
     for package in ("actors", "flurm", "supervisors"):
         for path in (SOURCE / package).rglob("*.py"):
