@@ -197,7 +197,7 @@ class SimController:
             return
         is_disk_failing = self.disk.full or self.disk.failing_syncs
         try:
-            self.store = SimStore(self.directory, self.disk, self.world.recorder)
+            self.store = self._open_store()
         except StorageError as error:
             if is_disk_failing and not isinstance(error, CorruptFileError):
                 self.scheduler.call_at(self.scheduler.now_s + 1.0, self.start)  # As a service manager would.
@@ -212,6 +212,10 @@ class SimController:
         self._build_environment(system, self.store)
         self.system = system
         self.scheduler.spawn(lambda: self._run_tree(system), owner=system)
+
+    def _open_store(self) -> SimStore:
+        """Open the state directory without self-repair, which would hide a bug that corrupts the log."""
+        return SimStore(self.directory, self.disk, self.world.recorder)
 
     def _build_environment(self, system: Simulation[ControllerEnvironment], store: SimStore) -> None:
         """Build the actors' shared dependencies, with simulated versions of those that do I/O."""

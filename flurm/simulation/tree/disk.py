@@ -267,13 +267,15 @@ class SimStore(Store):
     `owner` is the simulated actor system to which the log writer's task belongs.
     """
 
-    def __init__(self, directory: Path, disk: SimDisk, recorder: JobTraceRecorder | None = None) -> None:
+    def __init__(
+        self, directory: Path, disk: SimDisk, recorder: JobTraceRecorder | None = None, rejoin_as: str | None = None
+    ) -> None:
         """Open a controller's state directory on a simulated disk. `recorder` traces Raft log appends."""
         self.disk = disk
         self.recorder = recorder
         self.owner: Any = None
         device, blob_device = SimDevice(disk, simulate_latency=True), SimDevice(disk, simulate_latency=False)
-        super().__init__(directory, SEGMENT_BYTES, device, blob_device)
+        super().__init__(directory, SEGMENT_BYTES, device, blob_device, rejoin_as=rejoin_as)
         self.writer_lock = SimRLock(disk.scheduler)  # type: ignore[assignment]
         self.hard_state = SimHardState(directory / "raft" / "hard_state", disk)
 

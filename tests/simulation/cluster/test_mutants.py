@@ -30,6 +30,6 @@ def test_site_simulation_detects_mutant_with_several_seeds(mutant, monkeypatch):
     fault_kind, symptom = mutants.SITE[mutant]
     mutant(monkeypatch)
     plans = (plan.generate_site_plan(seed, seconds=SITE_SECONDS) for seed in range(1, 1 + SITE_SEEDS))
-    reports = (world.run(p) for p in plans if any(fault.kind == fault_kind for fault in p.faults))
+    reports = (world.run(p) for p in plans if any(fault_kind in (None, fault.kind) for fault in p.faults))
     seeds = (report.plan.seed for report in reports if re.search(symptom, "\n".join(report.violations)))
     assert len(list(islice(seeds, DETECTIONS))) == DETECTIONS

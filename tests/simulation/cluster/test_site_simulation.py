@@ -91,3 +91,15 @@ def test_site_fault_is_rejected_in_a_basic_plan():
 def test_site_plan_round_trips_through_encoding():
     site_plan = plan.generate_site_plan(9)
     assert Plan.decode(site_plan.encode()) == site_plan
+
+
+@thorough_only
+def test_controller_recovers_when_its_only_snapshot_is_corrupt():
+    faults = (Fault(15, "wipe", "c2", for_s=0.5), Fault(18, "flip", "c2", for_s=1), Fault(20, "flip", "c2", for_s=1))
+    assert world.run(Plan(1, seconds=SECONDS, faults=faults, site=True)).violations == []
+
+
+@thorough_only
+def test_wiped_controller_starts_once_its_disk_has_room():
+    faults = (Fault(4, "wipe", "c2", for_s=1), Fault(4, "full_disk", "c2", for_s=3))
+    assert world.run(Plan(1, seconds=12, faults=faults, site=True)).violations == []

@@ -17,6 +17,8 @@ from flurm.controller.rpc.dispatch import RpcService
 from flurm.core import request_dedup, snapshot
 from flurm.core.commands import SubmitJob
 from flurm.core.jobs import lifecycle
+from flurm.core.policy.limit_usage import LimitUsage
+from flurm.core.records import tables
 from flurm.raft import election, following, joining, replication
 from flurm.raft.limits import Timing
 from flurm.raft.messages import AppendReply
@@ -175,6 +177,17 @@ def marks_nodes_down_without_asking_peers(patch: Patch) -> None:
     patch.setattr(node_probes, "other_voters", lambda env: [])
 
 
+def ignores_limits(patch: Patch) -> None:
+    """Make the scheduler start jobs regardless of association and QOS limits."""
+    patch.setattr(LimitUsage, "find_violation", lambda self, limits, job_usage: None)
+
+
+def keeps_counting_finished_jobs(patch: Patch) -> None:
+    """Make jobs count against submit limits for ever."""
+    original = tables._update_submitted
+    patch.setattr(tables, "_update_submitted", lambda cluster, jobs: original(cluster, [j for j in jobs if j[1] > 0]))
+
+
 ALL: tuple[Mutant, ...] = (
     commits_without_quorum,
     does_not_sync,
@@ -191,9 +204,11 @@ ALL: tuple[Mutant, ...] = (
     reads_without_confirming_leadership,
     trusts_its_lease_too_long,
 )
-SITE: dict[Mutant, tuple[str, str]] = {
+SITE: dict[Mutant, tuple[str | None, str]] = {
     votes_with_a_wiped_disk: ("wipe_laggard", "without acknowledged jobs|differs from the other|assigned to both"),
     skips_history_that_peers_still_hold: ("history_gap", "accounting history of .* lacks jobs"),
     marks_nodes_down_without_asking_peers: ("leader_node_cut", "was marked down although"),
+    ignores_limits: (None, "exceed the limit"),
+    keeps_counting_finished_jobs: (None, "count against submit limits"),
 }
 """The mutants that only the simulated site detects, with the fault that exposes each and the expected violation."""

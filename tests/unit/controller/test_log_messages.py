@@ -6,13 +6,14 @@ from pathlib import Path
 import pytest
 
 from flurm.simulation.tree.invariants import BUG_EVENTS
+from flurm.simulation.tree.site.invariants import ACCOUNTING_BUG_EVENTS, TRANSFERS_EXHAUSTED_EVENT
 
 ROOT = Path(__file__).parents[3]
 SOURCES = (
     "actors/**/*.py",
     *(
         f"flurm/{package}/**/*.py"
-        for package in ("app", "controller", "dbd", "flurmd", "net", "node", "storage", "util")
+        for package in ("accounting", "app", "controller", "dbd", "flurmd", "net", "node", "storage", "util")
     ),
 )
 # `RateLimitedLog.warn` and `ReadinessGate._refuse_clients` log their first argument.
@@ -40,4 +41,4 @@ def test_every_message_in_the_troubleshooting_table_is_logged(logged_events: set
 
 
 def test_every_event_that_fails_a_simulation_is_logged(logged_events: set[str]) -> None:
-    assert set(BUG_EVENTS) - logged_events == set()
+    assert {*BUG_EVENTS, *ACCOUNTING_BUG_EVENTS, TRANSFERS_EXHAUSTED_EVENT} - logged_events == set()

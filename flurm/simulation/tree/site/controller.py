@@ -106,6 +106,11 @@ class SiteController(SimController):
             self._basic_config = replace(self._basic_config, raft_bootstrap=False)
         self.world.occurrences["wiped disk"] += 1
 
+    def _open_store(self) -> SimStore:
+        """Open the state directory, with self-repair only if a fault has corrupted it."""
+        is_corrupted = self.name in self.world.corrupted_controllers
+        return SimStore(self.directory, self.disk, rejoin_as=self.name if is_corrupted else None)
+
     def _build_environment(self, system: Simulation[ControllerEnvironment], store: SimStore) -> None:
         self.config = self.load_config()
         super()._build_environment(system, store)
