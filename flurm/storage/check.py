@@ -88,7 +88,7 @@ class _Checker:
                 "Repeat the restore with `flurm backup restore --force FILE`.",
             )
             return self._report
-        if (repair := rejoin.read_marker(self._directory)) is not None:
+        if (repair := rejoin.unfinished_repair(self._directory)) is not None:
             advice = f"{repair.describe(self._directory)}."
             self._add_damage(self._directory / rejoin.MARKER, 0, "a repair has not finished", advice)
         self._check_log()

@@ -54,7 +54,7 @@ def find_old_state_dir(directory: Path, subdir: str) -> Path:
 
     An interrupted attempt or an unfinished repair may already have moved it aside.
     """
-    if (repair := rejoin.read_marker(directory)) is not None and not repair.keeps_log:
+    if (repair := rejoin.unfinished_repair(directory)) is not None and not repair.keeps_log:
         return directory / damaged.DIRECTORY / Path(repair.archive).name
     return next((path for path in _interrupted_archives(directory) if (path / subdir).is_dir()), directory)
 

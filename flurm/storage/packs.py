@@ -291,7 +291,7 @@ class PackFiles:
                 yield_cpu()
 
     def discard(self, path: Path) -> None:
-        """Move the intact blobs of a damaged pack to another one, and delete it. Raises StorageError or OSError."""
+        """Move the intact blobs of a damaged or torn pack elsewhere, and delete it. Raises StorageError or OSError."""
         number, intact = _pack_number(path), {}
         with self._exclusive_writer():
             if number == self._current_pack:
@@ -308,6 +308,7 @@ class PackFiles:
                 self.sync()
                 path.unlink(missing_ok=True)
                 self.damaged = [error for error in self.damaged if error.path != path]
+                self.torn = [error for error in self.torn if error.path != path]
 
     def compact(self) -> int:
         """Rewrite each full pack that is less than half used, and return the bytes freed. Raises StorageError."""

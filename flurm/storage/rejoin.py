@@ -22,12 +22,21 @@ import msgspec
 from flurm.raft.records import Configuration, EntryKind, HardState, StorageIdentity, StorageState
 from flurm.storage import damaged, hard_state, read_only
 from flurm.storage.damaged import Part
-from flurm.storage.errors import CorruptFileError, CorruptLogError
+from flurm.storage.errors import CorruptFileError, CorruptLogError, StorageError
 from flurm.storage.files import TEMP_SUFFIX, sync_directory, write_atomically
 from flurm.storage.records import HEADER_SIZE, InvalidRecordError, decode_record
 from flurm.storage.recovery import DAMAGE_ADVICE
 
-__all__ = ["MARKER", "Rejoin", "check_has_log", "discard_state", "discard_vote", "is_sole_voter", "read_marker"]
+__all__ = [
+    "MARKER",
+    "Rejoin",
+    "check_has_log",
+    "discard_state",
+    "discard_vote",
+    "is_sole_voter",
+    "read_marker",
+    "unfinished_repair",
+]
 
 MARKER = "raft/repair"
 _HARD_STATE = "raft/hard_state"
@@ -51,7 +60,7 @@ class Rejoin(msgspec.Struct, frozen=True):
 
 
 def read_marker(directory: Path) -> Rejoin | None:
-    """Return the unfinished repair of a state directory, if any. Raises OSError."""
+    """Return the repair that a state directory records, which may have just finished. Raises OSError."""
     try:
         return msgspec.json.decode((directory / MARKER).read_bytes(), type=Rejoin)
     except FileNotFoundError:
@@ -59,6 +68,17 @@ def read_marker(directory: Path) -> Rejoin | None:
     except (msgspec.DecodeError, UnicodeDecodeError):
         # The storage identity withholds the vote, so only the explanation is lost.
         return Rejoin("the record of an unfinished repair is unreadable", damaged.DIRECTORY)
+
+
+def unfinished_repair(directory: Path) -> Rejoin | None:
+    """Return the recorded repair, unless the member has regained its vote since. Raises OSError."""
+    repair = read_marker(directory)
+    if repair is not None and not repair.is_discarding:
+        with contextlib.suppress(StorageError):  # An unreadable identity proves nothing.
+            identity = hard_state.read(directory / _HARD_STATE).identity
+            if identity is not None and identity.state is StorageState.MEMBER:
+                return None
+    return repair
 
 
 def check_has_log(directory: Path) -> None:
@@ -101,7 +121,7 @@ def discard_state(directory: Path, member: str, problem: str) -> None:
     archive = damaged.preserve(
         directory, Part.STATE, (path for path in files if path != directory / MARKER and path.suffix != TEMP_SUFFIX)
     )
-    repair = read_marker(directory)
+    repair = unfinished_repair(directory)
     if repair is None or repair.keeps_log:  # Otherwise the earlier attempt has preserved the more complete state.
         repair = Rejoin(problem, str(archive.relative_to(directory)))
     _write_marker(directory, msgspec.structs.replace(repair, is_discarding=True))
@@ -117,7 +137,7 @@ def discard_vote(directory: Path, member: str, problem: str, log_term: int) -> N
     """Replace the term and vote of `member`, whose intact log ends in `log_term`. Raises StorageError or OSError."""
     path = directory / _HARD_STATE
     archive = damaged.preserve(directory, Part.VOTE, [path, path.with_name(hard_state.IDENTITY)])
-    if read_marker(directory) is None:
+    if unfinished_repair(directory) is None:
         _write_marker(directory, Rejoin(problem, str(archive.relative_to(directory)), keeps_log=True))
     _give_up_vote(directory, member, log_term)
     damaged.prune(directory, Part.VOTE)

@@ -242,6 +242,7 @@ class SegmentLog:
     def reset(self, base_index: int, base_term: int) -> None:
         """Discard all entries and restart the log after the snapshot at (`base_index`, `base_term`)."""
         self._check_usable()
+        self._truncations += 1
         try:
             for segment in reversed(self._segments):
                 segment.path.unlink()

@@ -49,12 +49,25 @@ class BlobSync:
         self._peers = peers
         self._blobs = blobs
         self._published = published
+        self._catch_ups: set[object] = set()
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether a call of `fetch_missing` is running, so that missing blobs are expected."""
+        return bool(self._catch_ups)
 
     def fetch_missing(self) -> None:
         """Fetch the missing scripts and environments of current jobs from the other controllers.
 
         Blocks for as long as there is progress. Raises StorageError if they cannot be made durable.
         """
+        self._catch_ups.add(token := object())
+        try:
+            self._fetch_referenced()
+        finally:
+            self._catch_ups.discard(token)
+
+    def _fetch_referenced(self) -> None:
         self._blobs.cancel_collection()  # The new state may use blobs that were garbage in the previous one.
         transfer = BlobDownload(self._blobs, referenced_blobs(self._published.cluster))
         missing = len(transfer.next_requests(1 << 30))

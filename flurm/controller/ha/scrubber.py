@@ -69,8 +69,10 @@ class Scrubber:
             for part, scrub in scrubs.items():
                 started_s = self._env.clock.monotonic()
                 if check_all or started_s >= self._due_s[part]:
-                    self._attempt(scrub)
-                    self._schedule(part, started_s)
+                    try:
+                        self._attempt(scrub)
+                    finally:
+                        self._schedule(part, started_s)
             self._attempt(self._repair_history)
 
     def _attempt(self, step: Callable[[], None]) -> None:
@@ -163,6 +165,7 @@ class Scrubber:
     def _scrub_scripts(self) -> None:
         """Drop damaged job scripts and environments, and fetch all that the current jobs lack."""
         blobs, published = self._store.blobs, self._env.published
+        self._check_not_catching_up()
         if errors := blobs.find_damage():
             self._preserve(Part.SCRIPTS, errors)
             blobs.discard_files({error.path for error in errors})
@@ -170,6 +173,7 @@ class Scrubber:
             raise _PostponedError
         missing = blobs.missing(referenced_blobs(published.cluster))
         if missing and self._blob_sync is not None:
+            self._check_not_catching_up()  # A snapshot may have arrived during the check.
             self._blob_sync.fetch(missing)
             blobs.sync()
             missing = blobs.missing(missing)
@@ -183,6 +187,12 @@ class Scrubber:
             )
         else:
             self._finish(Part.SCRIPTS, "all unfinished jobs have their scripts and environments")
+            # A later start could not tell the remains of an interrupted write from damage.
+            blobs.discard_files({error.path for error in blobs.packs.torn})
+
+    def _check_not_catching_up(self) -> None:
+        if self._blob_sync is not None and self._blob_sync.is_catching_up:
+            raise _PostponedError
 
     def _check_history(self) -> None:
         if self._env.accounts is not None:

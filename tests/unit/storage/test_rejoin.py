@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from flurm.raft.records import Configuration, Entry, HardState, StorageIdentity, StorageState
-from flurm.storage import read_only, snapshots
+from flurm.storage import check, read_only, snapshots
 from flurm.storage.errors import CorruptLogError, NewerFormatError, StorageError, StorageFullError
 from flurm.storage.install_state import find_old_state_dir
 from flurm.storage.layout import Store
@@ -181,3 +181,16 @@ def test_files_are_copied_if_the_file_system_has_no_hard_links(tmp_path, monkeyp
     monkeypatch.setattr(os, "link", failing_with(errno.EPERM))
     with open_member(tmp_path):
         assert contents(tmp_path / "damaged/state-1") == before
+
+
+def test_repair_is_over_once_the_member_votes_even_if_it_stops_at_once(tmp_path):
+    corrupt_log(write_member(tmp_path))
+    with open_member(tmp_path) as store:
+        for entry in LOG:
+            store.segments.append([entry])
+        store.hard_state.save(HardState(5, "b", StorageIdentity("new", "a", StorageState.MEMBER)))
+    assert find_old_state_dir(tmp_path, "raft") == tmp_path
+    assert "a repair has not finished" not in {finding.problem for finding in check.check(tmp_path).findings}
+    corrupt_log(tmp_path)
+    with open_member(tmp_path):
+        assert find_old_state_dir(tmp_path, "raft") == tmp_path / "damaged/state-2"
