@@ -50,6 +50,8 @@ class ProcessThread(threading.Thread):
     """A thread that runs an actor. Threads that it creates belong to that actor."""
 
     process: Any = None
+    blocking_depth = 0
+    """The number of nested `blocking_section` blocks that the thread is in."""
     blocking_hook: BlockingHook | None = None
 
     def hand_off(self) -> None:
@@ -68,16 +70,19 @@ def blocking_section() -> Iterator[None]:
     """Mark a block that waits for an external service, such as a name service.
 
     This moves any other actors that share the thread to another one, and enters the hook that was set with
-    `set_blocking_hook`.
+    `set_blocking_hook`. The watchdog does not restart an actor for the time that it spends in the block.
     """
     hand_off_dispatcher()
     thread = threading.current_thread()
-    with (
-        thread.blocking_hook()
-        if isinstance(thread, ProcessThread) and thread.blocking_hook
-        else contextlib.nullcontext()
-    ):
+    if not isinstance(thread, ProcessThread):
         yield
+        return
+    thread.blocking_depth += 1
+    try:
+        with thread.blocking_hook() if thread.blocking_hook else contextlib.nullcontext():
+            yield
+    finally:
+        thread.blocking_depth -= 1
 
 
 def set_blocking_hook(hook: BlockingHook | None) -> None:

@@ -117,7 +117,9 @@ class Watchdog:
         class_name = process.module.code_class().__name__
         name = process.name or class_name
         rule = self._rules.get(name) or self._rules.get(class_name, DEFAULT_RULE)
-        return Sample(name, rule, process.handled, process.starting or process.waiting is not None, process.suspended)
+        is_waiting, thread = process.starting or process.waiting is not None, _find_thread(process)
+        awaits_service = thread is not None and thread.blocking_depth > 0
+        return Sample(name, rule, process.handled, is_waiting, process.suspended, awaits_service)
 
     def _execute(self, action: Action, process: Process) -> None:
         """Log and take one action against a stuck actor, unless it has exited or progressed since its sample."""

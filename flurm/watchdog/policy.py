@@ -55,6 +55,8 @@ class Sample(msgspec.Struct, frozen=True):
     is_waiting: bool = False
     """Whether the actor is in `init` or waits for the reply to a call."""
     is_suspended: bool = False
+    awaits_service: bool = False
+    """Whether the actor waits for an external service, such as a name service, which no restart can repair."""
 
 
 class Stall(msgspec.Struct, frozen=True):
@@ -129,4 +131,7 @@ def _extend(stall: Stall | None, sample: Sample, elapsed_s: float) -> Stall:
     """Add `elapsed_s` to a stall, or begin a new one if the actor has progressed, been suspended or resumed."""
     if stall is None or (stall.sample.handled, stall.sample.is_suspended) != (sample.handled, sample.is_suspended):
         return Stall(sample)
-    return Stall(sample, stall.duration_s + elapsed_s * (WAITING_WEIGHT if sample.is_waiting else 1), stall.has_failed)
+    duration_s = stall.duration_s + elapsed_s * (WAITING_WEIGHT if sample.is_waiting else 1)
+    if sample.awaits_service:  # This time leads to a report, but to no remedy.
+        duration_s = max(stall.duration_s, min(duration_s, sample.rule.stuck_s))
+    return Stall(sample, duration_s, stall.has_failed)

@@ -11,10 +11,11 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
+from flurm.bridge import name_service
 from flurm.otp import Child, Dispatcher, GenServer, NoReply, Ok, Supervisor, System
 from flurm.watchdog import monitor
 from flurm.watchdog.monitor import Watchdog
-from flurm.watchdog.policy import StallRule
+from flurm.watchdog.policy import Action, StallRule
 from tests.support.waiting import wait_until
 
 
@@ -95,6 +96,21 @@ def test_only_time_in_which_the_daemon_could_run_counts(system, release, monkeyp
     for _ in gaps_s:
         check(watchdog)
     assert bool(watchdog.stuck) is is_stuck
+
+
+def test_actor_that_waits_for_the_name_service_is_only_reported(system, monkeypatch):
+    entered, release = threading.Event(), threading.Event()
+    monkeypatch.setattr(name_service, "_cache", {})
+    monkeypatch.setattr(name_service, "_look_up_gids", lambda _: entered.set() or (release.wait() and ()))
+    monkeypatch.setattr(monitor, "time", SimpleNamespace(monotonic=itertools.count(1).__next__))
+    monkeypatch.setattr(monitor, "measure_cpu_share", lambda: 1)
+    watchdog = Watchdog(system, {"worker": StallRule(10, 20, is_essential=True)})
+    system.cast("worker", lambda: name_service.groups_of(54321))
+    assert entered.wait(30)
+    for _ in range(50):
+        check(watchdog)
+    release.set()
+    assert watchdog.actions == {Action.REPORT: 1}
 
 
 DAEMON = """
