@@ -11,7 +11,8 @@ While no job changes, the same body is returned, including the timestamp. A clie
 learns that nothing has changed. The body is therefore hashed only once between two sweeps.
 
 Identical requests that arrive during a build wait for it. Their own states are old by then, and listing each would move
-the caches back in time. The first of them therefore lists the latest state, and the others share its result.
+the caches back in time. The first of them therefore lists the latest state, and the others share its result. A request
+was authorized against its own state, so it gets a later one only if the access rules are still the same.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from io import BytesIO
 from itertools import count, filterfalse
+from operator import attrgetter, is_
 from typing import NamedTuple
 
 from flurm.bridge.info.job_filter import is_revoked, without_hidden_jobs
@@ -61,6 +63,7 @@ MAX_JOINED_BYTES = 16 << 20
 """A listing up to this size is joined when it is reused a second time, because one block is cheaper to send."""
 
 _RELEVANT_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL)
+_ACCESS_RULES = attrgetter("settings", "partitions", "registry")
 
 
 class ListingFilter(NamedTuple):
@@ -117,8 +120,8 @@ class _BuildQueue:
     def __init__(self) -> None:
         """Start with no requests."""
         self.lock, self.tickets = threading.Lock(), count()
-        self.shared: tuple[int, Body] = -1, b""
-        """A ticket, and a body whose state is recent enough for all requests with earlier tickets."""
+        self.shared: tuple[int, tuple[object, ...], Body] = -1, (), b""
+        """A ticket, and the access rules and body of a state that is recent enough for all earlier tickets."""
 
 
 class ResponseCache:
@@ -224,15 +227,17 @@ class ResponseCache:
             queue = self._queues.setdefault((msg_type, key), _BuildQueue())
         ticket = next(queue.tickets)
         with _holding(queue.lock) as has_waited:
-            if ticket < queue.shared[0]:
-                return queue.shared[1]
+            shared_ticket, rules, body = queue.shared
+            if ticket < shared_ticket and _has_access_rules(cluster, rules):
+                return body
             ticket = next(queue.tickets)  # Every request with an earlier ticket has read its state by now.
-            if not has_waited or (latest := self._latest_state()) is None:
+            latest = self._latest_state() if has_waited else None
+            if latest is None or not _has_access_rules(cluster, rules := _ACCESS_RULES(latest)):
                 return build(cluster)
             body = build(latest)
             if isinstance(body, ChunkedBody):  # Otherwise each request would hash it at the same time.
                 body_digest(msg_type, body)
-            queue.shared = ticket, body
+            queue.shared = ticket, rules, body
             return body
 
     def sweep(self, cluster: Cluster) -> None:
@@ -283,6 +288,11 @@ class ResponseCache:
             variant = variants[key] = JobRecords(cluster, *key) if known is None else known.for_state(cluster)
             self._variants = dict(list(variants.items())[-MAX_VARIANTS:])
         return variant
+
+
+def _has_access_rules(cluster: Cluster, rules: tuple[object, ...]) -> bool:
+    """Compare by identity, because a reconfiguration of PrivateData replaces the settings with equal ones."""
+    return all(map(is_, _ACCESS_RULES(cluster), rules))
 
 
 @contextmanager

@@ -147,7 +147,9 @@ def set_priorities(site, priority):
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-def test_work_after_a_change_hardly_grows_with_the_site(name):
+def test_work_after_a_change_hardly_grows_with_the_site(name, monkeypatch):
+    monkeypatch.setattr("flurm.util.throttle.BACKOFF_SLICE_S", float("inf"))  # Pauses would add calls on a busy host.
+
     def calls_after_change(scale):
         site, cache = site_with_queue(200 * scale, nodes=40 * scale), ResponseCache()
 
@@ -209,6 +211,30 @@ def test_requests_that_wait_for_a_build_share_one_listing_of_the_latest_state(na
         ask(site, name, cache)
     assert listed_counts == [10, 13]
     assert [reply.result() for reply in replies] == [ask(site, name, ResponseCache())] * 3
+
+
+@pytest.mark.parametrize("name", ["squeue", "sprio"])
+@pytest.mark.parametrize("rules", ["settings", "registry"])
+def test_waiting_request_gets_no_job_from_after_a_change_of_the_access_rules(name, rules, monkeypatch):
+    site, waiting, replies = site_with_queue(10), threading.Semaphore(0), []
+    cache = ResponseCache(lambda: site.cluster)
+
+    def index_while_the_rules_change(*args):
+        if not replies:
+            replies.append(threads.submit(ask, site, name, cache))
+            assert waiting.acquire(timeout=60)
+            if rules == "settings":
+                site.cluster = site.cluster.with_(settings=site.cluster.settings.with_())
+            else:
+                site.put_rows(site.cluster.registry.qos["normal"].with_(limits={"usage_factor": 2}))
+            site.cluster = put_new_jobs(site.cluster, [site.job(1).with_(id=11)])
+        return ResponseCache.job_pages(cache, *args)
+
+    monkeypatch.setattr(response_cache, "blocking_section", lambda: nullcontext(waiting.release()))
+    monkeypatch.setattr(cache, "job_pages", index_while_the_rules_change)
+    with ThreadPoolExecutor(1) as threads:
+        before = ask(site, name, cache)
+    assert replies[0].result() == before
 
 
 def test_new_priorities_are_patched_into_cached_records(listed, monkeypatch):
