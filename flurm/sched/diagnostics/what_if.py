@@ -31,7 +31,7 @@ from flurm.sched.partition_access import GroupLookup, admit_queue
 from flurm.sched.plan import RECHECK_INTERVAL_S, Plan
 from flurm.sched.policies import Backfill, Policy
 from flurm.sched.priority import decay
-from flurm.sched.queue import queue_order
+from flurm.sched.queue import queue_order, unpacked
 
 _BLOCKING_PROGRAMS = {RESUME, SUSPEND, RESUME_FAIL, *(each.value for each in BufferFunction)}
 """The program kinds started during a simulation that jobs or nodes wait for."""
@@ -211,7 +211,7 @@ class WhatIfSimulation:
     def _schedule(self) -> bool:
         """Run and apply one scheduling cycle. Return whether its preemptions call for another."""
         cluster, order, _ = admit_queue(self.cluster, queue_order(self.cluster, self.now_s), self._groups_of)
-        self.plan = next(filter(None, (policy.plan(cluster, order, self.now_s) for policy in self._policies)))
+        self.plan = next(filter(None, (policy.plan(cluster, unpacked(order), self.now_s) for policy in self._policies)))
         before = self.cluster.jobs
         command = self.plan.command(cluster, self.now_s)
         staged = (update for update in command.pending_updates if update.reason is Reason.BURST_BUFFER_STAGE_IN)
