@@ -109,7 +109,9 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         if (cluster := env.published.known_cluster) is not None:
             outages["node_failure"] = describe_node_outage(cluster)
             if env.published.is_active_leader:
-                outages["launch_failure"] = env.launches.problem(len(cluster.nodes), self.monotonic_s())
+                outages["launch_failure"] = env.launches.problem(
+                    len(cluster.nodes), cluster.settings.slurm_user_id, self.monotonic_s()
+                )
         return {key: outage for key, outage in outages.items() if outage}
 
     def _problems(self) -> dict[str, object]:

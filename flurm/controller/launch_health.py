@@ -37,12 +37,18 @@ class LaunchHealth:
         else:
             self._failures = (*self._failures[1 - MAX_FAILURES :], LaunchFailure(outcome, node, uid, reason, now_s))
 
-    def problem(self, total_nodes: int, now_s: float) -> str | None:
-        """Return a description of the recent failures, unless one user's jobs or a few nodes can explain them."""
+    def problem(self, total_nodes: int, slurm_uid: int, now_s: float) -> str | None:
+        """Return a description of the recent failures, unless one user's jobs or a few nodes can explain them.
+
+        An unusual job can cause an exception in the controller. Such exceptions therefore count by themselves only for
+        the jobs of root and SlurmUser (`slurm_uid`), who may be the only user and can stop the controller anyway.
+        """
         failures = [failure for failure in self._failures if now_s - failure.at_s < EXPIRY_S]
         faulty_nodes = {failure.node for failure in failures if failure.outcome is LaunchOutcome.NODE_FAULT}
         uids = [failure.uid for failure in failures if failure.outcome is not LaunchOutcome.NODE_FAULT]
-        internal_errors = sum(failure.outcome is LaunchOutcome.CONTROLLER_FAULT for failure in failures)
+        internal_errors = sum(
+            failure.outcome is LaunchOutcome.CONTROLLER_FAULT and failure.uid in (0, slurm_uid) for failure in failures
+        )
         accepted_uid, accepted_s = self._last_accepted
         works_for_others = accepted_uid not in uids and now_s - accepted_s < EXPIRY_S
         if (

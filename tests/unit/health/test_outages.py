@@ -15,6 +15,7 @@ from tests.support.core.world import World
 
 ACCEPTED, JOB, NODE, CONTROLLER = LaunchOutcome
 SILENT = NodeFlag.NO_RESPOND
+SLURM_UID = 1
 
 
 def cluster_with(*changes):
@@ -54,6 +55,9 @@ def test_no_outage_without_nodes_or_while_one_responds():
         ([(NODE, "n1", 1)], 1, True),
         ([(ACCEPTED, "n1", 1)] + [(CONTROLLER, "n1", 1)] * 3, 10, True),
         ([(ACCEPTED, "n1", 2)] + [(CONTROLLER, "n1", 1)] * 3, 10, False),
+        ([(CONTROLLER, f"n{i}", 1000) for i in range(200)], 200, False),
+        ([(ACCEPTED, "n1", 1000)] + [(CONTROLLER, "n1", 1000)] * 3, 1, False),
+        ([(CONTROLLER, "n1", uid) for uid in (1000, 1000, 1001)], 10, True),
         ([(CONTROLLER, "n1", 1)] * 3 + [(ACCEPTED, "n1", 1)], 10, False),
     ],
 )
@@ -61,8 +65,8 @@ def test_launches_fail_in_general_unless_one_user_or_few_nodes_explain_it(attemp
     health = LaunchHealth()
     for attempt in attempts:
         health.record(*attempt, "reason", 0)
-    assert bool(health.problem(nodes, 1)) is is_failing
-    assert health.problem(nodes, EXPIRY_S) is None
+    assert bool(health.problem(nodes, SLURM_UID, 1)) is is_failing
+    assert health.problem(nodes, SLURM_UID, EXPIRY_S) is None
 
 
 def test_task_that_sends_no_rpc_does_not_prove_that_the_node_responds():
