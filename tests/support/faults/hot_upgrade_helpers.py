@@ -30,7 +30,7 @@ UPGRADE_EDITS: dict[str, tuple[tuple[str, str], ...]] = {
         ),
     ),
     "actors/queue_manager.py": (
-        ("    order: tuple[int, ...] = ()\n", "    order: tuple[int, ...] = ()\n    sorted: int = 0\n"),
+        ("PackedOrder = ()\n", "PackedOrder = ()\n    sorted: int = 0\n"),
         ("    vsn = 1\n", "    vsn = 2\n"),
         ("return State()\n", "return State(state.cluster, state.now_s, state.order)\n"),
         ("State(cluster, now_s, order,", "State(cluster, now_s, order, state.sorted + 1,"),
