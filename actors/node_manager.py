@@ -532,7 +532,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
         for command in result.commands:
             self.cast(CONSENSUS, m.propose(command))
         if result.task.kind in (node_rpcs.TaskKind.PING, node_rpcs.TaskKind.REGISTER):
-            self._feed(name, self._ping_event(result), context, state)
+            if result.was_sent or not result.reached:  # A fault of the controller says nothing about the node.
+                self._feed(name, self._ping_event(result), context, state)
             return  # The next heartbeat is the retry.
         self._record_launch(result)
         for event in _launch_events(result):

@@ -64,6 +64,8 @@ from protocol.auth import Authenticator, Signer, sack
 from supervisors import stall_rules
 
 READY_TIMEOUT_S = 60.0
+JOBS_PER_READY_TIMEOUT = 25_000
+"""With more jobs than this, the timeout grows in proportion, because a new configuration is applied to each job."""
 HTTP_TIMEOUT_S = 60.0
 SERVICE_TIMEOUT_S = 3.0
 """The time allowed for discovering the leader and catching up with its commits."""
@@ -272,7 +274,8 @@ class Application:
     def _commit_configuration(self, command: Configure) -> Reply:
         """Commit a Configure command and return the reply. Raises StartupError if that fails."""
         assert self.system is not None
-        reply: Reply | m.Unavailable = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
+        timeout_s = READY_TIMEOUT_S * max(1, len(self.system.env.published.cluster.jobs) / JOBS_PER_READY_TIMEOUT)
+        reply: Reply | m.Unavailable = self.system.call(JOB_MANAGER, m.Request(command), timeout_s)
         if isinstance(reply, m.Unavailable):
             self._check_single_member_state()
             reason = self.system.env.published.written.failure or reply.detail or reply.reason.value

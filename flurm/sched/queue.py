@@ -70,7 +70,7 @@ class PackedOrder(Sequence[int]):
 
     @cached_property
     def as_tuple(self) -> QueueOrder:
-        """The same order as a tuple."""
+        """The job IDs as a tuple, which is built on first use."""
         return QueueOrder(self._ids)
 
     def without(self, ids: Iterable[int]) -> StandardOrder:
@@ -109,7 +109,7 @@ class PendingQueue:
 
     @property
     def order(self) -> QueueOrder:
-        """`packed_order` as a tuple."""
+        """The job IDs in scheduling order, as a tuple."""
         return self.packed_order.as_tuple if isinstance(self.packed_order, PackedOrder) else self.packed_order
 
     def _set_order(self) -> None:

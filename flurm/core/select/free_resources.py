@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from copy import copy
 from functools import lru_cache
+from itertools import islice
 from operator import attrgetter
 
 from flurm.core.compat.dispatch import versioned
@@ -238,10 +239,10 @@ class FreeResources:
         return mask & among
 
     def prepare_gres(self, requests: Iterable[tuple[GresRequest, int]]) -> None:
-        """Compute `nodes_with_gres` for these requests and counts now, so that later copies need not."""
+        """Compute `nodes_with_gres` for the first few requests and counts now, so that later copies need not."""
         if len(self._with_gres) > MAX_GRES_MASKS:
             self._with_gres.clear()
-        for request, count in requests:
+        for request, count in islice(requests, MAX_GRES_MASKS // 4):
             self.nodes_with_gres(request, count)
 
     def nodes_with_cores(self, count: int) -> int:
