@@ -21,6 +21,7 @@ from typing import Any
 
 import msgspec
 
+from flurm.util.python_source import parse_expression
 from protocol import encode_cache, wire
 from protocol.layout import SchemaError, iter_field_names, iter_fields, minimum_size, resolve_layout
 from protocol.schema import (
@@ -184,7 +185,7 @@ class CodecWriter:
 
     def translate_expression(self, text: str) -> str:
         """Rewrite a layout expression so that its field names refer to the generated code's variables."""
-        tree = ast.parse(text, mode="eval")
+        tree = parse_expression(text)
         for node in ast.walk(tree):
             if not isinstance(node, ast.Name):
                 continue

@@ -15,6 +15,8 @@ import re
 from types import CodeType
 from typing import Any
 
+from flurm.util.python_source import parse_source
+
 __all__ = ["GUARDS", "ConsoleSyntaxError", "compile_input", "to_python"]
 
 MAX_BITS = 1 << 20
@@ -39,7 +41,7 @@ def compile_input(source: str) -> tuple[CodeType | None, CodeType | None]:
     if len(source) > MAX_LENGTH:
         raise ConsoleSyntaxError(f"the input has {len(source)} characters, which exceeds the limit of {MAX_LENGTH}")
     try:
-        tree = ast.parse(to_python(source), "<console>")
+        tree = parse_source(to_python(source), "<console>")
         tree = ast.fix_missing_locations(_GuardTransformer().visit(tree))
         last = tree.body.pop() if tree.body and isinstance(tree.body[-1], ast.Expr) else None
         statements = compile(tree, "<console>", "exec") if tree.body else None

@@ -9,6 +9,7 @@ from pathlib import Path
 from flurm.nesting import runtime_module_name
 from flurm.otp.code import Loader
 from flurm.otp.release import Release
+from flurm.util.python_source import parse_source
 
 
 def find_restart_reasons(release: Release, loader: Loader, helper_packages: Iterable[str], base: Path) -> Iterator[str]:
@@ -44,7 +45,7 @@ def find_unconverted_state(module: str, old_source: str, new_source: str) -> Ite
 
 
 def _classes(source: str) -> dict[str, ast.ClassDef]:
-    return {node.name: node for node in ast.parse(source).body if isinstance(node, ast.ClassDef)}
+    return {node.name: node for node in parse_source(source).body if isinstance(node, ast.ClassDef)}
 
 
 def _versions(classes: Iterable[ast.ClassDef]) -> list[str]:

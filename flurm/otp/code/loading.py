@@ -32,6 +32,7 @@ from flurm.otp.code.statements import (
     imported_modules,
     imported_names,
 )
+from flurm.util.python_source import parse_source
 
 __all__ = ["AppliedChanges", "Loader", "PreparedChanges"]
 
@@ -346,7 +347,7 @@ def _read_source(module: ModuleType) -> str | None:
 
 def _attributes_used(source: str, module: str) -> set[str]:
     """Return the attributes of `module` that the source accesses in the form `module.Name`."""
-    tree = ast.parse(source)
+    tree = parse_source(source)
     parent, _, last = module.rpartition(".")
     aliases = {module}
     for node in ast.walk(tree):

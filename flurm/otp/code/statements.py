@@ -13,6 +13,7 @@ import msgspec
 
 from flurm.aliases import install_aliases
 from flurm.otp.code.errors import CodeError
+from flurm.util.python_source import parse_source
 
 __all__ = ["ModuleDiff", "StatementKind", "classify_statement", "diff_source", "imported_modules", "imported_names"]
 
@@ -93,7 +94,7 @@ def classify_statement(statement: ast.stmt) -> StatementKind:
 def imported_modules(source: str) -> set[str]:
     """Return the modules that a source imports anywhere. `from a import b` gives both `a` and `a.b`."""
     modules: set[str] = set()
-    for node in ast.walk(ast.parse(source)):
+    for node in ast.walk(parse_source(source)):
         if isinstance(node, ast.Import):
             modules.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
@@ -104,7 +105,7 @@ def imported_modules(source: str) -> set[str]:
 
 def imported_names(source: str, module: str) -> Iterator[tuple[str, str]]:
     """Yield `(original name, local name)` for each top-level `from module import name` in a source."""
-    for node in ast.parse(source).body:
+    for node in parse_source(source).body:
         if isinstance(node, ast.ImportFrom) and node.module == module and not node.level:
             for alias in node.names:
                 yield alias.name, alias.asname or alias.name
@@ -113,7 +114,7 @@ def imported_names(source: str, module: str) -> Iterator[tuple[str, str]]:
 def _parse(module: str, source: str) -> ast.Module:
     """Parse Python source, raising a CodeError that names `module` if it is invalid."""
     try:
-        return ast.parse(source)
+        return parse_source(source)
     except SyntaxError as error:
         raise CodeError(f"{module}, line {error.lineno}: {error.msg}") from error
     except ValueError as error:
