@@ -21,7 +21,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.util.python_source import parse_expression
 from protocol import encode_cache, wire
 from protocol.layout import SchemaError, iter_field_names, iter_fields, minimum_size, resolve_layout
 from protocol.schema import (
@@ -185,7 +184,10 @@ class CodecWriter:
 
     def translate_expression(self, text: str) -> str:
         """Rewrite a layout expression so that its field names refer to the generated code's variables."""
-        tree = parse_expression(text)
+        try:
+            tree = ast.parse(text, mode="eval")
+        except SystemError:  # Python 3.11 can fail if another thread is parsing, as a hot upgrade does.
+            tree = ast.parse(text, mode="eval")
         for node in ast.walk(tree):
             if not isinstance(node, ast.Name):
                 continue
