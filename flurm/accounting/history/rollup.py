@@ -115,10 +115,10 @@ class _HourlyUsage:
     def __init__(self, connection: sa.Connection, cluster: str, start_s: int, end_s: int) -> None:
         """Read the cluster's jobs, events and reservations in `[start_s, end_s)` and sum usage per hour."""
 
-        def select_overlapping(table: sa.Table, begin: Any, *columns: Any) -> Any:
+        def select_overlapping(table: sa.Table, begin: Any, *columns: Any, where: Any = True) -> Any:
             """Stream the cluster's rows of a table that overlap the hours being rolled up."""
             query = sa.select(*columns or [table]).where(
-                table.c.cluster == cluster, table.c.end >= start_s, begin < end_s
+                table.c.cluster == cluster, table.c.end >= start_s, begin < end_s, where
             )
             return connection.execute(query, execution_options={"yield_per": 2000})
 
@@ -137,7 +137,8 @@ class _HourlyUsage:
         names = (
             "jobid submit eligible start end uid associd qosid resvid wckey req_cpus array_task_pending tres_alloc_str"
         )
-        for job in select_overlapping(t.jobs, t.jobs.c.eligible, *(t.jobs.c[name] for name in names.split())):
+        others = ~self._add_backlog(connection, cluster)
+        for job in select_overlapping(t.jobs, t.jobs.c.eligible, *(t.jobs.c[n] for n in names.split()), where=others):
             self._add_job(job)
         for resv in chain.from_iterable(self._reservations.values()):
             self._add_reservation(resv)
@@ -164,6 +165,21 @@ class _HourlyUsage:
         if not event.state & NodeFlag.MAINT:
             category = "total" if not (event.node_name or event.state) else "pdown" if is_planned else "down"
             self._add_cluster_time(category, event.start, event.end, _parse_tres(event.tres_str))
+
+    def _add_backlog(self, connection: sa.Connection, cluster: str) -> sa.ColumnElement[bool]:
+        """Count the jobs that wait throughout all hours as planned time, and return the condition that selects them.
+
+        The database groups these jobs, because a long queue would otherwise be read row by row every hour.
+        """
+        jobs = t.jobs.c
+        waits = sa.and_(
+            jobs.start == 0, jobs.resvid == 0, jobs.eligible.between(1, self._start_s), jobs.end >= self._end_s
+        )
+        size = jobs.req_cpus, jobs.array_task_pending
+        query = sa.select(*size, sa.func.count()).where(jobs.cluster == cluster, waits).group_by(*size)
+        for cpus, tasks, count in connection.execute(query):
+            self._add_cluster_time("plan", self._start_s, self._end_s, {CPU: cpus * (tasks or 1) * count})
+        return waits
 
     def _add_job(self, job: Any) -> None:
         """Count a job's wait as planned time and charge its run, less its CPUs while suspended."""

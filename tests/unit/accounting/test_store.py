@@ -307,3 +307,16 @@ def test_restored_history_has_no_gap_before_later_log_entries(harness, tmp_path)
     store.outbox.skip_to(index)
     store.outbox.add(index + 1, harness.now_s + 1, [(Dbd.DBD_JOB_START, w.DbdJobStart(job_id=9, submit_time=5))])
     assert [row[0] for row in dump_history(store)[schema.jobs.name]] == [1, 9]
+
+
+def test_rollup_counts_the_wait_of_each_pending_job_once(tmp_path):
+    store = AccountingStore(tmp_path)
+    for job_id, (offset_s, cpus, tasks) in enumerate([(7, 2, 0), (7, 2, 0), (7, 3, 5), (90_000, 1, 0)], 1):
+        times = {"submit_time": MARCH_30 + offset_s, "eligible_time": MARCH_30 + offset_s}
+        pending = w.DbdJobStart(job_id=job_id, req_cpus=cpus, array_task_pending=tasks, **times)
+        store.outbox.add_durably("c", MARCH_30 + offset_s, [(Dbd.DBD_JOB_START, pending)])
+    while store.roll_up(MARCH_30 + 3 * 86400):
+        pass
+    with store.flushed_database().reading() as connection:
+        demand = sum(row.over_secs for row in connection.execute(schema.usage.select()) if row.period == HOUR)
+    assert demand == 19 * (3 * 86400 - 7) + (3 * 86400 - 90_000)
