@@ -65,12 +65,25 @@ class _Throttle(threading.local):
         self.start_cpu_s, self.start_s = time.thread_time(), time.monotonic()
 
 
-_throttle = _Throttle()
+class _SharedPace:
+    """The schedule that limits all throttled threads together to CPU_SHARE of a core."""
+
+    def __init__(self) -> None:
+        """Start with no pause due."""
+        self._resume_s = 0.0
+
+    def pause_after(self, start_s: float, used_s: float, now_s: float) -> float:
+        """Return the pause after a slice that began at `start_s`. A race between threads only shortens one pause."""
+        self._resume_s = min(max(self._resume_s, start_s) + used_s / CPU_SHARE, now_s + MAX_PAUSE_S)
+        return self._resume_s - now_s
+
+
+_throttle, _pace = _Throttle(), _SharedPace()
 
 
 @contextlib.contextmanager
 def throttled(on_progress: Callable[[], object] = lambda: None, pauses: PauseTimer | None = None) -> Iterator[None]:
-    """Limit this thread to CPU_SHARE of a core during the block, and call `on_progress` after each slice."""
+    """Share CPU_SHARE of a core with the other throttled threads, and call `on_progress` after each slice."""
     outer = _throttle.on_progress, _throttle.pauses
     _throttle.on_progress, _throttle.pauses = on_progress, pauses
     _throttle.begin_slice()
@@ -86,7 +99,7 @@ def yield_cpu() -> None:
         return
     _throttle.on_progress()
     # Time spent waiting for the GIL or a disk counts as a pause.
-    if (pause_s := used_s / CPU_SHARE - (time.monotonic() - _throttle.start_s)) > 0:
+    if (pause_s := _pace.pause_after(_throttle.start_s, used_s, time.monotonic())) > 0:
         sleep = _throttle.pauses.sleep if _throttle.pauses else time.sleep
         sleep(min(pause_s, MAX_PAUSE_S))
     _throttle.begin_slice()

@@ -56,3 +56,13 @@ def test_little_other_work_slows_a_query_little(monkeypatch):
 
 def test_short_query_does_not_sleep_in_a_busy_process(monkeypatch):
     assert run_queries(monkeypatch, steps=4, other_load=1)[1] == []
+
+
+@pytest.mark.parametrize("threads", [1, 4])
+def test_all_throttled_threads_together_get_a_third_of_a_core(threads):
+    pace, wake_s, now_s = throttle._SharedPace(), [0.0] * threads, 0.0
+    for _ in range(300):
+        start_s = wake_s.pop(0)
+        now_s = max(now_s, start_s) + throttle.SLICE_S
+        wake_s.append(now_s + pace.pause_after(start_s, throttle.SLICE_S, now_s))
+    assert 300 * throttle.SLICE_S / now_s == pytest.approx(1 / 3, abs=0.01)

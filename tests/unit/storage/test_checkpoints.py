@@ -193,6 +193,7 @@ def test_throttling_pauses_do_not_delay_the_next_checkpoint(controller, monkeypa
 
     clock = controller.env.clock.monotonic
     monkeypatch.setattr(throttle, "time", SimpleNamespace(monotonic=clock, thread_time=clock, sleep=pass_time))
+    monkeypatch.setattr(throttle, "_pace", throttle._SharedPace())
     monkeypatch.setattr(CheckpointWriter, "_write", work_for_half_a_second)
     controller.pass_interval()
     assert controller.env.published.checkpoints.took_s == pytest.approx(1.5)
