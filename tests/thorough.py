@@ -131,7 +131,7 @@ PARTS = {
     ),
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",
-        3,
+        8,
         "upgrade migrate compat/slurm/test_import.py compat/slurm/test_import_backup_controllers.py "
         "compat/slurm/test_import_busy_cluster.py"
         " integration/faults/test_hot_upgrade.py"

@@ -53,10 +53,10 @@ class ControllerUpgrades(ReleaseManager):
         return oldest, newest
 
     def _is_ready(self) -> bool:
-        """Return whether the latest health report was good. An outage of the nodes does not count."""
+        """Return whether the latest health report was good. A node outage or a slow request does not count."""
         env = self._system.env
-        health = env.published.health
-        return env.listener.is_open and bool(health.get("ready")) and "stuck" not in health
+        is_stuck = env.watchdog is not None and any(stall.sample.rule.affects_health for stall in env.watchdog.stuck)
+        return env.listener.is_open and bool(env.published.health.get("ready")) and not is_stuck
 
     def _find_problem(self) -> str:
         env = self._system.env
@@ -100,5 +100,5 @@ class ControllerUpgrades(ReleaseManager):
         except (UpgradeError, OSError) as error:
             raise UpgradeError(
                 f"the controller runs release {self.version}, but its embedded node daemon does not: {error}. "
-                "Run `flurm upgrade --rollback`"
+                "Repeat the upgrade, or run `flurm upgrade --rollback`"
             ) from error

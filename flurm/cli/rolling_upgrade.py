@@ -16,6 +16,8 @@ import time
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from flurm.upgrade.requests import NODE_RETRY
+
 CATCH_UP_TIMEOUT_S = 30.0
 VERSION_SWITCH_TIMEOUT_S = 10.0
 LATE_RESULT_TIMEOUT_S = 60.0
@@ -96,7 +98,7 @@ class RollingUpgrade:
             details = "; ".join(f"{name}: {release}" for name, release in releases.items())
             raise RollingUpgradeError(f"nothing was changed: the release files differ between controllers: {details}")
         version = next(iter(releases.values())).rpartition(" (")[0]
-        self._set_target(status, version)
+        self._set_target(status, version, tuple(name for name, reply in replies.items() if reply[2] == NODE_RETRY))
         if len(self._already_on_target) == len(releases):
             raise RollingUpgradeError(f"nothing was changed: release {version} is already running")
         for name, release in releases.items():
@@ -123,13 +125,15 @@ class RollingUpgrade:
         )
         self._change_all_members("rollback", "")
 
-    def _set_target(self, status: dict[str, Any], version: str) -> None:
-        """Set the target release and record which members already run it.
+    def _set_target(self, status: dict[str, Any], version: str, incomplete: tuple[str, ...] = ()) -> None:
+        """Set the target release and record which members already run it, except for the `incomplete` ones.
 
         Members can differ because a restarted member runs its installed release and forgets the previous one.
         """
         self._target = version
-        self._already_on_target = [row["member"] for row in status["members"] if row["release"] == version]
+        self._already_on_target = [
+            row["member"] for row in status["members"] if row["release"] == version and row["member"] not in incomplete
+        ]
         for name in self._already_on_target:
             self._report(f"{name} already runs release {version}")
 

@@ -95,7 +95,10 @@ def command(
         else:
             _switch_local(config, "rollback" if rollback else "upgrade", location, options)
     if not (dry_run or rollback):
-        click.echo("An ordinary restart runs the installed package, so install this release once you want to keep it.")
+        click.echo(
+            "An ordinary restart runs the installed package, so install this release once you want to keep it.",
+            err=True,
+        )
 
 
 def _format_plan(plan: dict[str, Any]) -> str:
@@ -130,9 +133,12 @@ def _switch_local(config: Config, action: str, location: str, options: dict[str,
             return call("releases.outcome()")
         return None
 
+    positional = [location] if location else []
+    polled_call = f"releases.{action}({_format_arguments(positional, options | {'wait': False})})"
+    older_call = f"releases.{action}({_format_arguments(positional, options)})"
     try:
         try:
-            reply = call(f"releases.{action}({_format_arguments([location] if location else [], options)})")
+            reply = call(f"{polled_call} if hasattr(releases, 'outcome') else {older_call}")
         except NoResponseError as error:
             if not isinstance(error.__cause__, ConnectionError | ValueError):
                 raise
@@ -216,7 +222,7 @@ class _ControlSocketClient:
         """Send one request to a controller and return its reply. Raises MemberError."""
         arguments = _format_arguments([member, action, location], self._options)
         try:
-            return str(self._evaluate(f"fleet.run({arguments})", TIMEOUT_S))
+            return str(self._evaluate(f"getattr(fleet, 'start', fleet.run)({arguments})", TIMEOUT_S))
         except MemberError as error:
             reason = str(error).removeprefix(f"{member}: ")
             error_class = MemberError if reason.startswith(REJECTED) else OutcomeUnknownError

@@ -39,6 +39,8 @@ class ReleaseRequest(msgspec.Struct, frozen=True):
     where: str = ""
     restart: bool = False
     timeout_s: float = TIMEOUT_S
+    wait: bool = True
+    """Whether the sender needs the final result. Earlier releases omit this field and never ask for the outcome."""
 
 
 class ControllerInfo(msgspec.Struct, frozen=True):
@@ -117,9 +119,15 @@ class Fleet:
             raise CallRefusedError(REJECTED + reply.error)
         return reply
 
-    def run(self, member: str, what: str, where: str = "", restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
-        """Run "check", "upgrade", "rollback", "outcome" or "before" (get the previous release) on a controller."""
-        request = ReleaseRequest(what, where, restart, timeout_s)
+    def run(self, member: str, what: str, where: str = "") -> str:
+        """Run "check", "upgrade", "rollback" or "before" (get the previous release) on a controller, to its end."""
+        return self.ask(member, ReleaseRequest(what, where)).said
+
+    def start(
+        self, member: str, what: str, where: str = "", restart: bool = False, timeout_s: float = TIMEOUT_S
+    ) -> str:
+        """Do the same as `run` for a caller that requests the "outcome" while a change is in progress."""
+        request = ReleaseRequest(what, where, restart, timeout_s, wait=False)
         reply = self.ask(member, request, OUTCOME_TIMEOUT_S if what == "outcome" else UPGRADE_TIMEOUT_S)
         return f"{reply.said}\n{reply.method}".strip()
 
@@ -144,11 +152,13 @@ class Fleet:
                     release, _, method = releases.check(request.where, request.restart).partition("\n")
                     return ReleaseReply(release, method=method)
                 case "upgrade":
-                    return ReleaseReply(releases.upgrade(request.where, request.restart, request.timeout_s))
+                    return ReleaseReply(
+                        releases.upgrade(request.where, request.restart, request.timeout_s, request.wait)
+                    )
                 case "before":
                     return ReleaseReply(releases.before)
                 case "rollback":
-                    return ReleaseReply(releases.rollback(request.restart, request.timeout_s))
+                    return ReleaseReply(releases.rollback(request.restart, request.timeout_s, request.wait))
                 case "outcome":
                     return ReleaseReply(releases.outcome())
         except UpgradeError as error:

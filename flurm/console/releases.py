@@ -47,15 +47,18 @@ class Releases:
         result = self.dry_run(where)
         return result["steps"] or [{"do": result["method"], "module": None, "extra": None}]
 
-    def upgrade(self, where: str, restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
-        """Upgrade to a release, given as a directory or as a version in STATE_DIR/releases."""
-        snapshot_now(self._system.env)
-        return self._manager.upgrade(where, restart, timeout_s)
+    def upgrade(self, where: str, restart: bool = False, timeout_s: float = TIMEOUT_S, wait: bool = True) -> str:
+        """Upgrade to a release, given as a directory or as a version in STATE_DIR/releases.
 
-    def rollback(self, restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
-        """Roll back to the previous release."""
+        A restart in place needs `wait=False`. Then poll `outcome` while the reply starts with "in progress: ".
+        """
         snapshot_now(self._system.env)
-        return self._manager.rollback(restart, timeout_s)
+        return self._manager.upgrade(where, restart, timeout_s, wait)
+
+    def rollback(self, restart: bool = False, timeout_s: float = TIMEOUT_S, wait: bool = True) -> str:
+        """Roll back to the previous release. The options are those of `upgrade`."""
+        snapshot_now(self._system.env)
+        return self._manager.rollback(restart, timeout_s, wait)
 
     def outcome(self) -> str:
         """Return the result of the latest upgrade or rollback, or say that it is in progress."""
@@ -73,7 +76,8 @@ class Releases:
         with translate_errors():
             release = self._manager.catalog.find(where)
             digest = hashlib.sha256((release.directory / MANIFEST).read_bytes()).hexdigest()[:12]
-        method = self.dry_run(where, restart)["method"] if release.version != self.version else ""
+        needs_change = release.version != self.version or self._manager.is_incomplete
+        method = self.dry_run(where, restart)["method"] if needs_change else ""
         return f"{release.version} ({digest})\n{method}".strip()
 
     @property

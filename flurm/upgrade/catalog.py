@@ -15,7 +15,7 @@ from flurm.otp.release import MANIFEST, Release, read_release
 from flurm.otp.release_layout import convert_layout
 from flurm.otp.upgrade import Generation, UpgradeError
 from flurm.upgrade import handover
-from flurm.upgrade.trust import check_trusted
+from flurm.upgrade.trust import resolve_trusted
 
 DIRECTORY = "releases"
 RESHAPED = ".reshaped"
@@ -42,8 +42,7 @@ class Catalog:
         candidates = dict.fromkeys((self._releases_dir / location, Path(location)))
         for path in candidates:
             if (path / MANIFEST).exists():
-                check_trusted(directory := path.resolve(), self.installed)
-                return read_release(directory)
+                return read_release(resolve_trusted(path, self.installed))
         searched = ", nor in ".join(map(str, reversed(candidates)))
         raise UpgradeError(f"there is no release in {searched}; create one with `flurm release make`")
 

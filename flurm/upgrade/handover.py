@@ -23,6 +23,7 @@ from flurm.config import munge_key
 from flurm.otp.upgrade import UpgradeError
 from flurm.upgrade import launcher
 from flurm.util import inherited_fds, systemd
+from flurm.util.interpreter import without_relative_paths
 
 FORMAT = 1
 CHECK_TIMEOUT_S = 300.0
@@ -66,6 +67,8 @@ class Invocation(msgspec.Struct):
 
     command: tuple[str, ...]
     nofile_limits: tuple[int, int]
+    launcher_source: str
+    """A rollback needs the launcher even if the files of the running release have been deleted."""
 
 
 invocation: Invocation | None = None
@@ -77,10 +80,12 @@ _inherited_children: list[int] = []
 
 
 def record_invocation(*command: str) -> None:
-    """Record the command that starts this daemon again, together with the current open file limit."""
+    """Record the command that starts this daemon again, the current open file limit and the launcher's source."""
     global invocation
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    invocation = Invocation(received.command if received else command, limits)
+    invocation = Invocation(
+        received.command if received else command, limits, Path(launcher.__file__).read_text(encoding="utf-8")
+    )
 
 
 def append_arguments(*arguments: str) -> None:
@@ -181,7 +186,7 @@ class Restart:
 def _build_plan(mode: str, target: Handover, fallback: Handover | None) -> launcher.Plan:
     """Return the launcher's input. Raises OSError."""
     assert invocation is not None
-    environment = systemd.exec_environment()
+    environment = without_relative_paths(systemd.exec_environment())
     flags = {
         "-P": True,
         "-Xutf8": sys.flags.utf8_mode,
@@ -194,7 +199,7 @@ def _build_plan(mode: str, target: Handover, fallback: Handover | None) -> launc
     )
     return {
         "mode": mode,
-        "source": Path(launcher.__file__).read_text(),
+        "source": invocation.launcher_source,
         "interpreter": [sys.executable, *(flag for flag, is_set in flags.items() if is_set)],
         "environment": environment,
         "nofile_limits": invocation.nofile_limits,

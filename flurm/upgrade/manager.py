@@ -30,7 +30,7 @@ from flurm.portable import IS_LINUX
 from flurm.upgrade import handover
 from flurm.upgrade.catalog import Catalog, running_directory
 from flurm.upgrade.handover import CheckResult, Handover, ReleaseLocation
-from flurm.upgrade.requests import IN_PROGRESS, TIMEOUT_S
+from flurm.upgrade.requests import IN_PROGRESS, NODE_RETRY, TIMEOUT_S
 from flurm.upgrade.restart_reasons import find_restart_reasons
 from flurm.util import systemd
 from flurm.util.threads import background_thread
@@ -70,6 +70,9 @@ class ReleaseManager(ABC):
         self._busy, self._can_reply = threading.Lock(), threading.Event()
         self._outcome: str | UpgradeError = UpgradeError("the daemon was restarted and runs its installed release")
         self._before_restart: list[Generation] = []
+        self._plugin_bases: dict[str, ReleaseLocation] = {}
+        """The FLURM release on which each plugin-only release was loaded. A restart can run only the former."""
+        self._needs_final_reply = False
         self._restart: handover.Restart | None = None
         self._hot_fallback: Handover | None = None
         """The restart that undoes an unconfirmed hot upgrade if the new code brings down the supervision tree."""
@@ -110,6 +113,11 @@ class ReleaseManager(ABC):
             return ReleaseLocation(generation.version, str(generation.directory or self.catalog.installed))
         return None
 
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the latest change has ended without its last step, which a repeated upgrade retries."""
+        return self.is_unconfirmed and not self._busy.locked()
+
     def versions(self) -> list[dict[str, str]]:
         """List the running, previous and available releases."""
         return self.catalog.list_releases(self._generations())
@@ -118,6 +126,8 @@ class ReleaseManager(ABC):
         """Check an upgrade without changing anything. Return the `method` with its reason, and the `steps`."""
         with translate_errors():
             release = self._find_new(location)
+            if release.version == self.version:
+                return {"method": NODE_RETRY, "steps": []}
             try:
                 steps = self._upgrader.dry_run(self._prepare_hot_upgrade(release, restart))
             except RestartRequiredError as error:
@@ -126,13 +136,16 @@ class ReleaseManager(ABC):
         rows = [{"do": step.do, "module": step.module, "extra": step.extra} for step in steps]
         return {"method": f"{HOT_UPGRADE}, because all changes can be loaded into the running process", "steps": rows}
 
-    def upgrade(self, location: str, restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
-        """Switch to the release with a given version or path, and return the `outcome` so far."""
-        return self._start_change(lambda: self._upgrade(location, restart, timeout_s))
+    def upgrade(self, location: str, restart: bool = False, timeout_s: float = TIMEOUT_S, wait: bool = False) -> str:
+        """Switch to the release with a given version or path, and return the `outcome` so far.
 
-    def rollback(self, restart: bool = False, timeout_s: float = TIMEOUT_S) -> str:
-        """Switch to the previous release, and return the `outcome` so far."""
-        return self._start_change(lambda: self._rollback(restart, timeout_s))
+        With `wait`, return the final outcome, and refuse a restart in place because it would end the call.
+        """
+        return self._start_change(lambda: self._upgrade(location, restart, timeout_s), wait)
+
+    def rollback(self, restart: bool = False, timeout_s: float = TIMEOUT_S, wait: bool = False) -> str:
+        """Switch to the previous release. The options and the result are those of `upgrade`."""
+        return self._start_change(lambda: self._rollback(restart, timeout_s), wait)
 
     def outcome(self) -> str:
         """Return the result of the latest change, or a message that starts with `IN_PROGRESS`."""
@@ -173,20 +186,23 @@ class ReleaseManager(ABC):
         return [*self._upgrader.generations, *self._before_restart][:2]
 
     def _running(self) -> ReleaseLocation:
-        return ReleaseLocation(self.version, str(running_directory()))
+        return self._plugin_bases.get(self.version) or ReleaseLocation(self.version, str(running_directory()))
 
-    def _start_change(self, change: Callable[[], str]) -> str:
+    def _start_change(self, change: Callable[[], str], wait: bool) -> str:
         """Run `change` on its own thread, and wait until it has ended or is about to restart the daemon."""
         if not self._busy.acquire(blocking=False):
             raise UpgradeError("another upgrade is in progress; try again when it is done")
         self._outcome, self._can_reply = f"{IN_PROGRESS}changing the release", threading.Event()
+        can_reply, self._needs_final_reply = self._can_reply, wait
         try:
             background_thread("changes the release", lambda: self._run_change(change)).start()
         except RuntimeError:
             self._busy.release()
             raise
-        self._can_reply.wait(REPLY_TIMEOUT_S)
-        return self.outcome()
+        can_reply.wait(None if wait else REPLY_TIMEOUT_S)
+        if (outcome := self.outcome()).startswith(IN_PROGRESS) and wait:
+            raise UpgradeError(f"the change did not complete ({outcome}); check `flurm versions`")
+        return outcome
 
     def _run_change(self, change: Callable[[], str]) -> None:
         """Record the outcome of `change`, and then either restart the daemon or allow the next change."""
@@ -206,7 +222,7 @@ class ReleaseManager(ABC):
 
     def _find_new(self, location: str) -> Release:
         release = self.catalog.find(location)
-        if release.version == self.version:
+        if release.version == self.version and not self.is_unconfirmed:
             raise UpgradeError(f"release {release.version} is already running")
         return release
 
@@ -222,6 +238,8 @@ class ReleaseManager(ABC):
     def _upgrade(self, location: str, restart: bool, timeout_s: float) -> str:
         """Load a release and check the daemon's health, or prepare a restart in place."""
         release, was_healthy = self._find_new(location), not self._find_problem()
+        if release.version == self.version:
+            return self._complete(NODE_RETRY, False, timeout_s)
         fallback = self._build_handover(self._running(), self.previous, TIMEOUT_S)
         started_s, was_unconfirmed, self.is_unconfirmed = time.monotonic(), self.is_unconfirmed, True
         try:
@@ -231,6 +249,9 @@ class ReleaseManager(ABC):
             if not isinstance(error, RestartRequiredError):
                 raise
             return self._begin_restart(self._build_handover(_locate(release), self._running(), timeout_s), error.reason)
+        self._plugin_bases.pop(release.version, None)
+        if self._upgrader.current.directory != running_directory():
+            self._plugin_bases[release.version] = fallback.release
         method = f"{HOT_UPGRADE}, {(time.monotonic() - started_s) * 1000:.0f} ms"
         failure = f"release {release.version} did not come up"
         self._hot_fallback = structs.replace(fallback, failure=f"{failure}: its actors failed; see the daemon's log")
@@ -259,6 +280,7 @@ class ReleaseManager(ABC):
             else:
                 return self._complete(f"{HOT_UPGRADE}, {(time.monotonic() - started_s) * 1000:.0f} ms", True, timeout_s)
         assert previous is not None
+        previous = self._plugin_bases.get(previous.version, previous)
         self.catalog.check_intact(previous)
         target = structs.replace(self._build_handover(previous, None, timeout_s), is_rollback=True)
         return self._begin_restart(target, reason)
@@ -268,7 +290,7 @@ class ReleaseManager(ABC):
             format=handover.FORMAT,
             command=handover.invocation.command if handover.invocation else (),
             release=release,
-            previous=previous,
+            previous=self._plugin_bases.get(previous.version, previous) if previous else None,
             installed=str(self.catalog.installed),
             timeout_s=timeout_s,
         )
@@ -285,6 +307,10 @@ class ReleaseManager(ABC):
         return "; warning: ".join((f"{RESTART}, because {reason}", *result.warnings))
 
     def _begin_restart(self, target: Handover, reason: str) -> str:
+        if self._needs_final_reply:
+            raise UpgradeError(
+                f"{reason}: this change needs a {RESTART}; use the `flurm upgrade` command of the running release"
+            )
         method = self._check_restart(target, reason)
         fallback = self._build_handover(self._running(), self.previous, max(target.timeout_s, TIMEOUT_S))
         self._restart = handover.Restart(target, fallback, [self._lock_file])

@@ -9,6 +9,8 @@ TIMEOUT_S = 120.0
 """The default time in which a release must start and become healthy."""
 IN_PROGRESS = "in progress: "
 """The prefix of a reply after which the client must ask for the outcome."""
+NODE_RETRY = "retry of the embedded node's upgrade"
+"""The method of a repeated upgrade to a release that only the controller has loaded."""
 POLL_S = 0.3
 MARGIN_S = 600.0
 """The time allowed for checking the release and draining the daemons."""

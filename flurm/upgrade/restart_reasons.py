@@ -9,6 +9,7 @@ from pathlib import Path
 from flurm.nesting import runtime_module_name
 from flurm.otp.code import Loader
 from flurm.otp.release import Release
+from flurm.upgrade import launcher
 from flurm.util.python_source import parse_source
 
 
@@ -27,6 +28,8 @@ def find_restart_reasons(release: Release, loader: Loader, helper_packages: Iter
         if (old := loader.source(module)) is not None and old != (new := path.read_text()):
             if module == runtime_module_name("protocol.native"):
                 yield "the C extension has changed"
+            if module == launcher.__name__:
+                yield "the launcher has changed, which the daemon reads only at startup"
             yield from find_unconverted_state(module, old, new)
 
 

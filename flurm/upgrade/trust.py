@@ -15,17 +15,18 @@ from pathlib import Path
 from flurm.otp.upgrade import UpgradeError
 
 MAX_FILES = 500_000
+MAX_SYMLINKS = 40
 
 
-def check_trusted(directory: Path, installed: Path) -> None:
-    """Raise UpgradeError unless only trusted users can change the resolved path `directory` and its contents.
+def resolve_trusted(directory: Path, installed: Path) -> Path:
+    """Resolve `directory`. Raise UpgradeError unless only trusted users can change its path and its contents.
 
     These are root, this process's user and the owner of the `installed` package, whose code the daemon runs anyway.
     """
     owners = {0, os.geteuid()}
     with contextlib.suppress(OSError):
         owners.add((installed / "flurm").stat().st_uid)
-    _check_parents(directory, owners)
+    directory = _resolve(directory, owners)
     pending, seen = [directory], set()
     while pending:
         if (path := pending.pop()) in seen:
@@ -35,22 +36,32 @@ def check_trusted(directory: Path, installed: Path) -> None:
             raise UpgradeError(f"{directory} has more than {MAX_FILES} files; give the release a directory of its own")
         info = path.lstat()
         if stat.S_ISLNK(info.st_mode):
-            # A user who controls a directory on the way to the target can redirect the link.
-            _check_parents(path.parent / path.readlink(), owners)
-            _check_parents(target := path.resolve(strict=True), owners)
-            pending.append(target)
+            pending.append(_resolve(path, owners))
             continue
         _check_writers(path, info, owners)
         if stat.S_ISDIR(info.st_mode):  # Python imports nothing from hidden directories, such as .git.
             pending += (child for child in path.iterdir() if not child.name.startswith("."))
+    return directory
 
 
-def _check_parents(path: Path, owners: set[int]) -> None:
-    """Raise UpgradeError if an untrusted user can replace `path`. The sticky bit prevents that in /tmp."""
-    for parent in path.parents:
-        info = parent.stat()
-        if info.st_uid not in owners or not info.st_mode & stat.S_ISVTX:
-            _check_writers(parent, info, owners)
+def _resolve(path: Path, owners: set[int]) -> Path:
+    """Resolve a path, and raise UpgradeError if an untrusted user controls any directory or link on the way."""
+    resolved, names, links = Path("/"), list(reversed(path.absolute().parts)), 0
+    while names:
+        name = names.pop()
+        step = resolved.parent if name == ".." else resolved / name
+        info = step.lstat()
+        is_link = stat.S_ISLNK(info.st_mode)
+        # A link's mode means nothing. In a sticky directory, such as /tmp, users can replace only their own entries.
+        if info.st_uid not in owners or not (is_link or info.st_mode & stat.S_ISVTX):
+            _check_writers(step, info, owners)
+        if not is_link:
+            resolved = step
+        elif (links := links + 1) > MAX_SYMLINKS:
+            raise UpgradeError(f"{path} has too many levels of symbolic links")
+        else:
+            names += reversed(step.readlink().parts)
+    return resolved
 
 
 def _check_writers(path: Path, info: os.stat_result, owners: set[int]) -> None:

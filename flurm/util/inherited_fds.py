@@ -1,4 +1,4 @@
-"""The listening sockets and lock files that a daemon keeps open through a restart in place. Standard library only.
+"""The listening sockets, locks and log that a daemon keeps open through a restart in place. Standard library only.
 
 Descriptors have no names. The code that would bind an address or lock a file first looks here for a descriptor that
 already refers to it, and gets a duplicate. The originals stay open for a rollback until the handover ends.
@@ -7,17 +7,30 @@ already refers to it, and gets a duplicate. The originals stay open for a rollba
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import socket
 from collections.abc import Iterable
 from pathlib import Path
 
 _held: list[int] = []
+_log_fds: list[int] = []
 
 
 def hold(fds: Iterable[int]) -> None:
     """Record the descriptors that are being handed over. An empty list ends the handover."""
     _held[:] = fds
+
+
+def keep_log(fd: int) -> None:
+    """Include the daemon's log in later handovers, because the next release may not be allowed to open it."""
+    _log_fds[:] = [fd]
+
+
+def take_log() -> int:
+    """Return a duplicate of the inherited log, which is the only append-only descriptor, or else of stderr."""
+    flags = os.O_WRONLY | os.O_APPEND
+    return os.dup(next((fd for fd in _held if fcntl.fcntl(fd, fcntl.F_GETFL) & flags == flags), 2))
 
 
 def is_handing_over() -> bool:
@@ -26,7 +39,7 @@ def is_handing_over() -> bool:
 
 
 def duplicate_open(locks: Iterable[Path]) -> list[int]:
-    """Return duplicates of this process's listening sockets and of its descriptors for the files `locks`."""
+    """Return duplicates of this process's listening sockets, its log and its descriptors for the files `locks`."""
     lock_stats, duplicates = [path.stat() for path in locks], {}
     for fd in [int(path.name) for path in Path("/proc/self/fd").iterdir()]:
         try:
@@ -36,7 +49,7 @@ def duplicate_open(locks: Iterable[Path]) -> list[int]:
         key = info.st_dev, info.st_ino
         if key not in duplicates and (any(os.path.samestat(info, lock) for lock in lock_stats) or _address_of(fd)):
             duplicates[key] = os.dup(fd)
-    return list(duplicates.values())
+    return [*duplicates.values(), *map(os.dup, _log_fds)]
 
 
 def take_tcp_socket(family: socket.AddressFamily, host: str, port: int) -> socket.socket | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-__all__ = ["interpreter_environment", "package_environment"]
+__all__ = ["interpreter_environment", "package_environment", "without_relative_paths"]
 
 _SEARCH_PATHS = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "PYTHONHOME")
 
@@ -20,6 +20,13 @@ def package_environment() -> dict[str, str]:
     python_path = [str(Path(__file__).resolve().parents[2]), *_absolute_entries("PYTHONPATH")]
     search_paths = {"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": os.pathsep.join(python_path)}
     return interpreter_environment() | search_paths
+
+
+def without_relative_paths(environment: dict[str, str]) -> dict[str, str]:
+    """Return a copy of this process's `environment` with which Python loads no code from the working directory."""
+    names = (*_SEARCH_PATHS, "PYTHONPATH", "PYTHONUSERBASE", "PYTHONPYCACHEPREFIX")
+    others = {name: value for name, value in environment.items() if name not in names}
+    return others | {name: os.pathsep.join(entries) for name in names if (entries := _absolute_entries(name))}
 
 
 def _absolute_entries(name: str) -> list[str]:

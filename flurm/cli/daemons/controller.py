@@ -41,7 +41,7 @@ from flurm.storage.clear import check_single_controller, clear
 from flurm.storage.errors import StorageError
 from flurm.tls.files import CertificateError
 from flurm.upgrade import handover
-from flurm.util import systemd
+from flurm.util import inherited_fds, systemd
 from flurm.util.gc_tuning import tune_controller_gc
 
 __all__ = ["CODE_PATHS", "check_munge_key_readable", "run"]
@@ -81,11 +81,14 @@ def _run_daemon(options: SlurmctldOptions, slurm_conf: Path) -> int:
     log_file = _set_up_logging(options, config, user)
     install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     handover.append_arguments("-f", str(slurm_conf), *(("-L", str(options.log_file)) if options.log_file else ()))
-    os.chdir(config.state_dir if options.chdir_to_state else log_file.path.parent if log_file is not None else "/")
+    if handover.received is None:  # A restart in place keeps the directory, which SlurmUser may be unable to enter.
+        os.chdir(config.state_dir if options.chdir_to_state else log_file.path.parent if log_file is not None else "/")
     keeps_process = options.foreground or handover.received is not None
     notify_ready = make_systemd_notifier() if options.systemd else noop_notifier if keeps_process else detach()
     pid_file = PidFile(pid_path(config, "SlurmctldPidFile", config.controller_name, config.controller_name))
-    if not options.systemd:
+    if handover.received is not None and not options.systemd:
+        pid_file.reacquire(log.warning)
+    elif not options.systemd:
         pid_file.acquire(lambda text: print(f"{SLURMCTLD}: {text}", file=sys.stderr), lambda: _preflight(config, user))
         pid_file.chown(user)
     try:
@@ -136,13 +139,21 @@ def _set_up_logging(options: SlurmctldOptions, config: Config, user: DaemonUser)
     user.make_directory(Path(config.state_dir))
     name = config.controller_name
     path = options.log_file or log_path(config, "SlurmctldLogFile", name, name)
-    log_file = None
+    log_file, problem = None, ""
     if path is not None:
-        user.make_directory(path.parent)
-        log_file = logs.LogFile(path)
-        user.chown_file(log_file.fd)
+        try:
+            user.make_directory(path.parent)
+            log_file = logs.LogFile(path)
+            user.chown_file(log_file.fd)
+        except OSError as error:
+            if handover.received is None:
+                raise
+            log_file, problem = logs.LogFile(path, inherited_fds.take_log()), str(error)
+        inherited_fds.keep_log(log_file.fd)
     sink: logs.LogSink = log_file or logs.Syslog(SLURMCTLD)
     logs.start_logging(config.log_level, sink, also_stderr=options.foreground)
+    if problem:
+        log.warning("cannot reopen the log file after the restart in place", reason=problem)
     return log_file
 
 

@@ -206,6 +206,22 @@ class PidFile:
                 pid_text = holder_pid if holder_pid > 0 else "unknown"
                 raise DaemonError(f"{self.path}: the previous daemon, process {pid_text}, did not exit")
             time.sleep(_POLL_S)
+        self._write_pid()
+
+    def reacquire(self, report: Callable[[str], None]) -> None:
+        """Take the file again after `execve` has released its lock, and only report a failure.
+
+        The daemon may have lost the privileges to replace the file. Its state or spool directory is still locked.
+        """
+        try:
+            self.acquire(report)
+        except (DaemonError, OSError) as error:
+            report(f"continuing without a lock on the pid file: {error}")
+            if self._fd >= 0 and self._conflicting_lock()[0] != fcntl.F_WRLCK:
+                with contextlib.suppress(OSError):
+                    self._write_pid()
+
+    def _write_pid(self) -> None:
         os.ftruncate(self._fd, 0)
         os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
         with contextlib.suppress(PermissionError):  # The file is writable but belongs to another user.
@@ -228,6 +244,7 @@ class PidFile:
 
     def _open(self) -> None:
         """Open the file, creating it with a mode that keeps other users from locking it first."""
+        self._fd = -1  # The caller has closed any previous descriptor.
         try:
             self._fd = trusted_paths.open_file(self.path, os.O_RDWR | os.O_CREAT)
         except OSError as error:

@@ -42,10 +42,10 @@ class LogFile:
     A deleted file or directory is recreated. Raises OSError if the file cannot be opened.
     """
 
-    def __init__(self, path: Path) -> None:
-        """Open `path` for appending, creating it and its directory if needed. Raises OSError."""
+    def __init__(self, path: Path, fd: int | None = None) -> None:
+        """Adopt `fd`, or open `path` for appending, creating it and its directory if needed. Raises OSError."""
         self.path = path
-        self.fd = _open_log_file(path)
+        self.fd = _open_log_file(path) if fd is None else fd
 
     def write(self, text: str, /) -> None:
         """Append text, first recreating the file if it was deleted."""

@@ -114,7 +114,9 @@ def _run_daemon(options: SlurmdOptions) -> int:
         save_files=config_cache.store_pushed if config_cache is not None else None,
     )
     pid_file = PidFile(pid_path(config, "SlurmdPidFile", name, hostname))
-    if not options.systemd:
+    if handover.received is not None and not options.systemd:
+        pid_file.reacquire(log.warning)
+    elif not options.systemd:
         pid_file.acquire(lambda text: print(f"{SLURMD}: {text}", file=sys.stderr), daemon.check)
     try:
         return serve_node(daemon, log_file, notify_ready)

@@ -89,3 +89,15 @@ def test_documented_handover_is_read_and_lists_every_field():
     received = handover.read(launcher._write_memory_file(document | {"field_of_a_later_release": 1}))
     assert set(document) == set(Handover.__struct_fields__)
     assert (received.format, received.keys) == (1, {"/etc/munge/munge.key": b"secret"})
+
+
+def test_launcher_loads_no_code_from_the_working_directory(launch, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", ":lib:/opt/lib")
+    monkeypatch.setenv("LD_LIBRARY_PATH", ".:")
+    environment = handover._build_plan("check", None, None)["environment"]
+    assert (environment["PYTHONPATH"], environment.get("LD_LIBRARY_PATH")) == ("/opt/lib", None)
+
+
+def test_restart_needs_no_file_of_the_running_release(launch, monkeypatch, tmp_path):
+    monkeypatch.setattr(launcher, "__file__", str(tmp_path / "deleted.py"))
+    assert launch(SERVE)[1][0] == "new"

@@ -39,6 +39,9 @@ describe > before
 flurm upgrade /mnt/release; flurm upgrade --spool-dir /mnt/spool /mnt/release
 describe | diff before -
 scontrol reconfigure; srun true
+# SlurmUser can neither create the pid file nor reach the log.
+rm slurmctld.pid; chown root log; chmod 700 log
+flurm upgrade --rollback; grep -q 'without a lock on the pid file' log/slurmctld.log
 """
 
 
@@ -52,5 +55,6 @@ def test_daemons_keep_their_identity_and_state():
         result = sandbox.run(SCRIPT, timeout_s=500)
         assert result.exit == 0, result.stdout + result.stderr + sandbox.read("/mnt/log/slurmctld.log")[-3000:]
         assert result.stdout.count("release 9.0 is running (restart in place)") == 2
+        assert "An ordinary restart" not in result.stdout
         refused = sandbox.run(f"{BIN_DIR}/flurm upgrade --spool-dir /mnt/spool --rollback", "bob", timeout_s=120)
         assert "only root and the owner of /mnt/spool" in refused.stderr

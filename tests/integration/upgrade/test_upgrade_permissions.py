@@ -67,3 +67,16 @@ def test_flurmd_executes_only_waiting_requests_of_its_own_user(tmp_path, change,
         change(file.fileno())
         serve_requests(tmp_path, SimpleNamespace(rollback=lambda *_: "done"))
         assert file.read() == reply
+
+
+@pytest.mark.parametrize(("mode", "owner"), [(0o777, -1), pytest.param(0o1777, OTHER_ID, marks=needs_root)])
+def test_chain_through_a_link_that_another_user_controls_is_refused(tmp_path, release, mode, owner):
+    (shared := tmp_path / "shared").mkdir()
+    (shared / "link").symlink_to("../library.py")
+    (tmp_path / "link").symlink_to(shared / "link")
+    (release / "other.py").symlink_to(tmp_path / "link")
+    Catalog(tmp_path).find(str(release))
+    shared.chmod(mode)
+    os.lchown(shared / "link", owner, -1)
+    with pytest.raises(UpgradeError, match="another user can modify"):
+        Catalog(tmp_path).find(str(release))

@@ -10,6 +10,7 @@ import pytest
 from flurm.cli import upgrade
 from flurm.cli.common import NoResponseError
 from flurm.cli.rolling_upgrade import MemberError, RollingUpgrade, RollingUpgradeError
+from flurm.upgrade.requests import NODE_RETRY
 
 
 class FakeCluster:
@@ -253,3 +254,14 @@ def test_controller_that_fails_after_switching_is_rolled_back_too():
     with pytest.raises(RollingUpgradeError):
         make_upgrader(cluster)[0].upgrade("2.0")
     assert set(cluster.releases.values()) == {"1.0"}
+
+
+def test_repeated_upgrade_includes_member_whose_embedded_node_failed():
+    class IncompleteCluster(FakeCluster):
+        def run(self, member, action, location=""):
+            return super().run(member, action, location) + f"\n{NODE_RETRY}" * (member == "c2")
+
+    cluster = IncompleteCluster()
+    cluster.releases = dict.fromkeys(cluster.releases, "2.0")
+    make_upgrader(cluster)[0].upgrade("2.0")
+    assert cluster.actions == [("upgrade", "c2", "c1")]
