@@ -2,7 +2,8 @@
 
 Start reading at `world`. docs/internals/simulation.md lists which parts are real and which are simulated.
 
-- `world`: assembles the cluster and runs one fault plan.
+- `world`: runs one fault plan and reports the result.
+- `cluster`: assembles the cluster and takes it through the phases of a run.
 - `plan`: generates fault plans from a seed, and shrinks them.
 - `faults`: injects each kind of fault.
 - `controller`: one controller's supervision tree, on a host that can lose power.

@@ -304,7 +304,7 @@ def run_with_injections(*injections: Injection) -> InjectionSimulation:
     directory = Path(tempfile.mkdtemp(prefix="flurm-raised-", dir=base if base.is_dir() else None))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scripts, "FAILURE_RATE", 0)  # A job whose prolog failed would wait for two minutes.
-        patch.setattr("flurm.simulation.tree.world.SNAPSHOT_INTERVAL", SNAPSHOT_INTERVAL)
+        patch.setattr("flurm.simulation.tree.cluster.SNAPSHOT_INTERVAL", SNAPSHOT_INTERVAL)
         world = InjectionSimulation(directory, injections)
         random.seed(world.plan.seed)
         try:

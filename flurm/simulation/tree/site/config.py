@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
+from flurm.config.effective_values import with_slurm_setting
 from flurm.config.records import Config, PartitionConfig
 from flurm.core.records.registry import CPU, ROOT, Account, Association, ClusterRecord, Qos, Row, User
 from flurm.otp.runtime.sim import EPOCH_S
@@ -70,8 +71,10 @@ class SiteConfig:
         """Return the current configuration of the controller that has `basic` in the basic simulation."""
         revision = self._revision
         urgent = PartitionConfig(name=URGENT_PARTITION, nodes=NODES[: 1 + revision % 2], priority_tier=2)
+        config = with_slurm_setting(basic, "AccountingStorageEnforce", "associations,limits,qos")
+        config = with_slurm_setting(config, "DependencyParameters", "kill_invalid_depend")
         return replace(
-            basic,
+            config,
             source=str(self._file),
             state_dir=str(self._directory / basic.member_name),
             accounting_url=SHARED_URL if self._plan.shared_database else None,
@@ -86,6 +89,4 @@ class SiteConfig:
             licenses=f"{LICENSE}:{LICENSE_COUNT}",
             nodes=tuple(replace(node, weight=1 + revision % 7 * index) for index, node in enumerate(basic.nodes)),
             partitions=(*basic.partitions, urgent),
-            slurm=basic.slurm
-            | {"AccountingStorageEnforce": "associations,limits,qos", "DependencyParameters": "kill_invalid_depend"},
         )

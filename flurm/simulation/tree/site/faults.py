@@ -6,35 +6,58 @@ member therefore chooses a controller, and all later ones hit the same controlle
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from flurm.simulation.tree.faults import FAULT_INJECTORS, active_leader_name, cut_links, schedule_fault_end
+from flurm.simulation.tree.faults import (
+    FAULT_INJECTORS,
+    FaultContext,
+    active_leader_name,
+    cut_links,
+    schedule_fault_end,
+)
 from flurm.simulation.tree.plan import NODES, Fault
 from flurm.simulation.tree.site.controller import SiteController
-
-if TYPE_CHECKING:
-    from flurm.simulation.tree.site.world import SiteWorld
+from flurm.simulation.tree.site.database import SimDatabases
+from flurm.simulation.tree.site.invariants import SiteChecker
+from flurm.simulation.tree.site.users import Administrator
 
 HEAD_START_S = 6.0
 """How long a controller that lacks data is left without the controllers that have it."""
 
 
-def _inject_database_outage(world: SiteWorld, fault: Fault) -> None:
+class SiteFaultContext(FaultContext, Protocol):
+    """The parts of a simulated site that injected faults act on."""
+
+    databases: SimDatabases
+    administrator: Administrator
+    victim: str
+    is_changing_members: bool
+
+    @property
+    def controllers(self) -> Mapping[str, SiteController]:
+        """The controller hosts by name."""
+
+    @property
+    def checker(self) -> SiteChecker:
+        """The run's invariant checker."""
+
+
+def _inject_database_outage(world: SiteFaultContext, fault: Fault) -> None:
     """Keep the target or all controllers from their accounting database until the fault ends."""
     names = [fault.target] if fault.amount < 0.5 else list(world.controllers)
     schedule_fault_end(world, fault, _begin_outage(world, names))
 
 
-def _begin_outage(world: SiteWorld, names: Collection[str]) -> Callable[[], None]:
+def _begin_outage(world: SiteFaultContext, names: Collection[str]) -> Callable[[], None]:
     """Keep controllers from their accounting database, and return the function that ends the outage."""
     world.databases.outages.update(names)
     return lambda: world.databases.outages.subtract(names)
 
 
-def _inject_history_gap(world: SiteWorld, fault: Fault) -> None:
+def _inject_history_gap(world: SiteFaultContext, fault: Fault) -> None:
     """Power off the target during a database outage. It then leads, and reaches the database before the others."""
     target = world.controllers[fault.target]
     end_outage = _begin_outage(world, [name for name in world.controllers if name != target.name])
@@ -49,13 +72,13 @@ def _inject_history_gap(world: SiteWorld, fault: Fault) -> None:
     schedule_fault_end(world, fault, restart)
 
 
-def _inject_leader_node_partition(world: SiteWorld, fault: Fault) -> None:
+def _inject_leader_node_partition(world: SiteFaultContext, fault: Fault) -> None:
     """Cut only the leader off from some or all compute nodes."""
     leader, nodes = active_leader_name(world, fault.target), NODES[: 1 + int(fault.amount * len(NODES))]
     cut_links(world, fault, [(leader, node) for node in nodes], bidirectional=bool(fault.steps % 2))
 
 
-def _choose_victim(world: SiteWorld, fault: Fault) -> SiteController | None:
+def _choose_victim(world: SiteFaultContext, fault: Fault) -> SiteController | None:
     """Return the controller whose storage may be lost, or None if the cluster cannot spare one now."""
     name = world.victim or fault.target
     if world.is_changing_members or len(world.checker.have_voted - {name}) < max(len(world.controllers) - 1, 2):
@@ -64,14 +87,14 @@ def _choose_victim(world: SiteWorld, fault: Fault) -> SiteController | None:
     return world.controllers[name]
 
 
-def _inject_disk_wipe(world: SiteWorld, fault: Fault) -> None:
+def _inject_disk_wipe(world: SiteFaultContext, fault: Fault) -> None:
     """Replace a controller's disk with an empty one, and start it when the fault ends."""
     if victim := _choose_victim(world, fault):
         victim.wipe()
         schedule_fault_end(world, fault, victim.start)
 
 
-def _inject_wipe_beside_laggard(world: SiteWorld, fault: Fault) -> None:
+def _inject_wipe_beside_laggard(world: SiteFaultContext, fault: Fault) -> None:
     """Let a follower fall behind, then wipe another controller while the rest are down for a while."""
     if (victim := _choose_victim(world, fault)) is None:
         return
@@ -90,13 +113,13 @@ def _inject_wipe_beside_laggard(world: SiteWorld, fault: Fault) -> None:
     schedule_fault_end(world, lag, wipe)
 
 
-def _inject_snapshot_bit_flip(world: SiteWorld, fault: Fault) -> None:
+def _inject_snapshot_bit_flip(world: SiteFaultContext, fault: Fault) -> None:
     """Flip a bit in a snapshot of the controller whose storage may be lost."""
     if victim := _choose_victim(world, fault):
         FAULT_INJECTORS["flip"](world, replace(fault, target=victim.name))
 
 
-def _change_membership(world: SiteWorld, fault: Fault) -> None:
+def _change_membership(world: SiteFaultContext, fault: Fault) -> None:
     """Remove a controller and add it again, in half of the cases as a new host with an empty disk."""
     if (victim := _choose_victim(world, fault)) is None:
         return

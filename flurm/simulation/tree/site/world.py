@@ -13,6 +13,7 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.app import reconfigure
 from flurm.bridge.configure import prepare_config
 from flurm.controller.environment import ControllerSystem
+from flurm.simulation.tree.cluster import ClusterWorld
 from flurm.simulation.tree.plan import Fault, Plan
 from flurm.simulation.tree.site import history
 from flurm.simulation.tree.site.config import NAME_SERVICE, SiteConfig
@@ -22,7 +23,6 @@ from flurm.simulation.tree.site.faults import SITE_FAULT_INJECTORS
 from flurm.simulation.tree.site.invariants import SiteChecker
 from flurm.simulation.tree.site.threads import SimThreads, rebind
 from flurm.simulation.tree.site.users import PROBE_NAME, Administrator, SiteUser
-from flurm.simulation.tree.world import ClusterWorld
 
 WRITE_INTERVAL_S = 3.0
 """The accounting writer's poll interval. At its real one, SQL would take most of a run's CPU time."""
