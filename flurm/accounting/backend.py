@@ -189,7 +189,7 @@ class AccountingBackend(ABC):
         return is_due or store.outbox.pending_batches > 2
 
     def _roll_up_or_purge(self) -> bool:
-        """Do one unit of rollup or purge work. Return False if there was none."""
+        """Do one unit of rollup or purge work. Return whether more may remain."""
         config, now_s = self.config, int(time.time())
         if not (self.is_leader or self.has_replicas):
             return False

@@ -370,7 +370,7 @@ class AccountingStore:
         log.error("accounting database rejected a record; saving it to a file", kept_in=str(file), reason=reason)
 
     def roll_up(self, now_s: int) -> bool:
-        """Roll up the next portion of usage. Return False if none was due."""
+        """Roll up the next portion of usage. Return whether more is due."""
         from flurm.accounting.history import rollup
 
         return rollup.roll_up_due(self.flushed_database(), now_s)

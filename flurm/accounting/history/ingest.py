@@ -55,6 +55,8 @@ class EventWriter:
         self._connection, self._cluster = connection, cluster
         self._buffered_rows: dict[sa.Table, dict[tuple[Any, ...], rows.Row]] = defaultdict(dict)
         self._array_submit_times: dict[tuple[int, int], int] = {}
+        self._changed_waits: dict[tuple[int, int], int] = {}
+        """The eligible times of the buffered pending jobs that may change past usage, by job ID and submit time."""
         self._derived_exit_codes: list[dict[str, int]] = []
         self._deferred_step_ends: dict[tuple[Any, ...], rows.Row] = {}
         """Ends of steps that may have started before a resize.
@@ -156,7 +158,9 @@ class EventWriter:
         # slurmctld may report one record, such as an array's last task, with two submit times. The last wins.
         if record.array_job_id == record.job_id:
             self._array_submit_times[record.job_id, row["db_index"]] = record.submit_time
-        self._buffer_row(t.jobs, row, row.get("start") or row["eligible"])
+        self._buffer_row(t.jobs, row, row.get("start") or 0)
+        if not row.get("start"):
+            self._changed_waits[record.job_id, record.submit_time] = row["eligible"]
 
     def _move_earlier_runs(self, started: dict[tuple[int, int], rows.Row]) -> None:
         """Move finished job runs to an earlier submit time when new runs reuse their database keys.
@@ -166,12 +170,16 @@ class EventWriter:
         """
         job = t.jobs.c
         ids = in_numbers(job.jobid, (job_id for job_id, _ in started))
-        query = sa.select(job.jobid, job.submit, job.eligible, job.start, job.end, job.end_state)
+        query = sa.select(
+            job.jobid, job.submit, job.eligible, job.start, job.end, job.end_state, job.req_cpus, job.resvid
+        )
         existing = self._connection.execute(query.where(ids, job.cluster == self._cluster)).all()
         used_keys = {*started, *((item.jobid, item.submit) for item in existing)}
         for old in existing:
             if not (new := started.get((old.jobid, old.submit))):
                 continue
+            if _is_same_wait(new, old):
+                self._changed_waits.pop((old.jobid, old.submit), None)
             if not _is_different_run(new, old):
                 if old.start and old.eligible and new["state"] == JobState.PENDING:
                     new["eligible"] = old.eligible  # the event describes a past wait or the next run's
@@ -264,6 +272,8 @@ class EventWriter:
         """Write all buffered rows and deferred updates to the database."""
         if started := [row for row in self._buffered_rows[t.jobs].values() if "db_index" in row]:  # start events only
             self._move_earlier_runs({(row["jobid"], row["submit"]): row for row in started})
+        while self._changed_waits:
+            self._invalidate_rollup(self._changed_waits.popitem()[1])
         while self._buffered_rows:
             table, buffered = self._buffered_rows.popitem()
             upsert(self._connection, table, buffered.values())
@@ -354,6 +364,15 @@ class EventWriter:
             row |= {"flags": t.to_signed(record.flags)} if record.flags != NO_VAL64 else {}
             times = {"start": record.time_start, "end": record.time_end}
             self._buffer_row(t.reservations, row | times | {"id": record.id}, record.time_start)
+
+
+def _is_same_wait(new: rows.Row, old: sa.Row[Any]) -> bool:
+    """Return whether an event leaves the past wait of a stored pending job as it is.
+
+    An array reports its remaining tasks after each start, which must not repeat the rollup of all hours since then.
+    """
+    names = "eligible", "req_cpus", "resvid"
+    return not old.start and old.end == NEVER and all(new[name] == getattr(old, name) for name in names if name in new)
 
 
 def _is_different_run(new: rows.Row, old: Any) -> bool:

@@ -40,17 +40,22 @@ _parse_tres = lru_cache(4096)(tres.parse_amounts)
 
 
 def roll_up_due(database: Database, now_s: int) -> bool:
-    """Roll up at most one more day of usage for each cluster that is behind. Return False if none is."""
+    """Roll up at most one more day of usage for each cluster that is behind. Return whether one still is.
+
+    A caller that went on until there was nothing to do would never stop while late events keep arriving.
+    """
     with database.reading() as connection:
         behind = list(
             connection.scalars(sa.select(t.progress.c.cluster).where(t.progress.c.rolled_until < hour_start(now_s)))
         )
+    has_more = False
     for cluster in behind:
         with database.writing() as connection:
             writer = EventWriter(connection, cluster)
             writer.rolled_until = _roll_up_day(connection, cluster, writer.rolled_until, hour_start(now_s))
             writer.finish()
-    return bool(behind)
+        has_more |= writer.rolled_until < hour_start(now_s)
+    return has_more
 
 
 def roll_up_range(database: Database, start_s: int, end_s: int) -> None:

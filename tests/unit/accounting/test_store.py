@@ -320,3 +320,24 @@ def test_rollup_counts_the_wait_of_each_pending_job_once(tmp_path):
     with store.flushed_database().reading() as connection:
         demand = sum(row.over_secs for row in connection.execute(schema.usage.select()) if row.period == HOUR)
     assert demand == 19 * (3 * 86400 - 7) + (3 * 86400 - 90_000)
+
+
+@pytest.mark.parametrize(("change", "repeats_rollup"), [({"array_task_pending": 4}, False), ({"req_cpus": 2}, True)])
+def test_pending_job_event_repeats_the_rollup_only_if_the_wait_changes(tmp_path, change, repeats_rollup):
+    store, now_s = AccountingStore(tmp_path), MARCH_30 + 3 * 86400
+    job = {"job_id": 1, "submit_time": MARCH_30, "eligible_time": MARCH_30, "req_cpus": 1, "array_task_pending": 5}
+    store.outbox.add_durably("c", MARCH_30, [(Dbd.DBD_JOB_START, w.DbdJobStart(**job))])
+    while store.roll_up(now_s):
+        pass
+    store.outbox.add_durably("c", now_s, [(Dbd.DBD_JOB_START, w.DbdJobStart(**job | change))])
+    assert store.roll_up(now_s) == repeats_rollup
+
+
+def test_start_of_an_old_array_does_not_repeat_the_rollup(harness):
+    harness.submit(digest="script", array="1-100")
+    harness.now_s += 3 * 86400
+    while harness.store.roll_up(harness.now_s):
+        pass
+    harness.schedule()
+    assert harness.cluster.active and harness.cluster.pending
+    assert not harness.store.roll_up(harness.now_s)
