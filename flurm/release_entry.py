@@ -16,10 +16,15 @@ import msgspec
 from flurm.nesting import runtime_module_name
 from flurm.upgrade import handover
 
-_NODE_MODULES = ("flurm.cli.flurmd", "flurm.cli.daemons.node", "flurm.node.zygote", "actors.flurmd")
+_NODE_MODULES = (
+    "flurm.cli.flurmd",
+    "flurm.cli.daemons.node",
+    "flurm.node.zygote",
+    runtime_module_name("actors.flurmd"),
+)
 _CONTROLLER_MODULES = (
     "flurm.cli.foreground", "flurm.cli.daemons.controller", "flurm.net.server.http_servers", "flurm.web.app",
-    "flurm.accounting.history.database", "actors", "supervisors",
+    "flurm.accounting.history.database", runtime_module_name("actors"), runtime_module_name("supervisors"),
 )  # fmt: skip
 
 
@@ -29,7 +34,7 @@ def check(program: str) -> handover.CheckResult:
     from protocol import native
 
     for name in _NODE_MODULES if program in ("flurmd", "slurmd") else _CONTROLLER_MODULES:
-        module = importlib.import_module(runtime_module_name(name))
+        module = importlib.import_module(name)
         for child in pkgutil.walk_packages(getattr(module, "__path__", []), f"{module.__name__}."):
             importlib.import_module(child.name)
     is_missing = native.core is None and os.environ.get("FLURM_NATIVE") != "0"

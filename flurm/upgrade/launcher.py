@@ -34,6 +34,7 @@ MAX_GRACE_S = 30.0
 TICK_S = 0.5
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 RELOAD_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+_MFD_CLOEXEC = 1
 _BOOTSTRAP = "import json,sys;PLAN=json.load(open(int(sys.argv[1])));exec(PLAN['source'])"
 
 Plan = dict[str, Any]
@@ -160,7 +161,10 @@ def _await_input(fd: int, timeout_s: float) -> bool:
 
 def _write_memory_file(document: dict[str, Any]) -> int:
     """Return the descriptor of a nameless file that holds `document` as JSON."""
-    fd = os.memfd_create("flurm-handover")
+    import ctypes  # Portable builds of Python lack this call in `os`.
+
+    if (fd := int(ctypes.CDLL(None, use_errno=True).memfd_create(b"flurm-handover", _MFD_CLOEXEC))) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     with open(fd, "w", closefd=False) as file:
         json.dump(document, file)
     os.lseek(fd, 0, os.SEEK_SET)

@@ -113,7 +113,7 @@ def test_node_daemon_reopens_log_even_if_reconfigure_fails(tmp_path, monkeypatch
     monkeypatch.setattr(serving, "install_signal_handlers", lambda _: None)
     monkeypatch.setattr(serving, "limit_malloc_arenas", lambda: None)
     log.path.rename(tmp_path / "daemon.log.1")
-    with mock.patch.multiple(daemon, **dict.fromkeys(("system", "start", "wait", "stop"), mock.DEFAULT)):
+    with mock.patch.multiple(daemon, **dict.fromkeys(("system", "upgrades", "start", "wait", "stop"), mock.DEFAULT)):
         serving.serve_node(daemon, log, daemon.reconfigure)
     os.close(log.fd)
     assert log.path.exists()

@@ -34,6 +34,7 @@ class FakeTime:
 @pytest.fixture
 def clock(monkeypatch):
     monkeypatch.setattr(throttle, "time", fake := FakeTime())
+    monkeypatch.setattr(throttle, "_pace", throttle._SharedPace())
     return fake
 
 
