@@ -366,7 +366,7 @@ class EventWriter:
             self._buffer_row(t.reservations, row | times | {"id": record.id}, record.time_start)
 
 
-def _is_same_wait(new: rows.Row, old: sa.Row[Any]) -> bool:
+def _is_same_wait(new: rows.Row, old: Any) -> bool:
     """Return whether an event leaves the past wait of a stored pending job as it is.
 
     An array reports its remaining tasks after each start, which must not repeat the rollup of all hours since then.
