@@ -41,6 +41,12 @@ BUDGET_PER_JOB_S = 5e-6
 """Additional time for a policy that reads the whole queue in every cycle, so that it needs fewer cycles."""
 SHORT_QUEUE = 16
 """A queue of up to this many jobs is swept completely after every change."""
+START_STREAK = 3
+"""After this many cycles in quick succession that start jobs, a new sweep waits for a pause, up to MAX_DEFERRAL_S.
+
+Reservations for a stream of short jobs would be outdated at once. The quick pass still makes those that matter.
+"""
+STREAK_PAUSE_S, MAX_DEFERRAL_S = 0.05, 1.0
 MAX_REPORTED_JOBS = 2000
 """The number of job records that one cycle compares with their pending reasons."""
 _NODE_NUMBERING = attrgetter("node_order", "shape_version")
@@ -91,7 +97,8 @@ class _PlannerState:
         self._order, self._last_plan = order, Plan()
         self._revisit: Iterable[JobGroup] = ()
         self._wake_s: int | None = None
-        self._unscanned_nodes = 0
+        self._unscanned_nodes = self._start_streak = 0
+        self._last_start_s = 0.0
         self._list(self._update_queue(order, [*order]).changed)
 
     def follow(self, cluster: Cluster, order: Sequence[int], now_s: int) -> None:
@@ -180,10 +187,12 @@ class _PlannerState:
         """Do as much of the unfinished work as the time budget allows, and return the decisions."""
         start_s, index, sweep = clock(), self._index, self._sweep
         cycle = SchedulingCycle(self.cache, self.basis[1], index)
-        is_short = len(index.entries) <= SHORT_QUEUE
+        due_s = self._sweep_due_s()
+        is_streaming = self._start_streak >= START_STREAK and start_s < self._last_start_s + STREAK_PAUSE_S
+        is_short = len(index.entries) <= SHORT_QUEUE and not is_streaming
         # A slow setup, as with many user-exclusive nodes, must not take most of every cycle.
         walk_budget_s = inf if is_short else max(budget_s, 2 * (clock() - start_s))
-        has_slice = sweep.due_s is not None and (is_short or sweep.due_s <= start_s)
+        has_slice = due_s is not None and (is_short or due_s <= start_s)
         if has_slice and (is_short or not sweep.is_running):
             sweep.start(index.groups.values())
             index.table.backfilled_jobs = 0
@@ -201,11 +210,21 @@ class _PlannerState:
             cycle.timeline.prepare_next_cycle(self.cache.free)
         end_s, settings, reserved = clock(), cycle.cluster.scheduling.backfill, index.table.entries_in(RESERVED_JOBS)
         report = sweep.end_slice(start_s, end_s, settings, len(reserved)) if has_slice else None
-        resume_s = end_s if self._work or index.unreported else sweep.due_s
+        if self._last_plan.starts:
+            self._start_streak = 1 + (self._start_streak if start_s < self._last_start_s + STREAK_PAUSE_S else 0)
+            self._last_start_s = end_s
+        resume_s = end_s if self._work or index.unreported else self._sweep_due_s()
         progress = Progress(
             None if resume_s is None else max(0.0, resume_s - end_s), sweep.is_running, report, budget_s
         )
         return replace(self._last_plan, progress=progress)
+
+    def _sweep_due_s(self) -> float | None:
+        """Return the time of the sweep's next slice, or None. A stream of starts defers only a new sweep."""
+        due_s = self._sweep.due_s
+        if due_s is None or self._sweep.is_running or self._start_streak < START_STREAK:
+            return due_s
+        return max(due_s, min(self._last_start_s + STREAK_PAUSE_S, due_s + MAX_DEFERRAL_S))
 
     def _plan_of(self, cycle: SchedulingCycle) -> Plan:
         """Return a cycle's plan with the next pending reason updates and the earliest wake-up time of all cycles."""

@@ -273,3 +273,16 @@ def test_job_that_a_recalculation_promotes_starts_after_its_last_batch():
     site.cluster = site.cluster.with_(priority_state=finished)
     driver.quick_passes()
     assert site.states(promoted) == "RUNNING"
+
+
+def test_stream_of_starts_defers_sweeps_for_a_bounded_time(monkeypatch):
+    monkeypatch.setattr(planner, "SHORT_QUEUE", 16)
+    site = SchedulingSite()
+    running, driver, sweeps = site.run(4, 5), settled(site), 0
+    for _ in range(100):
+        end_job(site, running)
+        running = site.submit(4, 5)
+        driver.clock_s += planner.MAX_DEFERRAL_S / 40
+        sweeps += bool(driver.apply(driver.plan()).progress.finished_sweep)
+        assert site.states(running) == "RUNNING"
+    assert sweeps == planner.START_STREAK + 2
