@@ -49,11 +49,18 @@ def test_daemon_survives_temporary_thread_shortage(cluster, monkeypatch):
     monkeypatch.setattr(flurmd, "SHORTAGE_RETRY_DELAY_S", 0.3)
     system, gate = cluster.daemon.system, cluster.fifo("gate")
     assert cluster.launch(1, f"read word < {gate}; exit 3") == 0
+
+    def start_only_for_controller(thread, start=threading.Thread.start):
+        """Spare the fake controller, which runs in this process and may get a registration at any time."""
+        if getattr(thread._target, "__self__", None) is not cluster.controller:
+            raise RuntimeError(NO_THREAD_MESSAGE)
+        start(thread)
+
     with ThreadPoolExecutor(1) as threads:
         waiting = threads.submit(cluster.daemon.wait)
         try:
             with monkeypatch.context() as patch:
-                patch.setattr(threading.Thread, "start", raising(RuntimeError(NO_THREAD_MESSAGE)))
+                patch.setattr(threading.Thread, "start", start_only_for_controller)
                 system.kill(m.REPORTER)
                 wait_until(lambda: system.whereis(flurmd.ROOT) is None, 10)
                 gate.write_text("go\n")
