@@ -84,6 +84,11 @@ _VERSION_2: dict[type, str] = {
 }
 """The stored field names of each record, in the order in which that release encodes them."""
 _VERSION_3 = _VERSION_2 | {Settings: f"{_VERSION_2[Settings]} mcs", Mcs: "plugin enforced select private_data groups"}
+_VERSION_4 = _VERSION_3 | {
+    BackfillSettings: f"""
+        {_VERSION_3[BackfillSettings]} interval_s max_time_s max_job_assoc max_job_user_part max_backfill_starts
+        max_array_reservations one_reservation_per_job reserves_licenses prefers_busy_nodes hetjob_priority"""
+}
 
 
 def _attributes(record: type, stored_fields: str) -> dict[str, str]:
@@ -95,7 +100,7 @@ def _attributes(record: type, stored_fields: str) -> dict[str, str]:
 KNOWN_FIELDS = {
     version: {record: _attributes(record, names) for record, names in table.items()}
     # Only controllers that also support version 2 share a log of version 1.
-    for version, table in {1: _VERSION_2, 2: _VERSION_2, 3: _VERSION_3}.items()
+    for version, table in {1: _VERSION_2, 2: _VERSION_2, 3: _VERSION_3, 4: _VERSION_4}.items()
 }
 """For each machine version except the newest, the attribute names of each record by stored name."""
 

@@ -42,6 +42,7 @@ VERSIONS: dict[int, MachineVersion] = {
     2: MachineVersion(),
     3: MachineVersion(),
     4: MachineVersion(),
+    5: MachineVersion(),
 }
 """The supported versions, numbered without gaps. Clusters older than the first one are refused."""
 NEWEST_VERSION = max(VERSIONS)

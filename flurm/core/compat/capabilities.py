@@ -114,3 +114,8 @@ def supports_partition_priorities(cluster: Cluster) -> bool:
 def supports_qos_lists(cluster: Cluster) -> bool:
     """Return whether a job can request several QOS."""
     return cluster.machine_version >= 4
+
+
+def supports_fault_tolerance(cluster: Cluster) -> bool:
+    """Return whether jobs can have retries, leases and a run history, and nodes can be quarantined."""
+    return cluster.machine_version >= 5

@@ -203,5 +203,7 @@ VERSION_3 = rule_table(
     replace(qos_lists.has_invalid_list, v3.has_invalid_list),
 )
 
-OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}
+VERSION_4 = rule_table()
+
+OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}
 """The table of each supported version except the newest."""

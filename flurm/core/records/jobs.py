@@ -9,6 +9,7 @@ from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, JobRun
 from flurm.core.records.federation import JobFederationState
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
@@ -211,6 +212,8 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
 
     `qos` is the first of them while the job is pending, and the chosen one once it has started.
     """
+    fault_tolerance: FaultTolerance = NO_FAULT_TOLERANCE
+    """The job's retry, fencing and stall options, including those that it inherited from its partition."""
 
     @property
     def has_implicit_time_limit(self) -> bool:
@@ -481,6 +484,8 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     """Whether the nodes of the last start were selected by --prefer."""
     priorities: tuple[PriorityOffset, ...] = ()
     """The partitions and QOS in which the job ranks below `priority`. Read it with `policy.priority.priority_in`."""
+    runs: tuple[JobRun, ...] = ()
+    """The most recent runs that have ended, oldest first. A job whose only run succeeded has none."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""

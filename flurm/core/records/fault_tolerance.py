@@ -1,0 +1,55 @@
+"""Records for job fault tolerance: the options that a job requests, and the history of its runs."""
+
+import enum
+
+from flurm.core.records.record import Record
+
+
+class RunCause(enum.StrEnum):
+    """Why a run of a job ended. `--retry-on` accepts the values of the first five members."""
+
+    EXIT = "exit"
+    """The script exited with a nonzero code or was killed by a signal."""
+    NODE_FAILURE = "node-failure"
+    TIMEOUT = "timeout"
+    OUT_OF_MEMORY = "oom"
+    STALL = "stall"
+    LAUNCH_FAILURE = "launch-failure"
+    PREEMPTED = "preempted"
+    REQUEUED = "requeued"
+    CANCELLED = "cancelled"
+    COMPLETED = "completed"
+
+
+class FaultTolerance(Record, frozen=True):
+    """The fault tolerance options of a job, or a partition's defaults for them. None means that one was not given."""
+
+    retries: int | None = None
+    retry_on: tuple[str, ...] | None = None
+    """The failures to retry: `RunCause` values and decimal exit codes."""
+    retry_delay_s: int | None = None
+    """The delay before the first retry. Later retries back off from it."""
+    fence: bool | None = None
+    stall_timeout_s: int | None = None
+    """0 turns stall detection off."""
+    heartbeat_file: str | None = None
+    """The filename pattern of the file that stall detection watches instead of the job's output."""
+    max_failures: int | None = None
+    """The number of failed array tasks at which the remaining tasks are cancelled. 0 means no limit."""
+
+
+NO_FAULT_TOLERANCE = FaultTolerance()
+
+
+class JobRun(Record, frozen=True):
+    """A run of a job that has ended."""
+
+    number: int
+    """The job's restart count during the run."""
+    cause: RunCause
+    start_s: int
+    end_s: int
+    nodes: tuple[str, ...]
+    exit_status: int = 0
+    failed_nodes: tuple[str, ...] = ()
+    """The nodes whose failure ended the run."""
