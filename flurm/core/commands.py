@@ -20,6 +20,7 @@ from flurm.core.records.burst_buffer import BufferPool
 from flurm.core.records.cluster import AccountingSettings, Settings
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import JobState, PartitionState, Reason
+from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.federation_messages import SiblingMessage, SiblingRequeue, SiblingSync, VerbatimMessage
 from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script, UndeliveredSignal
@@ -406,6 +407,8 @@ class BatchEnded(Command, frozen=True):
     """Whether the node needs no further cleanup, provided that the job had no steps."""
     run: int | None = None
     """The job's restart count when the script started, if the node reports it."""
+    cause: RunCause | None = None
+    """STALL or TIMEOUT if the node itself ended the run. It requires `capabilities.supports_fault_tolerance`."""
 
 
 class PrologAccepted(Command, frozen=True, tag="PrologTaken"):

@@ -5,7 +5,7 @@ later versions, so a rule is listed only under the last version before it change
 """
 
 from flurm.core import configuration, pools, rejection_texts, request_dedup
-from flurm.core.compat import v2, v3
+from flurm.core.compat import v2, v3, v4
 from flurm.core.compat.dispatch import replace, rule_table
 from flurm.core.compat.v1 import configuration as v1_configuration
 from flurm.core.compat.v1 import dependencies as v1_dependencies
@@ -33,6 +33,7 @@ from flurm.core.jobs import (
     qos_lists,
     requeues,
     resize,
+    runs,
     submission,
     target_actions,
     top,
@@ -203,7 +204,9 @@ VERSION_3 = rule_table(
     replace(qos_lists.has_invalid_list, v3.has_invalid_list),
 )
 
-VERSION_4 = rule_table()
+VERSION_4 = rule_table(
+    replace(runs.record_run, v4.record_run),
+)
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}
 """The table of each supported version except the newest."""

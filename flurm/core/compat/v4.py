@@ -1,1 +1,12 @@
 """Rules of machine version 4 that version 5 changed. Earlier versions use them too."""
+
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.fault_tolerance import RunCause
+from flurm.core.records.jobs import Job
+
+
+def record_run(
+    cluster: Cluster, job: Job, cause: RunCause, failed_nodes: tuple[str, ...], now_s: int
+) -> tuple[Cluster, Job]:
+    """Keep no history of a job's runs."""
+    return cluster, job

@@ -24,7 +24,7 @@ from flurm.core.commands import (
 )
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, PingNodes, ScheduleSoon, SrunEvent, TerminateJob
-from flurm.core.jobs import accounts, implicit_time_limit, interactive, qos_lists
+from flurm.core.jobs import accounts, implicit_time_limit, interactive, qos_lists, runs
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
@@ -33,6 +33,7 @@ from flurm.core.outcome import Outcome, rejected
 from flurm.core.policy import preempt_rules, priority, usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
+from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import mark_completing, vacate_node
@@ -68,12 +69,22 @@ TRANSITIONS: dict[tuple[JobState, str], JobState] = {
     (JobState.SUSPENDED, "resume"): JobState.RUNNING,
     **{(state, "requeue"): JobState.PENDING for state in JobState if state.is_finished},
 }
-
+_CAUSE_BY_END_EVENT = {
+    "succeed": RunCause.COMPLETED,
+    "fail": RunCause.EXIT,
+    "run out of memory": RunCause.OUT_OF_MEMORY,
+    "cancel": RunCause.CANCELLED,
+    "time out": RunCause.TIMEOUT,
+    "deadline": RunCause.TIMEOUT,
+    "lose node": RunCause.NODE_FAILURE,
+    "preempt": RunCause.PREEMPTED,
+}
 
 _CLIENT_END_EVENTS = ("succeed", "fail")
 """The client of an interactive allocation reports these itself, so it is not notified."""
 OUT_OF_MEMORY = 253
 """The value that nodes report instead of a wait status after an out-of-memory kill."""
+STALLED = "Stalled"
 EPILOG_FAILED = "Epilog error"
 RESOURCES_FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """The effects to emit when a node may have free resources again."""
@@ -98,7 +109,9 @@ def handle_launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
         return Outcome(put_job(cluster, job.with_(launch="sent" if job.is_batch else None)))
     if command.drain_node and command.drain_node in cluster.nodes:
         cluster = _drain_node(cluster, command.drain_node, command.error, command.now_s)
-        return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
+        return requeue(
+            cluster, job, command.now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE, hold=True
+        )
     return handle_launch_failure(cluster, job, command.now_s)
 
 
@@ -125,9 +138,11 @@ def handle_launch_failure(cluster: Cluster, job: Job, now_s: int, reason: Reason
     """Requeue a job that failed to launch, and hold it after MaxBatchRequeue failures."""
     failures = job.launch_failures + 1
     if failures < cluster.settings.max_launch_failures:
-        return requeue(cluster, job.with_(launch_failures=failures), now_s, reason=reason)
+        return requeue(
+            cluster, job.with_(launch_failures=failures), now_s, cause=RunCause.LAUNCH_FAILURE, reason=reason
+        )
     requeued = job.with_(launch_failures=0, flags=job.flags | JobFlag.REQUEUE_HOLD, reason_text=TOO_MANY_LAUNCHES_HELD)
-    return requeue(cluster, requeued, now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
+    return requeue(cluster, requeued, now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE, hold=True)
 
 
 def with_drain(cluster: Cluster, node: Node, reason: str, now_s: int) -> Node:
@@ -176,14 +191,21 @@ def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
             cluster = _drain_node(cluster, command.node, command.drain_reason, command.now_s)
         if command.slurm_rc in _SPANK_ERRORS:
             return handle_spank_rejection(cluster, job, command)
-        return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
-    return _end_run(cluster, job.with_(exit_status=command.exit_status), command.now_s)
+        return requeue(
+            cluster, job, command.now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE, hold=True
+        )
+    return _end_run(cluster, job.with_(exit_status=command.exit_status), command.cause, command.now_s)
 
 
-def _end_run(cluster: Cluster, job: Job, now_s: int) -> Outcome:
-    """Finish or requeue a job according to its script's exit status."""
+def _end_run(cluster: Cluster, job: Job, cause: RunCause | None, now_s: int) -> Outcome:
+    """Finish or requeue a job according to its script's exit status, or to the `cause` for which its node ended it."""
     if job.preempted_s:
         return evict(cluster, job, now_s)
+    if cause is RunCause.TIMEOUT:
+        return finish(mail.notify_timeout(cluster, job, now_s), job, "time out", now_s, reason=Reason.TIME_LIMIT)
+    if cause is RunCause.STALL:
+        job = with_failure_status(cluster, job)
+        return finish(cluster, job, "fail", now_s, cause=cause, reason=Reason.INACTIVE_LIMIT, text=STALLED)
     if (requeued := _requeue_on_exit_code(cluster, job, now_s)) is not None:
         return requeued
     if job.exit_status == 0:
@@ -213,7 +235,7 @@ def handle_spank_rejection(cluster: Cluster, job: Job, command: BatchEnded) -> O
     if job.can_requeue:
         return handle_launch_failure(cluster, job, command.now_s)
     failed = job.with_(exit_status=command.exit_status)
-    return finish(cluster, failed, "fail", command.now_s, reason=Reason.LAUNCH_FAILURE)
+    return finish(cluster, failed, "fail", command.now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE)
 
 
 @versioned
@@ -231,7 +253,8 @@ def _requeue_on_exit_code(cluster: Cluster, job: Job, now_s: int) -> Outcome | N
     if (requeued := _match_requeue_exit(cluster, job)) is None:
         return None
     cluster = mail.notify_run_failed(cluster, job, JobState.FAILED, now_s) if job.exit_status else cluster
-    return requeue(cluster, requeued, now_s, hold=requeued is not job, show_hold_reason=False)
+    cause = RunCause.EXIT if job.exit_status else RunCause.REQUEUED
+    return requeue(cluster, requeued, now_s, cause=cause, hold=requeued is not job, show_hold_reason=False)
 
 
 def _match_requeue_exit(cluster: Cluster, job: Job) -> Job | None:
@@ -247,7 +270,7 @@ def _match_requeue_exit(cluster: Cluster, job: Job) -> Job | None:
 def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     """End a preempted job's run by requeueing it if allowed, or else finishing it as PREEMPTED."""
     if job.can_requeue and preempt_rules.is_requeued(cluster, job):
-        return requeue(cluster, job, now_s)
+        return requeue(cluster, job, now_s, cause=RunCause.PREEMPTED)
     return finish(cluster, job, "preempt", now_s)
 
 
@@ -265,16 +288,26 @@ def _account_run_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 
 
 def finish(
-    cluster: Cluster, job: Job, event: str, now_s: int, *, reason: Reason = Reason.NONE, text: str | None = None
+    cluster: Cluster,
+    job: Job,
+    event: str,
+    now_s: int,
+    *,
+    reason: Reason = Reason.NONE,
+    text: str | None = None,
+    cause: RunCause | None = None,
+    failed_nodes: tuple[str, ...] = (),
 ) -> Outcome:
     """End a job that holds resources. It is COMPLETING until its nodes have cleaned up.
 
     `event`, such as "succeed", "cancel" or "time out", determines the final state. `text` is the reason's description.
+    `cause` and `failed_nodes` go into the run history. The cause follows from the event unless it is given.
     """
     assert job.allocation is not None
     mask = job.allocation.node_mask
     job = with_failure_status(cluster, job) if event == "lose node" else job
     end_s = end_time_s(cluster, job, now_s)
+    cluster, job = runs.record_run(cluster, job, cause or _CAUSE_BY_END_EVENT[event], failed_nodes, end_s)
     ended = job.with_(
         state=next_state(job.state, event),
         flags=job.flags | JobFlag.COMPLETING,
@@ -317,16 +350,19 @@ def requeue(
     hold: bool = False,
     delay: bool = True,
     show_hold_reason: bool = True,
+    cause: RunCause = RunCause.REQUEUED,
+    failed_nodes: tuple[str, ...] = (),
 ) -> Outcome:
     """Requeue a job that holds resources. It can start again once its nodes have cleaned up.
 
     `show_hold_reason` controls whether a hold is displayed as a requeue hold. An interactive allocation is cancelled
-    instead, because its client would not wait again.
+    instead, because its client would not wait again. `cause` and `failed_nodes` go into the run history.
     """
     if job.is_interactive:
-        return finish(cluster, job, "cancel", now_s, reason=reason)
+        return finish(cluster, job, "cancel", now_s, reason=reason, cause=cause, failed_nodes=failed_nodes)
     assert job.allocation is not None
     mask = job.allocation.node_mask
+    cluster, job = runs.record_run(cluster, job, cause, failed_nodes, now_s)
     requeued = _reset_for_requeue(cluster, job, now_s, reason=reason, hold=hold, delay=delay)
     if not show_hold_reason:
         requeued = requeued.with_(requeue_held=False)

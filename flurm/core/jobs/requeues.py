@@ -8,6 +8,7 @@ from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, can_modify_job, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
+from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
 
 
@@ -35,7 +36,8 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
     if command.launch_failed and not command.hold:
         return lifecycle.handle_launch_failure(cluster, job, command.now_s, Reason.LAUNCH_FAILURE)
     reason = Reason.LAUNCH_FAILURE if command.launch_failed else Reason.NONE
-    return lifecycle.requeue(cluster, job, command.now_s, reason=reason, hold=command.hold)
+    cause = RunCause.LAUNCH_FAILURE if command.launch_failed else RunCause.REQUEUED
+    return lifecycle.requeue(cluster, job, command.now_s, cause=cause, reason=reason, hold=command.hold)
 
 
 @versioned

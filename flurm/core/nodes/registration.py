@@ -20,6 +20,7 @@ from flurm.core.nodes.power import states as power
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
+from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import vacate_node
@@ -289,14 +290,22 @@ def _requeue_or_fail(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_
     )
     if (job.can_requeue or never_launched) and may_requeue:
         cluster = cluster if job.awaits_power_up else mail.notify_run_failed(cluster, job, JobState.NODE_FAIL, now_s)
-        return requeue_for_lost_node(cluster, job, now_s)
-    return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
+        return requeue_for_lost_node(cluster, job, node.name, now_s)
+    return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN, failed_nodes=(node.name,))
 
 
 @versioned
-def requeue_for_lost_node(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+def requeue_for_lost_node(cluster: Cluster, job: Job, name: str, now_s: int) -> Outcome:
     """Requeue a job that lost a node. It shows the reason NodeDown while it is COMPLETING."""
-    return lifecycle.requeue(cluster, job, now_s, reason=Reason.NODE_DOWN, delay=_needs_requeue_delay(cluster, job))
+    return lifecycle.requeue(
+        cluster,
+        job,
+        now_s,
+        reason=Reason.NODE_DOWN,
+        delay=_needs_requeue_delay(cluster, job),
+        cause=RunCause.NODE_FAILURE,
+        failed_nodes=(name,),
+    )
 
 
 def _needs_requeue_delay(cluster: Cluster, job: Job) -> bool:

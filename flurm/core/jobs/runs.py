@@ -1,0 +1,29 @@
+"""The run history of jobs.
+
+Every run ends in `lifecycle.finish` or `lifecycle.requeue`, and both call `record_run` once. Rules that react to the
+end of a run, whatever happens to the job next, belong there.
+"""
+
+from flurm.core.compat.dispatch import versioned
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.core.records.jobs import Job
+
+MAX_RUNS = 10
+"""The number of ended runs that a job remembers."""
+
+
+@versioned
+def record_run(
+    cluster: Cluster, job: Job, cause: RunCause, failed_nodes: tuple[str, ...], now_s: int
+) -> tuple[Cluster, Job]:
+    """Append the run that is ending to the job's history. The caller stores the returned job.
+
+    `job` still has the state, the allocation and the restart count of that run.
+    """
+    if cause is RunCause.COMPLETED and not job.runs:
+        return cluster, job
+    run = JobRun(
+        job.restarts, cause, job.start_s, max(now_s, job.start_s), job.node_names, job.exit_status, failed_nodes
+    )
+    return cluster, job.with_(runs=(*job.runs, run)[-MAX_RUNS:])
