@@ -16,6 +16,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import privileged_fields
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
+from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, split_fields
 from flurm.bridge.jobs.job_desc import parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
@@ -200,7 +201,10 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     if spec.acctg_freq and is_sampling_too_rare(spec, context):
         return Rejected(Refusal.INVALID_ACCT_FREQ)
     script = Script(argv=tuple(item for item in record.argv if item is not None)).with_(**script_fields)
-    labelled = with_group_label(context.cluster.settings.mcs, spec)
+    resolved = with_fault_tolerance(spec, record, context)
+    if isinstance(resolved, Rejected):
+        return resolved
+    labelled = with_group_label(context.cluster.settings.mcs, resolved)
     if isinstance(labelled, Rejected):
         return labelled
     return RequestBudget(context.cluster).charge(spec) or (labelled, script)

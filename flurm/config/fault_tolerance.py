@@ -1,0 +1,190 @@
+"""The fault tolerance options of a job: their names, their values and the `#FLURM` lines that set them.
+
+`OPTIONS` is the only declaration. The command line, the Python API, the web form, `#FLURM` lines and partition defaults
+are derived from it. Client commands import this module, so it must not import the core's records.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+DIRECTIVE = "#FLURM"
+SPANK_PREFIX = "_FLURM_OPTIONS="
+"""The start of the `spank_job_env` entry in which clients send the options of their command line."""
+RETRY_CAUSES = ("exit", "node-failure", "timeout", "oom", "stall")
+MAX_RETRIES, MAX_FAILURES = 1000, 4_000_000
+MAX_DURATION_S = 365 * 86400
+MAX_PATH_CHARS = 1024
+MAX_TEXT_CHARS = 8192
+"""The limit on a script's `#FLURM` lines together, and on the options of a command line."""
+
+OptionValues = dict[str, Any]
+"""Parsed values, by field of `FaultTolerance`."""
+
+
+class Option(NamedTuple):
+    """A fault tolerance option."""
+
+    name: str
+    field: str
+    """The field of `FaultTolerance` that stores the value."""
+    parse: Callable[[object], object]
+    """Converts text or a TOML value. Raises ValueError with the expected format."""
+    metavar: str
+    """Empty for a flag, which also has a `--no-` form."""
+    example: str
+    help: str
+
+    @property
+    def key(self) -> str:
+        """The option's name in Python and in flurm.toml."""
+        return self.name.replace("-", "_")
+
+
+def _count(high: int) -> Callable[[object], int]:
+    """Return a parser for whole numbers up to `high`."""
+
+    def parse(value: object) -> int:
+        if not re.fullmatch("[0-9]{1,9}", text := str(value)) or int(text) > high:
+            raise ValueError(f"expected a whole number from 0 to {high}")
+        return int(text)
+
+    return parse
+
+
+def _duration(unit: str, unit_s: int) -> Callable[[object], int]:
+    """Return a parser that converts a duration to seconds, reading a bare number in the given unit."""
+
+    def parse(value: object) -> int:
+        text = str(value)
+        seconds = int(text) * unit_s if re.fullmatch("[0-9]{1,9}", text) else parse_duration_s(text)
+        if seconds is None and re.fullmatch("([0-9]{1,9}-)?[0-9]{1,9}(:[0-9]{1,9}){0,2}", text):
+            from flurm.config.values import duration_s  # Slow to import.
+
+            seconds = duration_s(text)
+        if seconds is None or seconds > MAX_DURATION_S:
+            raise ValueError(f"expected {unit}, or a time of up to a year such as 30s, 10m, 2h or 1:30:00")
+        return seconds
+
+    return parse
+
+
+def parse_duration_s(text: str) -> int | None:
+    """Convert a duration with units, such as 2h or 1m30s, to seconds. Return None for other text."""
+    match = re.fullmatch(r"(?ai)(?:(\d{1,9})d)?(?:(\d{1,9})h)?(?:(\d{1,9})m(?:in)?)?(?:(\d{1,9})s)?", text)
+    if not text or match is None:
+        return None
+    days, hours, minutes, seconds = map(int, match.groups("0"))
+    return ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+
+
+def _causes(value: object) -> tuple[str, ...]:
+    """Parse failure causes and exit codes, from a list or comma-separated text."""
+    text = ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
+    causes = tuple(dict.fromkeys(item.strip().lower() for item in text.split(",")))
+    if not all(item in RETRY_CAUSES or (re.fullmatch("[1-9][0-9]{0,2}", item) and int(item) < 256) for item in causes):
+        raise ValueError(f"expected a list of {', '.join(RETRY_CAUSES)} and exit codes from 1 to 255")
+    return causes
+
+
+def _flag(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise ValueError("expected true or false")
+    return value
+
+
+def _path(value: object) -> str:
+    if not isinstance(value, str) or not 0 < len(value) <= MAX_PATH_CHARS or not value.isprintable():
+        raise ValueError(f"expected a path of at most {MAX_PATH_CHARS} printable characters")
+    return value
+
+
+OPTIONS = (
+    Option("retries", "retries", _count(MAX_RETRIES), "N", "3", "Run the job again up to N times if it fails."),
+    Option("retry-on", "retry_on", _causes, "LIST", "node-failure,75",
+        f"Failures to retry: {', '.join(RETRY_CAUSES)} or exit codes."),
+    Option("retry-delay", "retry_delay_s", _duration("seconds", 1), "TIME", "30s",
+        "Delay before the first retry, e.g. 30s or 5m. A plain number is seconds."),
+    Option("fence", "fence", _flag, "", "", "Never let two runs of the job execute at the same time."),
+    Option("stall-timeout", "stall_timeout_s", _duration("minutes", 60), "TIME", "10m",
+        "End a run that writes no output for this long, e.g. 90s or 10m. A plain number is minutes."),
+    Option("heartbeat-file", "heartbeat_file", _path, "FILE", "alive-%j",
+        "Detect a stall by this file's modification time instead of the output."),
+    Option("max-failures", "max_failures", _count(MAX_FAILURES), "N", "10",
+        "Cancel the rest of a job array once N tasks have failed."),
+)  # fmt: skip
+_BY_ARGUMENT = {f"--{option.name}": option for option in OPTIONS}
+_BY_ARGUMENT |= {f"--no-{option.name}": option for option in OPTIONS if not option.metavar}
+
+
+def parse_arguments(text: str) -> OptionValues:
+    """Parse options in shell syntax. The last value of an option wins. Raises ValueError."""
+    if len(text) > MAX_TEXT_CHARS:
+        raise ValueError(f"the options are longer than {MAX_TEXT_CHARS} characters")
+    values: OptionValues = {}
+    words = _split_words(text)
+    for word in words:
+        name, has_value, value = word.partition("=")
+        if (option := _BY_ARGUMENT.get(name)) is None:
+            raise ValueError(f"unknown option {name[:60]!r}; the options are {', '.join(_BY_ARGUMENT)}")
+        if not option.metavar:
+            if has_value:
+                raise ValueError(f"{name} takes no value; use --{option.name} or --no-{option.name}")
+            values[option.field] = name == f"--{option.name}"
+            continue
+        if not has_value and (value := next(words, "--")).startswith("--"):
+            raise ValueError(f"{name} needs a value, as in {name}={option.example}")
+        try:
+            values[option.field] = option.parse(value)
+        except ValueError as error:
+            raise ValueError(f"invalid value {value[:60]!r} for {name}: {error}") from None
+    return values
+
+
+def _split_words(text: str) -> Iterator[str]:
+    """Split text at blanks, honouring quotes and `#` comments as #SBATCH lines do."""
+    try:
+        return iter(shlex.split(text, comments=True))
+    except ValueError:
+        raise ValueError("unmatched quote or trailing backslash") from None
+
+
+def format_arguments(values: Mapping[str, Any]) -> str:
+    """Format the values that are not None as the text that `parse_arguments` reads."""
+    words = []
+    for option in OPTIONS:
+        if isinstance(value := values.get(option.field), bool):
+            words.append(f"--{'' if value else 'no-'}{option.name}")
+        elif value is not None:
+            text = ",".join(value) if isinstance(value, tuple) else str(value)
+            words.append(f"--{option.name}={shlex.quote(text)}{'s' if option.field.endswith('_s') else ''}")
+    return " ".join(words)
+
+
+def parse_directives(script: str) -> OptionValues:
+    """Parse the `#FLURM` lines before a script's first command. Raises a ValueError that names the line."""
+    values: OptionValues = {}
+    if DIRECTIVE not in script:
+        return values
+    command, size = re.search(r"(?m)^[^\S\n]*+[^#\n]", script), 0
+    for line in directive_lines(script[: command.start()] if command else script):
+        try:
+            if (size := size + len(line[0])) > MAX_TEXT_CHARS:
+                raise ValueError(f"the {DIRECTIVE} lines are longer than {MAX_TEXT_CHARS} characters")
+            values |= parse_arguments(line[1])
+        except ValueError as error:
+            raise ValueError(f"{DIRECTIVE} on line {line_number(line)} of the script: {error}") from None
+    return values
+
+
+def directive_lines(text: str) -> Iterator[re.Match[str]]:
+    """Find the `#FLURM` lines of a text. A comment such as `#FLURM_CONF=...` is not one."""
+    return re.finditer(rf"(?m)^{DIRECTIVE}\b(.*)", text)
+
+
+def line_number(match: re.Match[str]) -> int:
+    """Return the number of the line on which a match starts, counted from 1."""
+    return match.string.count("\n", 0, match.start()) + 1
