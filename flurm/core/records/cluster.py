@@ -24,6 +24,7 @@ from flurm.core.records.federation import Membership
 from flurm.core.records.federation_messages import LockRequest, OutboxEntry, RemoteDependencies, SiblingChannel
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.mcs import Mcs
+from flurm.core.records.node_health import NodeFailure
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
@@ -282,6 +283,8 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """A linked list of changed job IDs and node names, newest first, while `flurm.core.change_set` tracks a command."""
     machine_version: int = 1
     """The state machine version that determines how commands are applied (`flurm.core.versions`)."""
+    node_failures: Map[str, tuple[NodeFailure, ...]] = Map()
+    """The runs that recently failed on each node, oldest first (`flurm.core.nodes.health.failures`)."""
 
     @property
     def registry(self) -> Registry:

@@ -1,0 +1,62 @@
+"""The bounded record of the runs that recently failed on each node, which is kept with or without quarantine."""
+
+from collections import Counter
+from collections.abc import Callable
+
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.core.records.jobs import Job
+from flurm.core.records.node_health import NodeFailure
+
+MAX_FAILURES_PER_NODE = 16
+MAX_NODES_PER_FAILURE = 16
+"""A wider run says little about any one node, so its failure is recorded for the first node only."""
+FAILURE_CAUSES = frozenset(RunCause) - {RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED, RunCause.COMPLETED}
+
+
+def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
+    """Record a failed run on its nodes. After a success, mark the job's earlier failures on other nodes."""
+    if run.cause in FAILURE_CAUSES:
+        return _record_failure(cluster, job, run)
+    if run.cause is RunCause.COMPLETED:
+        for name in {name for earlier in job.runs for name in recorded_nodes(earlier)}.difference(run.nodes):
+            cluster = update_failures(
+                cluster, name, lambda each: each.job_id == job.id, succeeded_elsewhere_s=run.end_s
+            )
+    return cluster
+
+
+def recorded_nodes(run: JobRun) -> tuple[str, ...]:
+    """Return the nodes on which a failed run is recorded."""
+    return run.failed_nodes or (run.nodes if len(run.nodes) <= MAX_NODES_PER_FAILURE else run.nodes[:1])
+
+
+def update_failures(cluster: Cluster, name: str, matches: Callable[[NodeFailure], bool], **changes: object) -> Cluster:
+    """Change fields of those failures of a node that match a predicate."""
+    failures = cluster.node_failures.get(name, ())
+    if not any(map(matches, failures)):
+        return cluster
+    changed = tuple(failure.with_(**changes) if matches(failure) else failure for failure in failures)
+    return cluster.with_(node_failures=cluster.node_failures.set(name, changed))
+
+
+def _record_failure(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
+    failure = NodeFailure(
+        job.id, job.spec.user_id, run.cause, run.end_s, run.exit_status, node_count=len(run.failed_nodes or run.nodes)
+    )
+    if job.array is not None:
+        failure = failure.with_(array_job_id=job.array.job_id, task_id=job.array.task_id)
+    table = cluster.node_failures
+    for name in filter(cluster.nodes.__contains__, recorded_nodes(run)):
+        table = table.set(name, _bounded((*table.get(name, ()), failure)))
+    return cluster.with_(node_failures=table)
+
+
+def _bounded(failures: tuple[NodeFailure, ...]) -> tuple[NodeFailure, ...]:
+    """Make room at the expense of the user with the most failures, so that one user cannot displace the others."""
+    if len(failures) <= MAX_FAILURES_PER_NODE:
+        return failures
+    users = [failure.user_id for failure in failures]
+    [(user_id, count)] = Counter(users).most_common(1)
+    index = users.index(user_id) if count > MAX_FAILURES_PER_NODE // 4 else 0
+    return failures[:index] + failures[index + 1 :]

@@ -1,0 +1,27 @@
+"""Records of the runs that failed on a node, and of the measures that quarantine takes."""
+
+from flurm.core.records.fault_tolerance import RunCause
+from flurm.core.records.record import Record
+
+
+class NodeFailure(Record, frozen=True):
+    """A run that failed on a node. It outlives the job's record. PrivateData=jobs hides it from other users."""
+
+    job_id: int
+    user_id: int
+    cause: RunCause
+    end_s: int
+    exit_status: int = 0
+    array_job_id: int = 0
+    task_id: int | None = None
+    node_count: int = 1
+    """The number of nodes that could have caused the failure."""
+    succeeded_elsewhere_s: int = 0
+    """When the same work succeeded on other nodes, or 0 if that is not known."""
+    is_cleared: bool = False
+    """Whether the failure no longer counts as evidence for quarantine."""
+
+    @property
+    def display_id(self) -> str:
+        """The job ID as squeue shows it."""
+        return str(self.job_id) if self.task_id is None else f"{self.array_job_id}_{self.task_id}"
