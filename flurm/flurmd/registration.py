@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.bridge.nodes.reports import CONFINEMENT_FLAGS, FLURMD_FLAG, NO_CONTACT_FLAG, PARTITIONS_KEY
+from flurm.bridge.nodes.reports import CONFINEMENT_FLAGS, FLURMD_FLAG, NO_CONTACT_FLAG, PARTITIONS_KEY, SUPERVISION_FLAG
 from flurm.config.debug_levels import to_slurm_level
 from flurm.flurmd.settings import FlurmdSettings, release_text
 from flurm.node import inventory
@@ -92,7 +92,10 @@ def build_registration(
         cpu_load=host_status.cpu_load,
         free_mem=host_status.free_memory_mib,
         step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.component) for key in steps],
-        flags=FLURMD_FLAG | sum(CONFINEMENT_FLAGS[constraint] for constraint in settings.confines) | reason_flags,
+        flags=FLURMD_FLAG
+        | SUPERVISION_FLAG
+        | sum(CONFINEMENT_FLAGS[constraint] for constraint in settings.confines)
+        | reason_flags,
         gres_info_size=len(gres),
         gres_info=gres,
         version=release_text(version),

@@ -37,7 +37,7 @@ _CONTEXT_CACHE = StateCache[tuple[bytes, str], LimitContext](
     "registry partitions accounting scheduling settings priority_state.fair_shares", MAX_CACHED_LIMITS
 )
 _TEMPLATE_CACHE = StateCache[tuple[object, ...], JobShape](
-    "node_order shape_version partitions settings machine_version"
+    "node_order shape_version daemons_version partitions settings machine_version"
 )
 """Shapes outside reservations, without any per-cycle results."""
 

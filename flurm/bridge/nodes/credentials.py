@@ -12,6 +12,7 @@ from flurm.bridge.info.requested import SPLIT_SHARING_MODES, job_sharing_mode
 from flurm.bridge.info.resources import cpu_groups
 from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.identities import job_user_identity
+from flurm.bridge.nodes.run_options import run_options_of
 from flurm.bridge.sanitize import restore_text
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -20,6 +21,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import Step
 from flurm.core.select.request import arbitrary_task_counts, tasks_scale_with_nodes
 from flurm.node.launch.environment import compress_counts, expand_counts, tasks_per_node
+from flurm.node.launch.run_options import store_run_options
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, EXTERN_STEP, NO_VAL, NO_VAL16
 from protocol.credential import NodeCores, make_credential_body
@@ -118,6 +120,8 @@ def _build_body(
     body.job_qos = spec.qos
     body.job_core_spec = spec.core_spec or NO_VAL16
     body.job_oversubscribe = job_sharing_mode(job, cluster)
+    if step_nodes and (options := run_options_of(job, cluster, now_s)):
+        store_run_options(body, options)
     if version >= Version.V26_05:
         body.job_exclusive, body.job_oversubscribe = SPLIT_SHARING_MODES.get(body.job_oversubscribe, (0, 0))
     return body

@@ -72,6 +72,8 @@ CONFINEMENT_FLAGS = {"devices": 0x4000, "memory": 0x2000}
 """Registration flags for the resources that the daemon has the kernel constrain."""
 NO_CONTACT_FLAG = 0x1000
 """Registration flag: the daemon registers only because no controller has contacted it for a heartbeat interval."""
+SUPERVISION_FLAG = 0x0800
+"""Registration flag: the daemon implements the options in `flurm.node.launch.run_options`."""
 PARTITIONS_KEY = "Partitions"
 """The key under which a dynamic node lists the partitions that it joins."""
 
@@ -318,6 +320,8 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         tmp_disk_mib=record.tmp_disk,
         boot_s=boot_s,
         is_flurm=bool(record.flags & FLURMD_FLAG),
+        supervises_runs=bool(record.flags & SUPERVISION_FLAG)
+        and capabilities.supports_fault_tolerance(context.cluster),
         daemon_start_s=record.slurmd_start_time,
     )
 

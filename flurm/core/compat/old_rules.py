@@ -206,6 +206,7 @@ VERSION_3 = rule_table(
 
 VERSION_4 = rule_table(
     replace(runs.record_run, v4.record_run),
+    replace(registration.handle_daemon_change, v4.handle_daemon_change),
 )
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}

@@ -1,5 +1,6 @@
 """Rules of machine version 4 that version 5 changed. Earlier versions use them too."""
 
+from flurm.core.effects import Effect
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
@@ -10,3 +11,8 @@ def record_run(
 ) -> tuple[Cluster, Job]:
     """Keep no history of a job's runs."""
     return cluster, job
+
+
+def handle_daemon_change(cluster: Cluster, name: str, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Do nothing, because no job depends on the kind of node daemon."""
+    return cluster, ()

@@ -79,7 +79,21 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         node = lifecycle.with_drain(cluster, node, drain_reason, command.now_s)
     if not node.last_busy_s:
         node = node.with_(last_busy_s=command.now_s)
-    return _store_and_reconcile(cluster, before, node, command, has_powered_up)
+    outcome = _store_and_reconcile(cluster, before, node, command, has_powered_up)
+    if node.lacks_supervision == joined.nodes[node.name].lacks_supervision:
+        return outcome
+    cluster, effects = handle_daemon_change(outcome.cluster, node.name, command.now_s)
+    return outcome._replace(cluster=cluster, effects=(*outcome.effects, *effects))
+
+
+@versioned
+def handle_daemon_change(cluster: Cluster, name: str, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Note that a node gained or lost support for fencing and stall detection, and evict the jobs that lost it."""
+    node = cluster.nodes[name]
+    evicted = tuple(
+        job_id for job_id in node.jobs if node.lacks_supervision and cluster.jobs[job_id].spec.needs_supervision
+    )
+    return evict_jobs(cluster.with_(daemons_version=cluster.daemons_version + 1), name, evicted, now_s)
 
 
 def _with_reported_facts(node: Node, command: RegisterNode) -> Node:

@@ -212,6 +212,8 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     next_job_id: int = 1
     next_priority: int = HIGHEST_PRIORITY
     version: int = 0
+    daemons_version: int = 0
+    """Incremented when `Node.lacks_supervision` changes, which invalidates the caches of eligible nodes."""
     shape_version: int = 0
     """Increases when the node configuration changes."""
     jobs_changed_s: int = 0

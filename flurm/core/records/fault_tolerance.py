@@ -53,3 +53,13 @@ class JobRun(Record, frozen=True):
     exit_status: int = 0
     failed_nodes: tuple[str, ...] = ()
     """The nodes whose failure ended the run."""
+    peak_memory_bytes: int = 0
+    """The largest MaxRSS that any step of the run reported, or 0 if it is unknown."""
+    stdout_end: int | None = None
+    stderr_end: int | None = None
+    """The sizes of the output files when the next run opened them, which is where this run's output ends.
+
+    The next run reports them, so they are known even if this run's node died. A run's output starts at the end of the
+    run before it. They are 0 if the next run truncated the files. They are None if no later run has reported them or
+    each run has its own files; the output then extends to the end of the file.
+    """

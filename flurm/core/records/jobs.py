@@ -216,6 +216,11 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     """The job's retry, fencing and stall options, including those that it inherited from its partition."""
 
     @property
+    def needs_supervision(self) -> bool:
+        """Whether the job may run only on nodes whose daemon implements --fence and --stall-timeout."""
+        return bool(self.fault_tolerance.fence or self.fault_tolerance.stall_timeout_s)
+
+    @property
     def has_implicit_time_limit(self) -> bool:
         """Whether no time limit was requested, so the partition and accounting limits determine it."""
         return self.time_limit_min is None or self.takes_max_time

@@ -44,6 +44,8 @@ class NodeFacts(Record, frozen=True):
     """Whether the daemon is flurmd. The first release does not report this."""
     confines: tuple[str, ...] = ()
     """The resources that flurmd constrains with cgroups: "devices", "memory"."""
+    supervises_runs: bool = False
+    """Whether the daemon implements fencing, stall detection and time limits. slurmd and older flurmd do not."""
 
 
 class Reboot(Record, frozen=True, metaclass=AcceptsOldFields):
@@ -200,6 +202,11 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     def total(self) -> Resources:
         """The node's total CPUs and memory."""
         return Resources(self.cpus, self.real_memory_mib)
+
+    @property
+    def lacks_supervision(self) -> bool:
+        """Whether the node is known to run a daemon that cannot fence jobs or detect stalls."""
+        return self.facts is not None and not self.facts.supervises_runs
 
     @property
     def is_restored(self) -> bool:

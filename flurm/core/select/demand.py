@@ -108,6 +108,8 @@ class Demand(msgspec.Struct, frozen=True):
     whole_sockets: bool = False
     specialized_cores: int = 0
     """Cores of each whole node to leave to the system (--core-spec)."""
+    needs_supervision: bool = False
+    """Whether the node daemons must implement --fence and --stall-timeout."""
 
     @property
     def is_simple(self) -> bool:
@@ -300,6 +302,7 @@ def _base_demand(
         threads=_usable_threads(request, unit),
         tasks_per_socket=0 if request.overcommit else (request.ntasks_per_socket or 0) * unit,
         tmp_disk_mib=request.tmp_disk_mib,
+        needs_supervision=request.needs_supervision,
         sockets=request.sockets_per_node or 0,
         cores_per_socket=request.cores_per_socket or 0,
         threads_per_core=request.threads_per_core or 0,

@@ -28,6 +28,7 @@ def eligible_for(layout: NodeLayout, demand: Demand, partition: Partition) -> in
             type_mask & partition.node_mask & matching
             and (not partition.features_required or set(partition.features_required) <= set(features_of(node)))
             and _is_big_enough(demand, node)
+            and not (demand.needs_supervision and node.lacks_supervision)
             and capacity_of(node) >= demand.min_node_cpus
         ):
             mask |= type_mask

@@ -24,6 +24,7 @@ class _FeasibilityCache(NamedTuple):
 
     node_order: tuple[str, ...]
     shape_version: int
+    daemons_version: int
     machine_version: int
     partitions: Map[str, Partition]
     settings: Settings
@@ -35,6 +36,7 @@ class _FeasibilityCache(NamedTuple):
         return (
             self.node_order is cluster.node_order
             and self.shape_version == cluster.shape_version
+            and self.daemons_version == cluster.daemons_version
             and self.machine_version == cluster.machine_version
             and self.partitions is cluster.partitions
             and self.settings is cluster.settings
@@ -70,6 +72,7 @@ def _cache_for(cluster: Cluster) -> _FeasibilityCache:
         inputs = (
             cluster.node_order,
             cluster.shape_version,
+            cluster.daemons_version,
             cluster.machine_version,
             cluster.partitions,
             cluster.settings,

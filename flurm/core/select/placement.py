@@ -7,6 +7,8 @@ calls `check_submission`, or `find_infeasibility` to distinguish rejections from
 
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
@@ -50,6 +52,9 @@ NODES_UNAVAILABLE = "Nodes required for job are DOWN, DRAINED or reserved for jo
 """The reason text for a job whose nodes exist but are out of service or reserved for other jobs."""
 TOO_FEW_CPUS = "CPU count per node can not be satisfied"
 NOT_CONNECTED = "No switch connects the nodes that the job needs (scontrol show topology)"
+NEEDS_SUPERVISION = (
+    "--fence and --stall-timeout need a current flurmd, and too many of the nodes run slurmd or an older flurmd"
+)
 
 
 class Infeasibility(NamedTuple):
@@ -143,10 +148,18 @@ def infeasibility_of(
         return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
     eligible = eligible_for(layout, demand, partition)
     if not fits_when_idle(demand, layout, eligible):
+        if demand.needs_supervision and _fits_without_supervision(demand, layout, partition):
+            return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=NEEDS_SUPERVISION)
         node_types = [node for node, type_mask in layout.node_types if type_mask & node_mask]
         text = NOT_CONNECTED if _spans_islands(demand, layout, eligible) else _unsatisfiable_message(demand, node_types)
         return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=text)
     return None
+
+
+def _fits_without_supervision(demand: Demand, layout: NodeLayout, partition: Partition) -> bool:
+    """Return whether a job would fit the idle partition if any node daemon would do."""
+    relaxed = replace(demand, needs_supervision=False)
+    return fits_when_idle(relaxed, layout, eligible_for(layout, relaxed, partition))
 
 
 def _spans_islands(demand: Demand, layout: NodeLayout, eligible: int) -> bool:

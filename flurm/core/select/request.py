@@ -62,6 +62,7 @@ class ResourceRequest(NamedTuple):
     ntasks_per_tres: int | None
     memory_is_default: bool
     takes_max_time: bool
+    needs_supervision: bool
 
     @property
     def spreads(self) -> bool | None:

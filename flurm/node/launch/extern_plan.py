@@ -10,6 +10,7 @@ from flurm.node.launch import from_wire
 from flurm.node.launch.environment import expand_counts
 from flurm.node.launch.plan import StepdSettings, make_plan
 from flurm.node.launch.plan_types import ExternPlan
+from flurm.node.launch.run_options import load_run_options
 from flurm.node.launch.spec import EXTERN_STEP, LaunchSpec
 from flurm.node.launch.srun_spec import Display
 from protocol.messages.credentials import CredentialBody
@@ -39,6 +40,7 @@ def extern_spec(
         user_name=credential.pw_name or identity.pw_name or "",
         script=b"",
         node_id=node_id,
+        run=load_run_options(credential),
         cpu_ids=from_wire.allocated_cpus(credential, node_id, core_cpus),
         memory_mib=memory[min(node_id, len(memory) - 1)],
         gres_access=compute_gres_access(node_gres, credential.job_gres_list, node_id),

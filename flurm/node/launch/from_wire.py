@@ -14,6 +14,7 @@ import msgspec
 from flurm.node.gres.allocated import prolog_gres_variables
 from flurm.node.gres.device import GresDevice
 from flurm.node.launch.environment import expand_counts, parse_submitted_environment
+from flurm.node.launch.run_options import load_run_options
 from flurm.node.launch.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMode
 from flurm.node.prolog_epilog import PrologJobInfo
 from protocol.constants import CORE_SPEC_THREAD, NO_VAL16, JobShared
@@ -104,6 +105,7 @@ def launch_spec(
         reservation=message.resv_name or "",
         cluster_name=cluster_name,
         container=message.container or "",
+        run=load_run_options(credential),
         start_s=credential.job_start_time,
         end_s=credential.job_end_time,
     )

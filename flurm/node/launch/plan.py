@@ -131,6 +131,8 @@ def common_plan(
     if spec.container:
         plan["container"] = {"bundle": spec.container, "runtime": load_oci_settings(programs.conf_dir)}
         plan["scratch"] = scratch.new_path()
+    if spec.run:
+        plan["run"] = spec.run
     if spec.spank:
         plan["spank"] = spec.spank
     return plan

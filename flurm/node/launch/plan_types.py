@@ -37,6 +37,17 @@ class SiteSection(TypedDict, total=False):
     topology: dict[str, str]
 
 
+class RunOptions(TypedDict, total=False):
+    """What the controller asks of the nodes for one run of a job (see `run_options`). Empty for most jobs."""
+
+    number: int
+    """The job's restart count. Unlike the one in Slurm's messages, it is not limited to 16 bits."""
+    fence: bool
+    stall_timeout_s: int
+    heartbeat_file: str
+    """The filename pattern of --heartbeat-file."""
+
+
 class ContainerSection(TypedDict):
     """The OCI bundle of --container, and the settings of oci.conf."""
 
@@ -200,6 +211,7 @@ class CommonPlan(UserIdentity):
     programs: SiteSection
     container: NotRequired[ContainerSection]
     spank: NotRequired[SpankSection]
+    run: NotRequired[RunOptions]
     scratch: NotRequired[str | None]
     """The step's temporary directory. It is set if the step uses a container, PMIx or X11."""
     socket: NotRequired[str]

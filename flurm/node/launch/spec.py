@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.node.launch.plan_types import SpankSection
+from flurm.node.launch.plan_types import RunOptions, SpankSection
 from flurm.node.stepd.jobacct_gather import UsageSample
 
 BATCH_STEP = 0xFFFFFFFB
@@ -161,6 +161,7 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     start_s: int = 0
     end_s: int = 0
     gres_access: GresAccess = GresAccess()
+    run: RunOptions = {}
     spank: SpankSection = {}
     """The data for the site's SPANK plugins, if any (see `spank.launch_options`)."""
 

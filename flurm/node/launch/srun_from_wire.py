@@ -17,6 +17,7 @@ from flurm.node.inventory import group_by_socket_and_numa
 from flurm.node.launch.environment import expand_counts, parse_submitted_environment
 from flurm.node.launch.filenames import MAX_PATH_LENGTH
 from flurm.node.launch.from_wire import allocated_cores, allocated_cpus, credential_owner, drop_none
+from flurm.node.launch.run_options import load_run_options
 from flurm.node.launch.spec import OpenMode
 from flurm.node.launch.srun_spec import MemBindRequest, PmiAddress, PmixLayout, SrunAddress, SrunSpec, Terminal
 from protocol.constants import NO_VAL, CpuBindType, LaunchFlag, MemBind, SpecialStep
@@ -116,6 +117,7 @@ def _credential_fields(credential: CredentialBody, index: int, node_name: str) -
         "memory_mib": step_mib or job_mib,
         "start_s": credential.job_start_time,
         "end_s": credential.job_end_time,
+        "run": load_run_options(credential),
     }
 
 

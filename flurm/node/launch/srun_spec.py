@@ -5,7 +5,14 @@ from __future__ import annotations
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
-from flurm.node.launch.plan_types import DisplaySection, MemBindSection, PmixSection, SpankSection, TerminalSection
+from flurm.node.launch.plan_types import (
+    DisplaySection,
+    MemBindSection,
+    PmixSection,
+    RunOptions,
+    SpankSection,
+    TerminalSection,
+)
 from flurm.node.launch.spec import NO_COMPONENT, GresAccess, OpenMode, StepKey
 
 __all__ = ["Display", "MemBindRequest", "PmiAddress", "PmixLayout", "SrunAddress", "SrunSpec", "Terminal"]
@@ -148,6 +155,7 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     oom_kill_step: bool | None = None
     gres_access: GresAccess = GresAccess()
     job_memory_mib: int = 0
+    run: RunOptions = {}
     spank: SpankSection = {}
     """The data for the site's SPANK plugins, if any (see `spank.launch_options`)."""
 

@@ -32,6 +32,7 @@ from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.stepd import helper_processes, task
 from flurm.node.stepd.control_socket import ControlServer
 from flurm.node.stepd.jobacct_gather import UsageMeter, UsageSample
+from flurm.node.stepd.run_clock import RunClock
 from flurm.node.stepd.slurmd_takeover import slurmd_request_handlers
 from flurm.node.stepd.step_socket import StepSocket
 from flurm.node.stepd.task_process import TaskProcess
@@ -70,6 +71,7 @@ class Stepd:
         self.plan = plan
         self.spool_dir = directory.parent
         self.loop = EventLoop()
+        self.clock = RunClock()
         self.control = ControlServer(self.loop, self._handle_command)
         self.wakeup, self.waker = socket.socketpair()
         self.tasks = [TaskProcess(task_plan) for task_plan in task.task_plans(plan, directory / spool.SCRIPT)]
@@ -271,8 +273,10 @@ class Stepd:
                     self._write_cancel_notice(reason)
                 self._terminate(float(grace_s))
             case {"do": "suspend"}:
+                self.clock.pause("suspended")
                 self.terminator.suspend()
             case {"do": "resume"}:
+                self.clock.resume("suspended")
                 self.terminator.resume()
             case {"do": "notify", "text": str(text)}:
                 self._log_error(text)

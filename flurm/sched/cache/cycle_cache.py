@@ -17,12 +17,13 @@ from flurm.core.select.placement import FreeResources
 from flurm.sched.cache.idle_cluster import IdleCluster
 
 scheduling_config_of = attrgetter(
+    "daemons_version",
     "node_order", "shape_version", "machine_version", "partitions", "settings", "scheduling", "accounting", "registry",
     "priority_state.fair_shares",
 )  # fmt: skip
 _HELD_BY_JOB = attrgetter("spec", "partition", "allocation", "state", "is_completing", "end_s")
 _NODE_USE = attrgetter("jobs", "used_cores", "used", "used_gres")
-_NODE_CONFIG = attrgetter("node_order", "shape_version", "machine_version", "partitions", "settings")
+_NODE_CONFIG = attrgetter("node_order", "shape_version", "daemons_version", "machine_version", "partitions", "settings")
 _AVAILABILITY = attrgetter("is_schedulable", "has_valid_gres")
 
 

@@ -45,7 +45,7 @@ from flurm.sched.reservations import ReservationCalendar, ReservationConstraints
 from flurm.sched.timeline import Start, Timeline
 
 _PLANNED_DEMANDS = StateCache[tuple[ResourceRequest, str], Demand](
-    "node_order shape_version machine_version partitions settings", 64
+    "node_order shape_version daemons_version machine_version partitions settings", 64
 )
 
 

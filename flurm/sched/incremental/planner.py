@@ -52,7 +52,7 @@ MAX_REPORTED_JOBS = 2000
 _NODE_NUMBERING = attrgetter("node_order", "shape_version")
 _ELIGIBILITY_INPUTS = attrgetter(
     "machine_version", "partitions", "settings", "scheduling", "accounting", "registry", "reservations", "pools",
-    "buffers", "license_deficits", "priority_state.fair_shares",
+    "buffers", "license_deficits", "priority_state.fair_shares", "daemons_version",
 )  # fmt: skip
 """The parts of the state whose change can let any job start."""
 _USAGE = attrgetter("usage", "qos_usage")
