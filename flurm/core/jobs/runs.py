@@ -5,6 +5,7 @@ end of a run, whatever happens to the job next, belong there.
 """
 
 from flurm.core.compat.dispatch import versioned
+from flurm.core.nodes.health import failures
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
@@ -26,4 +27,4 @@ def record_run(
     run = JobRun(
         job.restarts, cause, job.start_s, max(now_s, job.start_s), job.node_names, job.exit_status, failed_nodes
     )
-    return cluster, job.with_(runs=(*job.runs, run)[-MAX_RUNS:])
+    return failures.record_run(cluster, job, run), job.with_(runs=(*job.runs, run)[-MAX_RUNS:])
