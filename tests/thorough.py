@@ -127,7 +127,7 @@ PARTS = {
     "faults": SuitePart(
         "killed daemons, full disks, network partitions, membership changes; storage and backups",
         6,
-        "faults storage",
+        "faults fault_tolerance storage",
     ),
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",

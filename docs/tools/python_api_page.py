@@ -10,6 +10,7 @@ import flurm
 from docs.tools.formatting import code_block, page
 from flurm import aio, api, testing
 from flurm.testing import plugin
+from flurm.testing.temporary_cluster import TemporaryCluster
 
 PAGE = "python-api.md"
 _INTRODUCTION = "For an introduction, see the [Python guide](../user-guide/python.md)."
@@ -31,6 +32,8 @@ def render() -> str:
     for cls in (aio.Cluster, aio.Job):
         blocks += _entry(f"flurm.aio.{cls.__name__}", cls)
     blocks += ["## flurm.testing", *_docstring(testing), *_entry("flurm.testing.cluster", testing.cluster)]
+    for method in (TemporaryCluster.fail_node, TemporaryCluster.restore_node):
+        blocks += _entry(f"cluster.{method.__name__}", method, level=4)
     for name in ("flurm_cluster", "flurm_cluster_options"):
         blocks += [f"### {name} (pytest fixture)", *_docstring(getattr(plugin, name))]
     return page("the docstrings of the public API", blocks)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, TypedDict, Unpack
 from flurm.aliases import install_aliases
 
 if TYPE_CHECKING:
-    from flurm.api import Cluster
+    from flurm.testing.temporary_cluster import TemporaryCluster
 
 __all__ = ["cluster"]
 
@@ -43,7 +43,7 @@ DEFAULT_OPTIONS = ClusterOptions(nodes=1, cpus=4, mem="16G", gpus=0, toml="")
 
 
 @contextmanager
-def cluster(**shape: Unpack[ClusterOptions]) -> Iterator[Cluster]:
+def cluster(**shape: Unpack[ClusterOptions]) -> Iterator[TemporaryCluster]:
     """Run a temporary cluster for the duration of a `with` block.
 
     Inside the block, `FLURM_CONF` and `SLURM_CONF` point to the test cluster, so the Python API, FLURM's commands and
@@ -60,7 +60,7 @@ def cluster(**shape: Unpack[ClusterOptions]) -> Iterator[Cluster]:
             directories and key that the test cluster chooses.
 
     Yields:
-        A `flurm.Cluster` for the test cluster.
+        A `flurm.Cluster` for the test cluster, with the additional methods `fail_node` and `restore_node`.
 
     Raises:
         TypeError: An argument is unknown or has the wrong type.
@@ -80,6 +80,7 @@ def run_cluster(**options: Unpack[ClusterOptions]) -> Iterator[Path]:
     from flurm.api import Error
     from flurm.api.executor import abort_all
     from flurm.api.validation import require_int
+    from flurm.testing.temporary_cluster import LAUNCHERS, LauncherClient
 
     if unknown := options.keys() - DEFAULT_OPTIONS.keys():
         raise TypeError(
@@ -102,9 +103,11 @@ def run_cluster(**options: Unpack[ClusterOptions]) -> Iterator[Path]:
             if "error" in reply:
                 raise Error(f"the test cluster did not start: {reply['error']}")
             config = Path(reply["config"])
+            LAUNCHERS[config] = LauncherClient(launcher)
             try:
                 yield config
             finally:
+                del LAUNCHERS[config]
                 abort_all(config.parent / "state")
         finally:
             if os.getpid() == pid:  # A forked child that leaves the block must not stop the cluster.
@@ -114,18 +117,18 @@ def run_cluster(**options: Unpack[ClusterOptions]) -> Iterator[Path]:
 
 
 @contextmanager
-def use_cluster(config: Path) -> Iterator[Cluster]:
+def use_cluster(config: Path) -> Iterator[TemporaryCluster]:
     """Make a cluster the default during the block, and yield a client for it.
 
     Other clusters' environment variables are hidden, because the tests may themselves run inside a job.
     """
-    from flurm.api import Cluster
+    from flurm.testing.temporary_cluster import TemporaryCluster
 
     saved = {name: os.environ.pop(name) for name in os.environ.keys() - _clean_environment().keys()}
     overrides = {"FLURM_CONF": str(config), "SLURM_CONF": str(config.parent / "state" / "slurm.conf")}
     os.environ.update(overrides)
     try:
-        yield Cluster(config)
+        yield TemporaryCluster(config)
     finally:
         for name in overrides:
             os.environ.pop(name, None)

@@ -1,8 +1,8 @@
 """The process that runs a `flurm.testing` cluster and removes it, however the tests end.
 
 Its argument is the cluster's options as JSON. It prints one JSON line, with `config` once all nodes are idle or with
-`error` on failure. On the first byte or EOF on its standard input, it cancels the jobs, stops the daemons and removes
-the directory.
+`error` on failure. It then reads requests to fail or restore nodes from its standard input, one JSON line each. On an
+empty line or EOF, it cancels the jobs, stops the daemons and removes the directory.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from flurm.api import Cluster, Error
 from flurm.config import ConfigError, load
 from flurm.config.discovery import CLIENT_CONF, CONTROL_SOCKET
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES
+from flurm.testing.node_power import NodePower
 
 __all__ = ["cancel_all_and_wait"]
 
@@ -63,22 +64,33 @@ class _PortInUseError(Error):
 
 
 def main() -> None:
-    """Start a test cluster, report it on stdout, and remove it on input or EOF on stdin."""
+    """Start a test cluster, report it on stdout, and remove it on an empty line or EOF on stdin."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options = json.loads(sys.argv[1])
     for tries_left in reversed(range(MAX_START_ATTEMPTS)):
         with contextlib.ExitStack() as cleanup:
             try:
                 directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="flurm-", dir=_temp_root())))
-                config = _start_cluster(directory, cleanup, options)
+                config, power = _start_cluster(directory, cleanup, options)
             except (Error, ConfigError, OSError) as error:
                 if isinstance(error, _PortInUseError) and tries_left:
                     continue
                 print(json.dumps({"error": str(error)}), flush=True)
                 return
             print(json.dumps({"config": str(config)}), flush=True)
-            os.read(0, 1)
+            _serve_requests(power)
             return
+
+
+def _serve_requests(power: NodePower) -> None:
+    """Execute the calls of a `LauncherClient` until an empty line or EOF."""
+    while line := sys.stdin.readline().strip():
+        (request_id, method, args), failure = json.loads(line), None
+        try:
+            getattr(power, method)(*args)
+        except (Error, OSError) as error:
+            failure = str(error)
+        print(json.dumps([request_id, failure]), flush=True)
 
 
 def cancel_all_and_wait(cluster: Cluster) -> bool:
@@ -93,8 +105,8 @@ def _temp_root() -> Path:
     return default if fits or not os.access(_SHORT_TEMP_DIR, os.W_OK) else _SHORT_TEMP_DIR.resolve()
 
 
-def _start_cluster(directory: Path, cleanup: contextlib.ExitStack, options: dict[str, Any]) -> Path:
-    """Start a test cluster's daemons, wait until all nodes are idle, and return its flurm.toml path.
+def _start_cluster(directory: Path, cleanup: contextlib.ExitStack, options: dict[str, Any]) -> tuple[Path, NodePower]:
+    """Start a test cluster's daemons, wait until all nodes are idle, and return its flurm.toml and node controls.
 
     Their shutdown is registered in `cleanup`.
     """
@@ -109,12 +121,17 @@ def _start_cluster(directory: Path, cleanup: contextlib.ExitStack, options: dict
         ]
         resource_args = [f"--cpus={node.cpus}", f"--memory={node.real_memory_mib}"]
         commands[node.name] = ["flurm.cli.flurmd", *args, *resource_args]
-    daemons = {name: _start_daemon(cleanup, directory / f"{name}.log", *args) for name, args in commands.items()}
+    daemon_cleanup = cleanup.enter_context(contextlib.ExitStack())  # Restored nodes also stop after the jobs do.
+
+    def start(name: str) -> subprocess.Popen[bytes]:
+        return _start_daemon(daemon_cleanup, directory / f"{name}.log", *commands[name])
+
+    daemons = {name: start(name) for name in commands}
     cluster = Cluster(config)
     if not _wait_until(lambda: _is_ready(cluster, directory, daemons), START_TIMEOUT_S):
         raise Error(f"the nodes did not become idle within {START_TIMEOUT_S:g} s: {_read_log_tail(directory, 'n1')}")
     cleanup.callback(_clean_up_jobs, cluster, directory, daemons, commands)
-    return config
+    return config, NodePower(cluster, daemons, start)
 
 
 def _is_ready(cluster: Cluster, directory: Path, daemons: dict[str, subprocess.Popen[bytes]]) -> bool:
@@ -192,7 +209,7 @@ def _free_ports(count: int) -> list[int]:
 def _start_daemon(cleanup: contextlib.ExitStack, log: Path, module: str, *args: str) -> subprocess.Popen[bytes]:
     """Start a Python module as a subprocess that writes to `log`, and register its shutdown."""
     argv = [sys.executable, "-P", "-m", module, *args, "--config", str(log.with_name("flurm.toml"))]
-    with log.open("wb") as file:
+    with log.open("ab") as file:
         daemon = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=file, stderr=file, cwd=log.parent)
     cleanup.callback(_stop_daemon, daemon)
     return daemon

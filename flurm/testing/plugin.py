@@ -16,7 +16,7 @@ import pytest
 from flurm import testing
 
 if TYPE_CHECKING:
-    from flurm.api import Cluster
+    from flurm.testing.temporary_cluster import TemporaryCluster
 
 
 @pytest.fixture(scope="session")
@@ -79,25 +79,28 @@ def _cluster_variables() -> dict[str, str]:
 @pytest.fixture
 def flurm_cluster(
     flurm_cluster_options: dict[str, Any], _flurm_config: Callable[[dict[str, Any]], Path]
-) -> Iterator[Cluster]:
+) -> Iterator[TemporaryCluster]:
     """Provide a test cluster with an empty queue, and make it the default cluster during the test.
 
-    Tests with the same `flurm_cluster_options` share one cluster. Its jobs are cancelled after each test, but changes
-    to nodes, partitions and accounts persist.
+    Tests with the same `flurm_cluster_options` share one cluster. After each test, its jobs are cancelled and its
+    failed nodes are restored. Other changes to nodes, partitions and accounts persist.
 
     Yields:
-        A `flurm.Cluster` for the test cluster.
+        A `flurm.Cluster` for the test cluster, with the additional methods `fail_node` and `restore_node`.
 
     Example:
         def test_job_succeeds(flurm_cluster, tmp_path):
             assert flurm_cluster.submit("true", chdir=tmp_path).wait() == 0
     """
     from flurm.testing.launcher import cancel_all_and_wait
+    from flurm.testing.temporary_cluster import LAUNCHERS
 
     if not isinstance(flurm_cluster_options, Mapping):
         raise TypeError(f'flurm_cluster_options is {flurm_cluster_options!r}, expected a dict such as {{"cpus": 2}}')
     with testing.use_cluster(_flurm_config(flurm_cluster_options)) as cluster:
         yield cluster
+        if launcher := LAUNCHERS.get(cluster.config):
+            launcher.call("restore_all")
         assert cancel_all_and_wait(cluster), (
             f"jobs are still active after the test, although they were cancelled: {cluster.jobs()}"
         )

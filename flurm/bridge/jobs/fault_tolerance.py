@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from flurm.bridge.context import Context
-from flurm.config.fault_tolerance import SPANK_PREFIX, OptionValues, parse_arguments, parse_directives
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.core.records.jobs import JobSpec
+from protocol.fault_tolerance import SPANK_PREFIX, OptionValues, parse_arguments, parse_directives
 from protocol.messages import JobDescription
 
 NEEDS_UPGRADE = "fault tolerance options need state machine version 5; upgrade all controllers first"

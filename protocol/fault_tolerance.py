@@ -1,7 +1,7 @@
 """The fault tolerance options of a job: their names, their values and the `#FLURM` lines that set them.
 
 `OPTIONS` is the only declaration. The command line, the Python API, the web form, `#FLURM` lines and partition defaults
-are derived from it. Client commands import this module, so it must not import the core's records.
+are derived from it. They are a FLURM extension, for which Slurm's job description has no fields.
 """
 
 from __future__ import annotations
@@ -62,9 +62,8 @@ def _duration(unit: str, unit_s: int) -> Callable[[object], int]:
         text = str(value)
         seconds = int(text) * unit_s if re.fullmatch("[0-9]{1,9}", text) else parse_duration_s(text)
         if seconds is None and re.fullmatch("([0-9]{1,9}-)?[0-9]{1,9}(:[0-9]{1,9}){0,2}", text):
-            from flurm.config.values import duration_s  # Slow to import.
-
-            seconds = duration_s(text)
+            units_s = (86400, 3600, 60, 1) if "-" in text else (3600, 60, 1)[2 - text.count(":") :]
+            seconds = sum(int(part) * size for part, size in zip(re.split("[-:]", text), units_s, strict=False))
         if seconds is None or seconds > MAX_DURATION_S:
             raise ValueError(f"expected {unit}, or a time of up to a year such as 30s, 10m, 2h or 1:30:00")
         return seconds
