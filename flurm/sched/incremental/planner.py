@@ -44,7 +44,8 @@ SHORT_QUEUE = 16
 START_STREAK = 3
 """After this many cycles in quick succession that start jobs, a new sweep waits for a pause, up to MAX_DEFERRAL_S.
 
-Reservations for a stream of short jobs would be outdated at once. The quick pass still makes those that matter.
+Reservations for a stream of short jobs would be outdated at once. The quick pass still makes those that matter,
+but it waits too while no core is free.
 """
 STREAK_PAUSE_S, MAX_DEFERRAL_S = 0.05, 1.0
 MAX_REPORTED_JOBS = 2000
@@ -197,8 +198,10 @@ class _PlannerState:
             sweep.start(index.groups.values())
             index.table.backfilled_jobs = 0
         walk = QueueWalk(cycle, self._work, sweep if has_slice else None, self._waiting, self._effort)
-        # Never twice in a row, or a stream of starts would keep the cycles from all other work.
-        walk.run(clock, walk_budget_s, may_end_early=not self._has_ended_early)
+        # Never end early twice in a row, or a stream of starts would keep the cycles from all other work.
+        walk.run(
+            clock, walk_budget_s, may_end_early=not self._has_ended_early, ends_when_full=is_streaming and not has_slice
+        )
         self._revisit, self._has_ended_early = walk.revisit, walk.has_ended_early
         if walk.postponed:
             self._list((*walk.postponed, *(index.groups[e.group_key] for e in index.table.entries_in(UNPLANNED))))
@@ -213,7 +216,8 @@ class _PlannerState:
         if self._last_plan.starts:
             self._start_streak = 1 + (self._start_streak if start_s < self._last_start_s + STREAK_PAUSE_S else 0)
             self._last_start_s = end_s
-        resume_s = end_s if self._work or index.unreported else self._sweep_due_s()
+        work_due_s = end_s + (STREAK_PAUSE_S if walk.has_filled_cluster else 0)
+        resume_s = work_due_s if self._work or index.unreported else self._sweep_due_s()
         progress = Progress(
             None if resume_s is None else max(0.0, resume_s - end_s), sweep.is_running, report, budget_s
         )

@@ -40,7 +40,7 @@ class QueueWalk:
         self._cycle, self._work, self._sweep, self._waiting, self._effort = cycle, work, sweep, waiting, effort
         self._heap: list[tuple[Any, tuple[str, ...], QueueEntry]] = []
         self._stopped_nodes = 0
-        self.has_ended_early = False
+        self.has_ended_early = self.has_filled_cluster = False
         self.revisit: dict[JobGroup, None] = {}
         """The groups with decisions that hold for this cycle only."""
         self.postponed: list[JobGroup] = []
@@ -56,10 +56,11 @@ class QueueWalk:
         else:
             heappush(self._heap, (entry.key, partitions, entry))
 
-    def run(self, clock: Clock, budget_s: float, *, may_end_early: bool) -> None:
+    def run(self, clock: Clock, budget_s: float, *, may_end_early: bool, ends_when_full: bool) -> None:
         """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`.
 
-        With `may_end_early`, decided starts do not wait for evaluations that have stopped finding more.
+        With `may_end_early`, decided starts do not wait for evaluations that have stopped finding more. With
+        `ends_when_full`, the walk ends at the start that takes the cluster's last free core.
         """
         cycle, spent_s, total_s = self._cycle, defaultdict[tuple[str, ...], float](float), 0.0
         start_count, last_start_s = 0, inf
@@ -76,6 +77,9 @@ class QueueWalk:
             start_s = clock()
             if len(cycle.starts) > start_count:
                 start_count, last_start_s = len(cycle.starts), start_s
+                if ends_when_full and not cycle.timeline.free.nodes_with_cores(1) & cycle.timeline.free.usable:
+                    self.has_filled_cluster = True
+                    break
             if may_end_early and start_s - last_start_s > START_DELAY_SHARE * budget_s:
                 self.has_ended_early = True
                 break

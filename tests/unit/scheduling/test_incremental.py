@@ -286,3 +286,17 @@ def test_stream_of_starts_defers_sweeps_for_a_bounded_time(monkeypatch):
         sweeps += bool(driver.apply(driver.plan()).progress.finished_sweep)
         assert site.states(running) == "RUNNING"
     assert sweeps == planner.START_STREAK + 2
+
+
+def test_stream_of_starts_on_a_full_cluster_plans_waiting_jobs_after_a_pause():
+    site = SchedulingSite()
+    jobs = [site.submit(4, 5) for _ in range(planner.START_STREAK + 4)]
+    driver = settled(site)
+    for job in jobs[:-2]:
+        end_job(site, job)
+        last = driver.apply(driver.plan())
+    assert (len(last.starts), last.considered) == (1, 1)
+    assert last.progress.resume_in_s == pytest.approx(planner.STREAK_PAUSE_S)
+    driver.clock_s += planner.STREAK_PAUSE_S
+    driver.apply(driver.plan())
+    assert site.cluster.jobs[jobs[-1]].reason == "Resources"
