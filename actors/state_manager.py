@@ -159,13 +159,15 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _apply_command(
         self, cluster: Cluster, command: commands.AnyCommand, index: int, *, is_new: bool = False
     ) -> Outcome:
-        """Apply a command and queue its accounting events. If `is_new`, also export the change for tracing."""
+        """Apply a command and queue its accounting events. If `is_new`, also pass it to tracing and webhooks."""
         env = self.system.env
-        if env.accounts is None and env.export is None:
+        if env.accounts is None and env.export is None and not env.config.webhooks:
             return apply(cluster, command)
         change = apply_tracked(cluster, command)
         if is_new and env.export is not None:
             env.export.on_change(change)
+        if is_new and env.config.webhooks:
+            env.webhooks.on_change(change, index)
         if env.accounts is None:
             return change.outcome
         try:

@@ -62,6 +62,7 @@ nav:
           - administration/power-saving.md
       - Operations:
           - administration/monitoring.md
+          - administration/webhooks.md
           - administration/troubleshooting.md
           - administration/upgrading.md
           - administration/backup-and-restore.md

@@ -414,6 +414,7 @@ class Application:
             self.system.env.accounts.close()
         if self.system.env.export is not None:
             self.system.env.export.close()
+        self.system.env.webhooks.close()
 
     def handle_admin_request(self, request: AdminRequest) -> Reply:
         """Execute an administrative request to the controller itself, such as a shutdown."""

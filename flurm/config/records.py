@@ -155,6 +155,15 @@ class SlurmdConfig(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_interval: int = 30000
 
 
+class WebhookConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An HTTP endpoint for job and node events. The secret is read only to sign a request."""
+
+    name: str
+    url: str
+    secret_file: str
+    events: tuple[str, ...] = ("*",)
+
+
 class Config(SiteSettings, frozen=True, kw_only=True):
     """The complete, validated configuration.
 
@@ -230,6 +239,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     log_max_bytes: int = 10 << 20
     log_max_files: int = 10
     otlp_endpoint: str | None = None
+    webhooks: tuple[WebhookConfig, ...] = ()
 
     slurm_user: str = "root"
     slurmd_user: str = "root"

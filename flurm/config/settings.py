@@ -31,6 +31,12 @@ class Key(msgspec.Struct, frozen=True):
         return self.attribute or self.name
 
 
+def _webhooks(value: object) -> object:
+    from flurm.config.webhooks import parse_webhooks  # Most commands never need this module.
+
+    return parse_webhooks(value)
+
+
 CLUSTER = (
     Key("cluster_name", v.name, restart=True),
     Key("controller_name", v.name, restart=True),
@@ -86,6 +92,7 @@ CLUSTER = (
     Key("log_max_bytes", v.integer(0, 1 << 50), restart=True),
     Key("log_max_files", v.integer(1, 1000), restart=True),
     Key("otlp_endpoint", v.http_url, restart=True),
+    Key("webhooks", _webhooks),
     Key("slurm_user", v.text, restart=True),
     Key("slurmd_user", v.text, restart=True),
     Key("select_type", v.one_of("select/cons_tres", "select/cons_res", "select/linear"), restart=True),

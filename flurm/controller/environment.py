@@ -27,6 +27,7 @@ from flurm.controller.rpc.dispatch import RpcService
 from flurm.controller.scripts.primary import PrimaryPrograms
 from flurm.controller.scripts.runner import ProgramRunner, ScriptdClient
 from flurm.controller.tracing.export import SpanExporter
+from flurm.controller.webhooks.delivery import Webhooks
 from flurm.core import versions
 from flurm.net.server.munge_service import MungeService
 from flurm.otp.runtime.system import SystemCore
@@ -110,6 +111,11 @@ class ControllerEnvironment(BaseEnvironment):
     def service(self) -> RpcService:
         """The request service that all connection handlers share."""
         return RpcService(self)
+
+    @cached_property
+    def webhooks(self) -> Webhooks:
+        """The service that sends job and node events to the configured webhooks."""
+        return Webhooks(self)
 
 
 ControllerSystem: TypeAlias = SystemCore[ControllerEnvironment]

@@ -72,6 +72,10 @@ SECTIONS = {
         _counter("flurm_accounting_forwarded_queries", "Number of accounting queries forwarded to another controller"),
         _counter("flurm_spans_exported", "Number of trace spans that the OpenTelemetry collector accepted"),
         _counter("flurm_spans_dropped", "Number of trace spans discarded without being exported"),
+        _counter("flurm_webhook_delivered", "Number of events that a webhook accepted", "webhook"),
+        _counter("flurm_webhook_failures", "Number of failed attempts to deliver an event to a webhook", "webhook"),
+        _counter("flurm_webhook_dropped", "Number of events discarded without being delivered", "webhook"),
+        _gauge("flurm_webhook_queued", "Number of events that await delivery to a webhook", "webhook"),
     ),
     "Requests and connections": (
         _counter("flurm_protocol_requests", "Number of Slurm RPCs received, by message type", "type", has_alias=True),

@@ -72,6 +72,7 @@ class ControllerCollector(Collector):
         yield from _actor_metrics(self._system)
         yield from _health_metrics(env)
         yield from _controller_metrics(self._system.env)
+        yield from _webhook_metrics(env)
 
 
 def _family(name: str, value: float | None = None) -> CounterMetricFamily | GaugeMetricFamily:
@@ -208,6 +209,16 @@ def _controller_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
     if env.export is not None:
         yield _family("flurm_spans_exported", env.export.sent)
         yield _family("flurm_spans_dropped", env.export.dropped)
+
+
+def _webhook_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
+    """Yield the delivery counts of each configured webhook."""
+    for count in ("delivered", "failures", "dropped", "queued"):
+        family = _family(f"flurm_webhook_{count}")
+        for webhook in env.config.webhooks:
+            sender = env.webhooks.senders.get(webhook.name)
+            family.add_metric((webhook.name,), getattr(sender, count) if sender else 0)
+        yield family
 
 
 def _scheduler_metrics(published: Published) -> Iterator[Metric]:

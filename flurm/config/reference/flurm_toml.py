@@ -57,6 +57,7 @@ _TYPES = {
     "strings": "list",
     "text": "string",
     "weights": "string",
+    "_webhooks": "array of tables",
 }
 """The documented type of each parser function, by function name."""
 

@@ -20,6 +20,11 @@ class RunCause(enum.StrEnum):
     CANCELLED = "cancelled"
     COMPLETED = "completed"
 
+    @property
+    def is_failure(self) -> bool:
+        """Whether the run neither succeeded nor was ended on purpose."""
+        return self not in (RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED, RunCause.COMPLETED)
+
 
 class FaultTolerance(Record, frozen=True):
     """The fault tolerance options of a job, or a partition's defaults for them. None means that one was not given."""
