@@ -1,4 +1,4 @@
-"""The slurm.conf that a controller writes to its state directory for local clients.
+"""The slurm.conf that a controller or a managed host writes to its state directory for local clients.
 
 Slurm's commands find it through SLURM_CONF, and FLURM's through `flurm.config.discovery`. The host's system cluster
 (started by root with no file or with /etc/flurm/flurm.toml) needs no SLURM_CONF. A symlink points to its file from the
@@ -11,6 +11,7 @@ import contextlib
 import os
 from pathlib import Path
 
+import msgspec
 import structlog
 
 from flurm.config import Config, render_slurm_conf
@@ -18,11 +19,12 @@ from flurm.config.discovery import CLIENT_CONF, CONFIGLESS_SLURM_CONF
 from flurm.config.drop_in import SYSTEM_SLURM_CONF
 from flurm.config.job_context import started_in_job_comment
 from flurm.config.load import SYSTEM_CONFIG_FILES
+from flurm.config.managed.cache import CACHE_FILE, ClusterConfig
 from flurm.storage import trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 
-__all__ = ["is_default_cluster", "link", "unlink", "write"]
+__all__ = ["is_default_cluster", "link", "unlink", "write", "write_cache"]
 
 log = structlog.get_logger(__name__)
 
@@ -40,6 +42,11 @@ def write(config: Config) -> None:
         log.warning(
             "cannot write the slurm.conf that local clients use to find this cluster", path=str(path), reason=str(error)
         )
+
+
+def write_cache(state_dir: str | Path, cluster: ClusterConfig) -> None:
+    """Durably replace a managed host's copy of the cluster configuration. Raises StorageError."""
+    write_atomically(Path(state_dir, CACHE_FILE), [msgspec.json.encode(cluster), b"\n"], 0o644)
 
 
 def is_default_cluster(config: Config) -> bool:

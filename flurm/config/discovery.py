@@ -133,7 +133,7 @@ def identifies_cluster(config: Config) -> bool:
     if (
         os.environ.get("FLURM_CONF")
         or config.source != find_config_file()
-        or _CLUSTER_IDENTITY(config) != _CLUSTER_IDENTITY(load(None))
+        or _CLUSTER_IDENTITY(config) != _CLUSTER_IDENTITY(load(None, role=ConfigRole.COMMAND))
     ):
         return True
     # A file with these tables cannot be combined with a slurm.conf, even if they only repeat the defaults.

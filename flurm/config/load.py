@@ -1,7 +1,7 @@
 """Builds a validated `Config` from flurm.toml, the slurm.conf that it names, and overrides.
 
-From lowest to highest precedence, the sources are this machine's defaults, slurm.conf, flurm.toml and command-line
-overrides. The tables in settings.py validate values from all sources.
+From lowest to highest precedence, the sources are this machine's defaults, slurm.conf or the managed cluster settings,
+flurm.toml and command-line overrides. The tables in settings.py validate values from all sources.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -36,6 +36,9 @@ from flurm.config.values import port as parse_port
 from flurm.config.values import strings
 from flurm.portable.machine import disk_mib
 from protocol.hostlist import expand
+
+if TYPE_CHECKING:
+    from flurm.config.managed.cache import ClusterConfig
 
 SYSTEM_CONFIG_FILES = ("/etc/flurm/flurm.toml",)
 SYSTEM_STATE_DIR = "/var/lib/flurm"
@@ -72,6 +75,7 @@ def load(
     overrides: Mapping[str, object] | None = None,
     machine: Machine | None = None,
     role: ConfigRole = ConfigRole.CONTROLLER,
+    cluster: ClusterConfig | None = None,
 ) -> Config:
     """Load and validate the configuration at `path`. With None, configure a single-machine cluster.
 
@@ -79,13 +83,14 @@ def load(
         overrides: TOML values by key of [flurm]. Nested keys are dotted, as in "slurmd.cpus".
         machine: This host's hardware and user. Detected by default.
         role: The kind of program that reads the configuration.
+        cluster: On a managed host, the cluster configuration to use instead of the cached one.
 
     Raises:
         ConfigError: The configuration is invalid.
     """
     file = TomlSource.read(path)
     file.override(overrides or {})
-    return _ConfigBuilder(file, machine or detect_machine(), role).build()
+    return _ConfigBuilder(file, machine or detect_machine(), role).build(cluster)
 
 
 class _ConfigBuilder:
@@ -99,8 +104,9 @@ class _ConfigBuilder:
         self.file, self.machine, self.role = file, machine, role
         self.warnings: list[str] = []
 
-    def build(self) -> Config:
+    def build(self, cluster: ClusterConfig | None) -> Config:
         """Merge the machine's defaults, slurm.conf, flurm.toml and overrides into a validated `Config`."""
+        managed = self._merge_cluster_config(cluster)
         explicit = self.file.parse_table(self.file.table, settings.CLUSTER, (), tuple(settings.CLUSTER_TABLES))
         slurm_table.check_option_lists(explicit, self.file, self.warnings)
         site = self._load_slurm_conf()
@@ -117,7 +123,7 @@ class _ConfigBuilder:
         base["slurmd"] = self._build_slurmd_config(base)
         base["controllers"] = self._resolve_controllers(base, site)
         base |= {"source": None if self.file.name == "defaults" else self.file.name}
-        config = Config(**base)
+        config = Config(**base, **managed)
         config = self._with_nodes_and_partitions(config, site, "embedded_node" in explicit)
         self._check_consistency(config)
         power.check_power_saving(config, self.warnings)
@@ -126,6 +132,30 @@ class _ConfigBuilder:
             self.warnings += lint.lint_config(config)
             self.warnings += mcs.mcs_warnings(config)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
+
+    def _merge_cluster_config(self, cluster: ClusterConfig | None) -> dict[str, Any]:
+        """On a managed host, merge the cluster settings into the file and return the attributes that record them."""
+        table = self.file.table
+        if "host_role" in table and ("slurm_conf" in table or "state_dir" not in table):
+            raise self.file.error("a managed host needs state_dir and cannot have slurm_conf", ("host_role",))
+        # Without any file, commands use the generated slurm.conf, and must not wait for a hung home directory.
+        if "host_role" not in table and (
+            self.file.name != "defaults" or "slurm_conf" in table or self.role is ConfigRole.COMMAND
+        ):
+            return {}
+        from flurm.config.managed import cache
+
+        if cluster is None:
+            state_dir = self._state_dir(table)
+            may_exist = "host_role" in table or os.access(state_dir, os.X_OK)
+            cluster = cache.read_cache(state_dir) if may_exist else cache.ClusterConfig()
+        cache.merge_into(self.file, cluster, self.machine.hostname)
+        return {"cluster_text": cluster.text, "is_seed": cluster.is_seed}
+
+    def _state_dir(self, values: Mapping[str, Any]) -> str:
+        """Return the absolute path of the state directory in `values`, or of the current user's default."""
+        default = SYSTEM_STATE_DIR if self.machine.is_root else f"{self.machine.state_home}/flurm"
+        return self._absolute_path(str(values.get("state_dir") or default))
 
     def _load_slurm_conf(self) -> from_slurm.SiteConfig | None:
         """Load the slurm.conf that the `slurm_conf` key names, or return None if the key is unset."""
@@ -156,8 +186,7 @@ class _ConfigBuilder:
 
     def _resolve_paths(self, base: Mapping[str, Any], site: from_slurm.SiteConfig | None) -> dict[str, str]:
         """Return the absolute paths of directories and key files, using the current user's defaults if unset."""
-        default_state = SYSTEM_STATE_DIR if self.machine.is_root else f"{self.machine.state_home}/flurm"
-        state = self._absolute_path(base.get("state_dir") or default_state)
+        state = self._state_dir(base)
         defaults = {"log_dir": f"{state}/log", "spool_dir": f"{state}/spool", "checkpoint_dir": f"{state}/checkpoint"}
         if self.machine.is_root and state == SYSTEM_STATE_DIR and not (site and "state_dir" in site.settings):
             for key in SYSTEM_DIRECTORIES.keys() - base.keys():
@@ -245,7 +274,9 @@ class _ConfigBuilder:
             else self._embeds_node_by_default(config, declared, site is not None)
         )
         names = {item.name for item in declared}
-        if embedded and config.slurmd.node_name not in names:
+        # All managed controllers must declare the same nodes, so there an undeclared one registers dynamically.
+        adds_local_node = embedded and config.slurmd.node_name not in names and config.host_role is None
+        if adds_local_node:
             if site:
                 name = next(iter(find_local_nodes(declared, self.machine.hostname)), None)
                 if name is None:
@@ -268,7 +299,7 @@ class _ConfigBuilder:
         ):
             config = msgspec.structs.replace(config, def_mem_per_cpu=nodes.default_memory_per_cpu(declared))
         partitions = self._build_partitions(config) or (nodes.build_default_partition(config),)
-        if embedded and config.slurmd.node_name not in names:
+        if adds_local_node:
             partitions = tuple(nodes.with_local_node(config.slurmd, item) for item in partitions)
         return msgspec.structs.replace(config, partitions=partitions)
 

@@ -29,7 +29,8 @@ def tls_files(config: Config) -> TlsFiles | None:
     Raises ConfigError if it is missing from `controllers`, that list has duplicates, or a file is unreadable.
     """
     if len(config.controllers) < 2:
-        if not config.raft_bootstrap:
+        # A managed controller that once joined may since have become the only member.
+        if not config.raft_bootstrap and not config.is_managed:
             raise _config_error(
                 config,
                 "this controller is set to join an existing cluster, so `controllers` must also list that "

@@ -19,7 +19,9 @@ from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.lexer import Lexer
 from flurm.config.topology import FILE as TOPOLOGY_CONF
 
-_UNREPORTED_KEYS = frozenset({"source", "warnings", *SiteSettings.__struct_fields__}) - RESTART_SETTINGS
+_UNREPORTED_KEYS = (
+    frozenset({"source", "warnings", "cluster_text", "is_seed", *SiteSettings.__struct_fields__}) - RESTART_SETTINGS
+)
 """Keys not reported as changes. Settings derived from the raw text in `slurm` are covered by its change."""
 _UNSHARED_KEYS = RESTART_SETTINGS | _UNREPORTED_KEYS | {"slurm_conf", "log_level", "slurm", "cgroup"}
 """Keys that may differ between controllers or apply only after a restart. `shared_digest` hashes `slurm` separately."""

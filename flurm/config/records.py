@@ -173,6 +173,11 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     source: str | None = None
     slurm_conf: str | None = None
     warnings: tuple[str, ...] = ()
+    cluster_text: str | None = None
+    """The replicated cluster settings that were merged in, or None if the site manages its own files."""
+    is_seed: bool = False
+    """Whether this controller has yet to commit `cluster_text`."""
+    host_role: str | None = None
 
     cluster_name: str = "cluster"
     controller_name: str = ""
@@ -304,6 +309,11 @@ class Config(SiteSettings, frozen=True, kw_only=True):
         texts = {**self.slurm, "SchedulerParameters": self.scheduler_parameters}
         for name, value in parse_site_settings(texts, SiteSettings.__struct_fields__).items():
             msgspec.structs.force_setattr(self, name, value)
+
+    @property
+    def is_managed(self) -> bool:
+        """Whether the settings come from the replicated configuration, which `flurm config` changes."""
+        return self.cluster_text is not None
 
     @property
     def has_launch_tokens(self) -> bool:

@@ -39,6 +39,7 @@ def _webhooks(value: object) -> object:
 
 CLUSTER = (
     Key("cluster_name", v.name, restart=True),
+    Key("host_role", v.one_of("controller", "node", "login"), restart=True),
     Key("controller_name", v.name, restart=True),
     Key("slurmctld_host", v.text, restart=True),
     Key("slurmctld_port", v.port, restart=True),

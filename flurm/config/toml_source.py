@@ -24,13 +24,18 @@ class TomlSource:
         """Wrap the parsed [flurm] table of the file `name`. `lines` maps key paths to line numbers."""
         self.name, self.table, self.lines = name, table, lines
         self.overridden: set[toml_lines.Path] = set()
+        self._inherited: dict[toml_lines.Path, TomlSource] = {}
 
     @classmethod
     def read(cls, path: str | Path | None) -> TomlSource:
         """Parse the flurm.toml at `path`, or return an empty source for None. Raises ConfigError."""
         if path is None:
             return cls("defaults", {}, {})
-        text = _read_text(path)
+        return cls.parse(_read_text(path), path)
+
+    @classmethod
+    def parse(cls, text: str, path: str | Path) -> TomlSource:
+        """Parse flurm.toml text, naming `path` in errors. Raises ConfigError."""
         try:
             document = tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
@@ -41,6 +46,15 @@ class TomlSource:
             raise ConfigError(f"not TOML: {message}", file=str(path), line=line, suggestion=hint) from error
         lines = toml_lines.locate_keys(text)
         return cls(str(path), _flurm_table(document, str(path), lines), lines)
+
+    def inherit(self, parent: TomlSource) -> None:
+        """Add the keys of `parent` that are not set here, also within tables. Errors about them name `parent`."""
+        for key, value in parent.table.items():
+            if key not in self.table:
+                self.table[key], self._inherited[key,] = value, parent
+            elif isinstance(value, dict) and isinstance(own := self.table[key], dict):
+                self._inherited |= {(key, name): parent for name in value if name not in own}
+                self.table[key] = value | own
 
     def override(self, overrides: Mapping[str, object]) -> None:
         """Overwrite values in flurm.toml's [flurm] table, given by dotted key such as "slurmd.cpus"."""
@@ -57,6 +71,8 @@ class TomlSource:
         dotted = ".".join(str(part) if isinstance(part, str) else f"[{part}]" for part in path).replace(".[", "[")
         if path in self.overridden:
             return ConfigError(expected, file="overrides", key=dotted, value=value, suggestion=hint)
+        if parent := self._inherited.get(path[:1]) or self._inherited.get(path[:2]):
+            return parent.error(expected, path, value, hint)
         line = toml_lines.nearest_line(self.lines, ("flurm", *path))
         return ConfigError(expected, file=self.name, line=line, key=dotted, value=value, suggestion=hint)
 

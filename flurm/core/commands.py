@@ -17,7 +17,7 @@ from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferPool
-from flurm.core.records.cluster import AccountingSettings, Settings
+from flurm.core.records.cluster import AccountingSettings, ConfigRevision, Settings
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.fault_tolerance import RunCause
@@ -736,6 +736,8 @@ class Configure(Command, frozen=True):
     """A plain restart keeps what administrators changed at run time (states, reasons, partition states)."""
     accounting: AccountingSettings = AccountingSettings()
     scheduling: SchedulingSettings = SchedulingSettings()
+    revision: ConfigRevision | None = None
+    """The managed configuration that this command was derived from. Its number must follow the latest one."""
 
 
 class ChangeRegistry(Command, frozen=True):

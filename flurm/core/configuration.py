@@ -30,6 +30,7 @@ from flurm.core.records.triggers import TriggerKind
 from flurm.core.scripts.trigger_events import record_trigger_event
 from flurm.core.select.node_names import expand
 
+MAX_REVISIONS = 50
 _ADDRESS_FIELDS = ("hostname", "address")
 _DEFINITION_FIELDS = (
     "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
@@ -44,9 +45,27 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
     """Validate and apply a configuration, preserving jobs, node states and run-time changes."""
     if (refusal := check_cluster_name(cluster, command)) is not None:
         return Outcome(cluster, refusal)
-    outcome = _apply_configuration(cluster, command)
+    recorded = cluster
+    if command.revision is not None:
+        if (refusal := check_base_revision(cluster, command.revision.number - 1)) is not None:
+            return Outcome(cluster, refusal)
+        recorded = cluster.with_(config_history=(*cluster.config_history, command.revision)[-MAX_REVISIONS:])
+    outcome = _apply_configuration(recorded, command)
     refusal = check_truncation(cluster, outcome.cluster, command)
     return outcome if refusal is None else Outcome(cluster, refusal)
+
+
+def latest_revision(cluster: Cluster) -> int:
+    """Return the number of the managed configuration's latest revision, or 0 if there is none."""
+    return cluster.config_history[-1].number if cluster.config_history else 0
+
+
+def check_base_revision(cluster: Cluster, base: int) -> Rejected | None:
+    """Reject a change that was made to another revision than the latest, because it would undo a concurrent one."""
+    if base == (latest := latest_revision(cluster)):
+        return None
+    text = f"the configuration has meanwhile changed from revision {base} to {latest}; repeat your change"
+    return Rejected(Refusal.INVALID_ARGUMENT, text)
 
 
 @versioned

@@ -58,6 +58,8 @@ def audit_events(change: ChangeSet) -> Iterator[AccountingEvent]:
         return
     if isinstance(command, c.Configure):
         uid, target, details = command.settings.slurm_user_id, command.settings.cluster_name, ""
+        if (revision := command.revision) is not None:
+            uid, details = revision.user_id, f"revision {revision.number} by {revision.author}: {revision.summary}"
     elif isinstance(command, c.SetUsage):
         uid, (target, details) = command.user_id, _describe_set_usage(command, change.before.registry)
     else:

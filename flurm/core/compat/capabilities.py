@@ -119,3 +119,8 @@ def supports_qos_lists(cluster: Cluster) -> bool:
 def supports_fault_tolerance(cluster: Cluster) -> bool:
     """Return whether jobs can have retries, leases and a run history, and nodes can be quarantined."""
     return cluster.machine_version >= 5
+
+
+def supports_managed_config(cluster: Cluster) -> bool:
+    """Return whether the state can store revisions of the configuration."""
+    return cluster.machine_version >= 5

@@ -158,6 +158,17 @@ class RevokedLogins(Record, frozen=True, metaclass=AcceptsOldFields):
     issued_until_s: int = msgspec.field(default=-1, name="made_until_s")
 
 
+class ConfigRevision(Record, frozen=True):
+    """One version of the managed cluster settings, as flurm.toml text, with its author and time."""
+
+    number: int
+    text: str
+    user_id: int = 0
+    author: str = ""
+    time_s: int = 0
+    summary: str = ""
+
+
 class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """The complete cluster state. `version` increases by one with each applied command.
 
@@ -209,6 +220,8 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """The fingerprint of the last applied configuration."""
     configured_s: int = 0
     """When that configuration was applied."""
+    config_history: tuple[ConfigRevision, ...] = ()
+    """The latest revisions of the managed configuration, oldest first."""
     next_job_id: int = 1
     next_priority: int = HIGHEST_PRIORITY
     version: int = 0

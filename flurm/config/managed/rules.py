@@ -1,0 +1,60 @@
+"""The keys that the cluster settings may contain, given that every user of every host can read them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from flurm.config import toml_lines
+from flurm.config.errors import ConfigError
+from flurm.config.managed.cache import SOURCE_NAME
+from flurm.config.toml_source import TomlSource
+
+MAX_TEXT_BYTES = 256 << 10
+HOST_KEYS = frozenset({
+    "host_role", "controller_name", "slurmctld_host", "state_dir", "log_dir", "spool_dir", "checkpoint_dir",
+    "raft_bootstrap", "raft_ca", "raft_certificate", "raft_key", "munge_key", "munge_socket", "slurm_key", "jwt_key",
+    "embedded_node", "slurmd",
+})  # fmt: skip
+"""The keys that describe one host and so belong in its own flurm.toml."""
+FIXED_KEYS = (
+    "cluster_name", "slurmctld_port", "slurmctld_port_count", "raft_port", "auth_type", "cred_type", "slurm_user",
+)  # fmt: skip
+"""The keys by which hosts reach and trust each other. A host that missed a change could never fetch it."""
+_UNSUPPORTED_KEYS = {
+    "controllers": "the controller list follows the Raft membership; use `flurm join` and `flurm leave`",
+    "slurm_conf": "a managed cluster has no slurm.conf; put Slurm's keys in [flurm.slurm]",
+}
+_SECRET_KEY = re.compile(r"(pass|password|secret)$", re.I)
+_URL_WITH_PASSWORD = re.compile(r"://[^/\s:]*:[^/\s]*@|[?&](password|passwd|token|secret)=", re.I)
+
+
+def check_cluster_text(text: str) -> None:
+    """Raise ConfigError if the cluster settings are empty or too long, or contain a secret or a key of one host."""
+    if len(text.encode(errors="replace")) > MAX_TEXT_BYTES:
+        raise ConfigError(f"expected at most {MAX_TEXT_BYTES >> 10} KiB", file=SOURCE_NAME)
+    if re.search("[\ud800-\udfff]", text):
+        raise ConfigError("not TOML: expected UTF-8 text", file=SOURCE_NAME)
+    if not text.strip():
+        raise ConfigError("the text is empty; to use the defaults, leave a [flurm] line in it", file=SOURCE_NAME)
+    source = TomlSource.parse(text, SOURCE_NAME)
+    for key in source.table:
+        if key in HOST_KEYS:
+            raise source.error("this key describes one host; set it in that host's flurm.toml", (key,))
+        if key in _UNSUPPORTED_KEYS:
+            raise source.error(_UNSUPPORTED_KEYS[key], (key,))
+    for path in find_secrets(source.table):
+        raise source.error(
+            "every user can read the cluster configuration, so it must not contain a secret; set this key in the "
+            "flurm.toml of each controller",
+            path,
+        )
+
+
+def find_secrets(value: object, path: toml_lines.Path = ()) -> Iterator[toml_lines.Path]:
+    """Yield the path of each password within a TOML value."""
+    if isinstance(value, dict | list):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from find_secrets(item, (*path, key))
+    elif _SECRET_KEY.search(str(path[-1])) or _URL_WITH_PASSWORD.search(str(value)):
+        yield path
