@@ -4,7 +4,7 @@ Calls: "status" -> dict.
 Casts: ExecuteEffects (launch, terminate, signal, ping ...) and BecameActiveLeader from the state manager; Reconfigured
 from the application; NodeRequest from the job manager, which is answered after its commit; ProbeNodes from the leader,
 which asks which nodes this controller can reach.
-Infos: RPC results from the agents; ProbeResult from each peer that was asked; its own timers.
+Infos: RPC results from the agents; ProbeResult from each peer that was asked; ProbeEvent; its own timers.
 Effects: sends RPCs to node daemons through a bounded agent pool, and proposes commands to consensus.
 Errors: an unresponsive node is not an error. An exception is a bug and crashes the actor, and a task that fails again
 is skipped (`FailureTracker`).
@@ -31,6 +31,7 @@ from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, laun
 from flurm.config.select_types import select_type_warning
 from flurm.controller import messages as m
 from flurm.controller.agent import node_probes, node_rpcs
+from flurm.controller.agent.failure_prober import FailureProber, ProbeEvent
 from flurm.controller.agent.pool import AgentPool
 from flurm.controller.agent.signal_queues import SignalQueues
 from flurm.controller.agent.tasks import backdate_for_recent_launches
@@ -48,6 +49,7 @@ from flurm.core.effects import (
     Effect,
     LaunchBatch,
     PingNodes,
+    ProbeJobNodes,
     RequestRegistrationLater,
     SyncSuspendState,
     TerminateJob,
@@ -153,6 +155,7 @@ class State(msgspec.Struct):
     accepted_launches: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
     """Launches that nodes have accepted within LAUNCH_GRACE_S."""
     peer_check: node_probes.PeerCheck = msgspec.field(default_factory=node_probes.PeerCheck)
+    prober: FailureProber = msgspec.field(default_factory=FailureProber)
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -180,6 +183,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.nodes = {}  # Another controller has monitored the nodes until now.
         state.peer_check.survey = None
         state.signals = SignalQueues()
+        state.prober = FailureProber()
         effects: tuple[Effect, ...] = ()
         with self._failures.guard("resuming node requests after a leader change"):
             effects = outstanding_effects(cluster)
@@ -244,6 +248,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     silent = liveness.unresponsive_nodes(state.nodes)
                     for name in state.peer_check.record(self.system, message, silent):
                         self._feed(name, events.SilenceConfirmed(), self._context(), state)
+            case ProbeEvent():
+                with self._failures.guard("processing node replies"):
+                    state.prober.handle(self, state.agents, message)
             case RequestRegistrationLater(name):
                 state.recheck_nodes.discard(name)
                 self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, name), state)
@@ -429,6 +436,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     STEP_DEBOUNCE_S, StepDebounce(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS))
                 )
             with self._failures.guard("sending requests to nodes"):
+                if isinstance(effect, ProbeJobNodes):
+                    state.prober.start(self, state.agents, effect.job_id)
                 tasks = node_rpcs.tasks_for_effect(
                     effect, self._cluster(), prologs=launches_prologs(self.system.env.config)
                 )
@@ -543,6 +552,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self._report_blocked_launch(result)
         if not result.reached:
             self._feed(name, events.RpcUnanswered(result.error), context, state)
+            if result.task.kind is node_rpcs.TaskKind.TERMINATE:  # A retry must not wait for a dead node.
+                state.prober.start(self, state.agents, result.task.job_id)
         if result.task not in state.retrying:
             state.retrying.add(result.task)
             if not result.reached:
@@ -644,6 +655,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._ping_submitter(node_rpcs.TaskKind.PING_CLIENT, job_id, state)
             if job.completing:
                 self._execute_effects((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
+            elif job.unconfirmed_cause is not None:
+                self._execute_effects((ProbeJobNodes(job_id),), state)
             elif job.state is JobState.RUNNING and job.launch == "wanted":
                 self._execute_effects((LaunchBatch(job_id),), state)
             elif job.suspension.unacked_nodes:

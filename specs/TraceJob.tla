@@ -91,10 +91,14 @@ WasRequeued(r, s) ==   \* L!Requeue
 Launched(r, s) ==   \* L!LaunchDone, L!LaunchRefused
     /\ r.state = "RUNNING" /\ r.launch = "wanted"
     /\ Matches(s, [r EXCEPT !.launch = "sent"]) \/ Matches(s, L!Requeued(r, FALSE))
+RunEnded(r, s, exit) ==   \* the job ends with its script, or a retry (L!Requeue) replaces a failure
+    /\ r.state \in L!Holding /\ r.completing = {}
+    /\ \/ Matches(s, [L!Ended(r, L!ExitEvent(exit)) EXCEPT !.exit = exit])
+       \/ exit # "zero" /\ Matches(s, [L!Requeued(r, FALSE) EXCEPT !.exit = exit])
 ExitApplied(r, s) ==   \* L!BatchEnded; a job that the node could not run is requeued and held
-    \/ /\ r.state \in L!Holding /\ r.completing = {}
-       /\ \E exit \in {"zero", "one", "signal", "oom"} :
-            L!HasTransition(r.state, L!ExitEvent(exit)) /\ Matches(s, [L!Ended(r, L!ExitEvent(exit)) EXCEPT !.exit = exit])
+    \/ \E exit \in {"zero", "one", "signal", "oom"} : RunEnded(r, s, exit)
+    \/ /\ r.state \in L!Holding /\ r.exit = "none"   \* a failure waits for NodesProbed
+       /\ \E exit \in {"one", "signal"} : s = [r EXCEPT !.launch = "none", !.exit = exit]
     \/ r.completing # {} /\ r.state \in L!Killed /\ r.exit = "none" /\ s = [r EXCEPT !.exit = s.exit]
     \/ r.state \in L!Holding /\ Matches(s, L!Requeued(r, TRUE))
 Cleaned(j, r, s) ==   \* L!EpilogDone
@@ -112,6 +116,7 @@ IsAllowed(j, r, s) ==
             [] Command = "ExpireJobs" -> EventApplied(r, s, "time out") \/ EventApplied(r, s, "deadline")
             [] Command = "RequeueJob" -> WasRequeued(r, s)
             [] Command = "BatchEnded" -> ExitApplied(r, s)
+            [] Command = "NodesProbed" -> (r.exit # "none" /\ RunEnded(r, s, r.exit)) \/ Lost(r, s)
             [] Command = "EpilogDone" -> Cleaned(j, r, s)
             [] Command \in {"NodesMissing", "RegisterNode", "UpdateNode"} -> Lost(r, s)
             [] OTHER -> FALSE

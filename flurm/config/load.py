@@ -119,6 +119,7 @@ class _ConfigBuilder:
             base |= slurm_table.parse_shared_settings(texts)
         base |= self._derive_heartbeat_timeout(base, explicit) | self._resolve_paths(base, site)
         slurm_user = base["slurm_user"] if site or "slurm_user" in explicit else None
+        base.setdefault("probe_nodes_on_failure", site is None)
         base.setdefault("owner_only", _is_personal(self.machine, slurm_user))
         base["slurmd"] = self._build_slurmd_config(base)
         base["controllers"] = self._resolve_controllers(base, site)

@@ -226,6 +226,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     heartbeat_interval: int = 30000
     heartbeat_timeout: int = 90000
     node_down_threshold: int = 3
+    probe_nodes_on_failure: bool = True
 
     auth_type: str = "munge"
     cred_type: str | None = None

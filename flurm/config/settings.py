@@ -77,6 +77,7 @@ CLUSTER = (
     Key("heartbeat_interval", POSITIVE),
     Key("heartbeat_timeout", POSITIVE),
     Key("node_down_threshold", POSITIVE),
+    Key("probe_nodes_on_failure", v.flag),
     Key("auth_type", v.one_of("munge", "none", "slurm"), restart=True),
     Key("cred_type", v.one_of("munge", "none", "slurm"), restart=True),
     Key("auth_alt_types", v.auth_alt_types, restart=True),

@@ -195,6 +195,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     # TaskPluginParam=Verbose: report the CPU binding of tasks.
     tells_task_binding: bool = False
     over_memory_kill: bool = False
+    enable_expedited_requeue: bool = False
     reboot_from_controller: bool = False
     requeue_delay: int | None = None
     requeue_setup_env_fail: bool = False

@@ -26,6 +26,7 @@ from flurm.core.jobs import (
     hetjob,
     interactive,
     lifecycle,
+    max_failures,
     pending_signals,
     plans,
     requeues,
@@ -36,7 +37,7 @@ from flurm.core.jobs import (
     updates,
 )
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import future, join_tokens, partitions, reboots
+from flurm.core.nodes import failure_probes, future, join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
 from flurm.core.nodes import updates as node_updates
 from flurm.core.nodes.power import power_save as power
@@ -106,6 +107,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RegisterNode: nodes.register,
     c.NodesResponded: nodes.handle_responding,
     c.NodesMissing: nodes.handle_not_responding,
+    c.NodesProbed: failure_probes.handle_probed,
     c.UpdateNode: node_updates.update,
     c.CreateNodes: dynamic_nodes.create,
     c.DeleteNodes: dynamic_nodes.delete,
@@ -143,7 +145,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
 
 
 def _propagate_changes(outcome: Outcome, now_s: int) -> Outcome:
-    """Propagate job changes to hetjob components, burst buffers and dependent jobs until none remain."""
+    """Propagate job changes to arrays, hetjob components, burst buffers and dependent jobs until none remain."""
+    outcome = max_failures.cancel_remaining_tasks(outcome, now_s) if outcome.cluster.failed_arrays else outcome
     while True:
         outcome = hetjob.propagate_changes(outcome, now_s) if outcome.cluster.changed_components else outcome
         outcome = buffer_stages.propagate_changes(outcome, now_s) if outcome.cluster.changed_buffers else outcome

@@ -139,6 +139,8 @@ class RequeueJob(Command, frozen=True):
     """Skip finished jobs, and do not treat pending jobs as an error."""
     launch_failed: bool = False
     """Whether the request comes from a node daemon that could not launch the job."""
+    is_forced: bool = False
+    """Whether --no-requeue is overridden (PrologFlags=ForceRequeueOnFail). It requires version 5."""
 
 
 class TopJobs(Command, frozen=True):
@@ -409,6 +411,18 @@ class BatchEnded(Command, frozen=True):
     """The job's restart count when the script started, if the node reports it."""
     cause: RunCause | None = None
     """STALL or TIMEOUT if the node itself ended the run. It requires `capabilities.supports_fault_tolerance`."""
+    probe_nodes: bool = False
+    """Whether a failure takes effect only after `NodesProbed`. It requires version 5."""
+
+
+class NodesProbed(Command, frozen=True):
+    """Record which nodes of a failed run are dead (`flurm.core.nodes.failure_probes`). Reply: Done."""
+
+    job_id: int
+    run: int
+    """The job's restart count during the run."""
+    silent: tuple[str, ...] = ()
+    rebooted: tuple[str, ...] = ()
 
 
 class PrologAccepted(Command, frozen=True, tag="PrologTaken"):
@@ -815,7 +829,7 @@ FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | WakeWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | SetPendingSignals | PrologDone
-    | PrologAccepted
+    | NodesProbed | PrologAccepted
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin

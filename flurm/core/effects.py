@@ -122,6 +122,12 @@ class PingNodes(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...]
 
 
+class ProbeJobNodes(msgspec.Struct, frozen=True):
+    """Ping the nodes of a job whose script failed, and propose `NodesProbed`."""
+
+    job_id: int
+
+
 class WakeMoreSruns(msgspec.Struct, frozen=True):
     """Wake more of a job's waiting sruns after a delay, in case those already woken exited or do not fit."""
 
@@ -173,6 +179,7 @@ Effect = (
     | JobEnded
     | ScheduleSoon
     | PingNodes
+    | ProbeJobNodes
     | RequestRegistrationLater
     | RebootNode
     | ProgramsChanged

@@ -1,6 +1,6 @@
 """Derive unfinished effects from the state, so that they can be resumed after a restart."""
 
-from flurm.core.effects import Effect, LaunchBatch, RebootNode, SyncSuspendState, TerminateJob
+from flurm.core.effects import Effect, LaunchBatch, ProbeJobNodes, RebootNode, SyncSuspendState, TerminateJob
 from flurm.core.jobs import pending_signals
 from flurm.core.nodes.reboots import has_unsent_reboot
 from flurm.core.records.cluster import Cluster
@@ -14,13 +14,15 @@ def outstanding_effects(cluster: Cluster) -> tuple[Effect, ...]:
     """Return the effects that the state shows as not yet completed.
 
     These are unconfirmed launches, Prologs, terminations and suspensions, undelivered signals, srun notifications that
-    may have been lost, expired steps and unsent reboot requests.
+    may have been lost, expired steps, probes of failed jobs and unsent reboot requests.
     """
     effects: list[Effect] = []
     for job_id in cluster.active:
         job = cluster.jobs[job_id]
         if job.completing:
             effects.append(TerminateJob(job_id, tuple(cluster.names_in(job.completing))))
+        elif job.unconfirmed_cause is not None:
+            effects.append(ProbeJobNodes(job_id))
         elif job.state is JobState.RUNNING and job.launch == "wanted":
             effects.append(LaunchBatch(job_id))
         elif job.suspension.unacked_nodes:

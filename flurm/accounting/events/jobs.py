@@ -29,6 +29,7 @@ from flurm.core.jobs.targets import format_tasks
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState, Reason
+from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.federation import FederationPhase
 from flurm.core.records.federation_messages import SiblingSignal
 from flurm.core.records.jobs import Job, Script
@@ -58,6 +59,12 @@ _REPORTED_FIELDS = attrgetter(
     "state", "spec", "script", "array", "priority", "eligible_s", "time_limit_min", "queued_s"
 )
 _REMOTE_PHASES = (FederationPhase.AWAY, FederationPhase.OVER)
+_STATE_OF_RETRIED_RUN: dict[RunCause | None, int] = {
+    RunCause.EXIT: JobState.FAILED,
+    RunCause.STALL: JobState.FAILED,
+    RunCause.TIMEOUT: JobState.TIMEOUT,
+    RunCause.OUT_OF_MEMORY: JobState.OUT_OF_MEMORY,
+}
 _SCHEDULED_BY = {"Main": int(DbJobFlag.SCHED), "Backfill": int(DbJobFlag.BACKFILL)}
 
 
@@ -126,8 +133,13 @@ def _previous_run_events(old_job: Job, job: Job, change: ChangeSet) -> Iterator[
         ended = old_job.with_(exit_status=job.exit_status, end_s=job.queued_s)
         yield _completion_event(ended, JobStateFlag.RESIZING, change)
         return
-    lost_node = isinstance(change.command, PowerSaveTick | NodesMissing | RegisterNode | UpdateNode)
-    end_state = JobState.NODE_FAIL if lost_node else JobStateFlag.REQUEUE
+    cause = job.runs[-1].cause if job.runs else None  # Older machine versions record no runs.
+    lost_node = cause is RunCause.NODE_FAILURE or isinstance(
+        change.command, PowerSaveTick | NodesMissing | RegisterNode | UpdateNode
+    )
+    end_state: int = JobState.NODE_FAIL if lost_node else JobStateFlag.REQUEUE
+    if job.retries_used > old_job.retries_used:
+        end_state = _STATE_OF_RETRIED_RUN.get(cause, end_state)
     ended = old_job.with_(
         exit_status=FAILURE_STATUS if lost_node else job.exit_status, end_s=max(change.command.now_s, old_job.start_s)
     )
@@ -325,8 +337,12 @@ def _completion_event(job: Job, state: int, change: ChangeSet) -> AccountingEven
 def _failed_node(job: Job, change: ChangeSet) -> str | None:
     """Return the name of the node that caused a job's NODE_FAIL, or None if it is unknown.
 
-    This is the node that registered without the job, or else the job's first node that is down or deleted.
+    Without a run history, this is the node that registered without the job, or else the job's first node that is down
+    or deleted.
     """
+    runs = change.outcome.cluster.jobs.get(job.id, job).runs
+    if runs and runs[-1].number == job.restarts and runs[-1].failed_nodes:
+        return runs[-1].failed_nodes[0]
     if isinstance(change.command, RegisterNode) and change.command.name in job.node_names:
         return change.command.name
     nodes = change.outcome.cluster.nodes

@@ -84,7 +84,7 @@ def _batch_step_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iter
             _end_s(old_job, change),
             has_result=True,
         )
-    elif _is_launched(old_job) and not is_running_or_suspended(job):
+    elif old_job and _is_launched(old_job) and not is_running_or_suspended(job) and not old_job.unconfirmed_cause:
         yield _step_completion_event(job, step, _end_s(old_job, change), has_result=False)
 
 

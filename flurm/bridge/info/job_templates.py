@@ -53,7 +53,7 @@ _VARIABLE_FIELDS = {
 _UNREPORTED_FIELDS = {
     *("hold", "launch", "kill_requested_s", "requeue_held", "prolog_run", "epilog_run", "mails_sent"),
     *("warned_s", "ending_steps", "has_fixed_priority", "revision"),
-    *("is_magnetic", "awaits_preemption"),
+    *("is_magnetic", "awaits_preemption", "retries_used", "unconfirmed_cause", "runs"),
 }
 _SHARED_FIELDS = [name for name in Job.__struct_fields__ if name not in _VARIABLE_FIELDS | _UNREPORTED_FIELDS]
 _SHARED = eval(f"lambda job: (job.{', job.'.join(_SHARED_FIELDS)})")  # noqa: S307  # Faster than attrgetter.

@@ -472,7 +472,18 @@ def requeue(record: wire.RequeueJob, context: Context) -> Action:
     hold = special or bool(record.flags & JobStateFlag.REQUEUE_HOLD)
     failed = bool(record.flags & JobStateFlag.LAUNCH_FAILED) and is_operator(context.cluster, context.uid)
     job = _first_job(target, context) if context.version < Version.V24_11 else None
-    if job and job.array and not job.can_requeue and (failed or _is_unflagged_launch_failure(record, job, context)):
+    is_unflagged = job is not None and _is_unflagged_launch_failure(record, job, context)
+    is_forced = (
+        (failed or is_unflagged)
+        and "forcerequeueonfail" in context.config.prolog_flags
+        and capabilities.supports_fault_tolerance(context.cluster)
+    )
+    if (
+        job
+        and job.array
+        and not (job.can_requeue or is_forced)
+        and (failed or (is_unflagged and job.array.job_id == job.id))
+    ):
         # After a rejection, an older slurmd would cancel the job by ID. For the last task, that is the whole array's
         # ID.
         return to_job_manager(KillJob(now_s=context.now_s, user_id=context.uid, target=target))
@@ -481,13 +492,13 @@ def requeue(record: wire.RequeueJob, context: Context) -> Action:
     return to_job_manager(
         RequeueJob(
             now_s=context.now_s, user_id=context.uid, target=target, hold=hold, special_exit=special,
-            launch_failed=failed, incomplete=bool(record.flags & INCOMPLETE),
+            launch_failed=failed, incomplete=bool(record.flags & INCOMPLETE), is_forced=is_forced,
         )
     )  # fmt: skip
 
 
 def _is_unflagged_launch_failure(record: wire.RequeueJob, job: Job, context: Context) -> bool:
-    """Return whether a requeue is an older slurmd's report that an array's last task failed to launch.
+    """Return whether a requeue is an older slurmd's report that a job failed to launch.
 
     With nohold_on_prolog_fail, slurmd sets no flag. Its request differs from scontrol's only in having a numeric job ID
     instead of a string.
@@ -496,8 +507,7 @@ def _is_unflagged_launch_failure(record: wire.RequeueJob, job: Job, context: Con
         return False
     nodes = (context.cluster.nodes[name].facts for name in job.node_names if name in context.cluster.nodes)
     has_old_slurmd = any(info and not info.is_flurm and info.protocol_version == context.version for info in nodes)
-    is_last = job.array is not None and job.array.job_id == job.id
-    return is_last and has_old_slurmd and job.state is JobState.RUNNING and is_super_user(context.cluster, context.uid)
+    return has_old_slurmd and job.state is JobState.RUNNING and is_super_user(context.cluster, context.uid)
 
 
 def suspend(record: wire.SuspendJob, context: Context) -> Action:

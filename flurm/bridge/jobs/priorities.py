@@ -28,7 +28,7 @@ __all__ = ["priority_factors"]
 
 _FACTOR_INPUTS = attrgetter(
     *("spec", "state", "flags", "partition", "priority", "has_fixed_priority"),
-    *("eligible_s", "accrue_s", "resubmitted_s"),
+    *("eligible_s", "accrue_s", "resubmitted_s", "submit_s", "retries_used"),
 )
 """The attributes of a job, other than its ID, on which its records depend."""
 _MAX_SIMILAR_JOBS = 256

@@ -346,7 +346,18 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
         is_cleaned_up=script_end.is_cleaned_up,
         run=script_end.restart_count,
     )
+    if (command.exit_status or command.cause) and _should_probe_nodes(command.job_id, context):
+        command = command.with_(probe_nodes=True)
     return to_job_manager(command)
+
+
+def _should_probe_nodes(job_id: int, context: Context) -> bool:
+    """Return whether a failed job has other nodes, and either the site or the job's --retries ask for a probe."""
+    job = context.cluster.jobs.get(job_id)
+    if job is None or not (len(job.node_names) > 1 or job.het_components):
+        return False
+    is_wanted = context.config.probe_nodes_on_failure or bool(job.spec.fault_tolerance.retries)
+    return is_wanted and capabilities.supports_fault_tolerance(context.cluster)
 
 
 def supports_fast_completion(cluster: Cluster, name: str) -> bool:

@@ -152,8 +152,8 @@ PARAMETERS = (
     *_flags("SchedulerParameters", "preempt_strict_order", Support.NO_EFFECT, _STRICT_ORDER_NOTE),
     *_flags("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
     *_flags("PrivateData", "cloud", Support.NO_EFFECT, "not needed: FLURM always shows powered-down nodes"),
-    *_flags("PrologFlags", "Alloc Contain DeferBatch NoHold Serial X11"),
-    *_flags("PrologFlags", "ForceRequeueOnFail RunInJob", Support.DIFFERS, _ALLOC_NOTE),
+    *_flags("PrologFlags", "Alloc Contain DeferBatch ForceRequeueOnFail NoHold Serial X11"),
+    *_flags("PrologFlags", "RunInJob", Support.DIFFERS, _ALLOC_NOTE),
     *_flags("ReconfigFlags", "KeepNodeStateFuture", Support.NO_EFFECT,
         "not needed: FLURM has built-in behavior for this setting"),
     Parameter("ReconfigFlags", "KeepPartInfo", FLAG, "keep_part_info"),
@@ -213,6 +213,7 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "enable_configless", FLAG, "enable_configless"),
     Parameter("SlurmctldParameters", "enable_stepmgr", FLAG, "enable_stepmgr"),
     Parameter("SlurmctldParameters", "preempt_send_user_signal", FLAG, "preempt_send_user_signal"),
+    Parameter("SlurmctldParameters", "enable_expedited_requeue", FLAG, "enable_expedited_requeue"),
     Parameter("SlurmctldParameters", "reboot_from_controller", FLAG, "reboot_from_controller"),
     Parameter("SlurmctldParameters", "rl_enable", FLAG, "rl_enable"),
     *(Parameter("SlurmctldParameters", name, _POSITIVE, name, "the default is used")

@@ -27,6 +27,7 @@ from flurm.core.jobs import (
     dependencies,
     dependents,
     derived_fields,
+    expedite,
     interactive,
     lifecycle,
     plans,
@@ -205,6 +206,7 @@ VERSION_3 = rule_table(
 )
 
 VERSION_4 = rule_table(
+    replace(expedite.is_requested, v4.is_requested),
     replace(runs.record_run, v4.record_run),
     replace(registration.handle_daemon_change, v4.handle_daemon_change),
 )

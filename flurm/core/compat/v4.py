@@ -16,3 +16,8 @@ def record_run(
 def handle_daemon_change(cluster: Cluster, name: str, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
     """Do nothing, because no job depends on the kind of node daemon."""
     return cluster, ()
+
+
+def is_requested(cluster: Cluster, job: Job) -> bool:
+    """Ignore a job's request for expedited requeues."""
+    return False

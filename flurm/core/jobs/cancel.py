@@ -4,7 +4,7 @@ from flurm.core.burst_buffer import stages
 from flurm.core.commands import KillJob, KillJobs
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, Rejected, Results, SignalJob, TargetResult
-from flurm.core.jobs import arrays, lifecycle
+from flurm.core.jobs import arrays, expedite, lifecycle
 from flurm.core.jobs.target_actions import apply_to_target
 from flurm.core.outcome import Outcome, can_modify_job, is_operator, rejected
 from flurm.core.records.cluster import Cluster
@@ -61,9 +61,12 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         return rejected(cluster, Refusal.ALREADY_DONE)
     if job.state is JobState.PENDING:
         return _kill_pending(cluster, job, command)
-    cancels = command.signal == SIGKILL and not (command.batch_only or command.steps_only)
+    cancels = command.signal == SIGKILL and (job.unconfirmed_cause or not (command.batch_only or command.steps_only))
     if cancels or kills_unreachable_shell(cluster, job, command):
         return lifecycle.finish(cluster, job.with_(kill_requested_s=command.now_s), "cancel", command.now_s)
+    if command.signal == SIGKILL and (job.spec.fault_tolerance.retries or expedite.is_requested(cluster, job)):
+        job = job.with_(kill_requested_s=command.now_s)  # The failure that follows must not start another run.
+        cluster = put_job(cluster, job)
     return signal_job(cluster, job, command)
 
 

@@ -23,14 +23,15 @@ from flurm.core.commands import (
     SubmitterGone,
 )
 from flurm.core.compat.dispatch import versioned
-from flurm.core.effects import Effect, JobEnded, PingNodes, ScheduleSoon, SrunEvent, TerminateJob
-from flurm.core.jobs import accounts, implicit_time_limit, interactive, qos_lists, runs
+from flurm.core.effects import Effect, JobEnded, PingNodes, ProbeJobNodes, ScheduleSoon, SrunEvent, TerminateJob
+from flurm.core.jobs import accounts, expedite, implicit_time_limit, interactive, qos_lists, retries, runs
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
 from flurm.core.nodes.drain import is_drained_or_failing
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.policy import preempt_rules, priority, usage
+from flurm.core.records.array_index import counts_as_failure
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.fault_tolerance import RunCause
@@ -84,6 +85,9 @@ _CLIENT_END_EVENTS = ("succeed", "fail")
 """The client of an interactive allocation reports these itself, so it is not notified."""
 OUT_OF_MEMORY = 253
 """The value that nodes report instead of a wait status after an out-of-memory kill."""
+_CAUSE_BY_EXIT_STATUS = {0: RunCause.COMPLETED, OUT_OF_MEMORY: RunCause.OUT_OF_MEMORY}
+_PROBED_CAUSES = (RunCause.EXIT, RunCause.STALL)
+"""The failures that the death of another node can cause."""
 STALLED = "Stalled"
 EPILOG_FAILED = "Epilog error"
 RESOURCES_FREED: tuple[Effect, ...] = (ScheduleSoon(),)
@@ -103,15 +107,13 @@ def next_state(state: JobState, event: str) -> JobState:
 def handle_launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
     """Record a successful launch. After a failure, requeue or hold the job, and drain the node if requested."""
     job = cluster.jobs.get(command.job_id)
-    if job is None or job.state is not JobState.RUNNING or job.restarts != command.restarts:
+    if job is None or job.state is not JobState.RUNNING or job.restarts != command.restarts or job.unconfirmed_cause:
         return Outcome(cluster)
     if command.error is None:
         return Outcome(put_job(cluster, job.with_(launch="sent" if job.is_batch else None)))
     if command.drain_node and command.drain_node in cluster.nodes:
         cluster = _drain_node(cluster, command.drain_node, command.error, command.now_s)
-        return requeue(
-            cluster, job, command.now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE, hold=True
-        )
+        return hold_failed_launch(cluster, job, command.now_s)
     return handle_launch_failure(cluster, job, command.now_s)
 
 
@@ -136,6 +138,8 @@ def handle_prolog_done(cluster: Cluster, command: PrologDone) -> Outcome:
 @versioned
 def handle_launch_failure(cluster: Cluster, job: Job, now_s: int, reason: Reason = Reason.NONE) -> Outcome:
     """Requeue a job that failed to launch, and hold it after MaxBatchRequeue failures."""
+    if retries.should_retry(cluster, job, RunCause.LAUNCH_FAILURE):
+        return retry(cluster, job, RunCause.LAUNCH_FAILURE, now_s)
     failures = job.launch_failures + 1
     if failures < cluster.settings.max_launch_failures:
         return requeue(
@@ -143,6 +147,13 @@ def handle_launch_failure(cluster: Cluster, job: Job, now_s: int, reason: Reason
         )
     requeued = job.with_(launch_failures=0, flags=job.flags | JobFlag.REQUEUE_HOLD, reason_text=TOO_MANY_LAUNCHES_HELD)
     return requeue(cluster, requeued, now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE, hold=True)
+
+
+def hold_failed_launch(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """Requeue and hold a job that a node could not launch, unless it has a retry left."""
+    if retries.should_retry(cluster, job, RunCause.LAUNCH_FAILURE):
+        return retry(cluster, job, RunCause.LAUNCH_FAILURE, now_s)
+    return requeue(cluster, job, now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE, hold=True)
 
 
 def with_drain(cluster: Cluster, node: Node, reason: str, now_s: int) -> Node:
@@ -176,7 +187,7 @@ def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     if (job.batch_host != command.node and job.node_names) or job.awaits_power_up:
         return rejected(cluster, Refusal.ALREADY_DONE)  # a run that the node lost; stop its retries
-    if job.state.is_finished or job.flags & JobFlag.COMPLETING:
+    if job.state.is_finished or job.flags & JobFlag.COMPLETING or job.unconfirmed_cause:
         if job.flags & JobFlag.COMPLETING and job.state in _TERMINATED_STATES and not job.exit_status:
             cluster = record_late_exit(cluster, job.with_(exit_status=command.exit_status), command.now_s)
         elif job.is_completing and cluster.touched is not None:
@@ -191,28 +202,64 @@ def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
             cluster = _drain_node(cluster, command.node, command.drain_reason, command.now_s)
         if command.slurm_rc in _SPANK_ERRORS:
             return handle_spank_rejection(cluster, job, command)
-        return requeue(
-            cluster, job, command.now_s, cause=RunCause.LAUNCH_FAILURE, reason=Reason.LAUNCH_FAILURE, hold=True
-        )
-    return _end_run(cluster, job.with_(exit_status=command.exit_status), command.cause, command.now_s)
+        return hold_failed_launch(cluster, job, command.now_s)
+    job = job.with_(exit_status=command.exit_status)
+    cause = command.cause or _CAUSE_BY_EXIT_STATUS.get(job.exit_status, RunCause.EXIT)
+    if command.probe_nodes and cause in _PROBED_CAUSES and not (job.preempted_s or job.kill_requested_s):
+        # Without `launch`, the batch host is no longer expected to know the job.
+        job = job.with_(unconfirmed_cause=cause, launch=None)
+        return Outcome(put_job(cluster, job), effects=(ProbeJobNodes(job.id),))
+    return end_run(cluster, job, cause, command.now_s)
 
 
-def _end_run(cluster: Cluster, job: Job, cause: RunCause | None, now_s: int) -> Outcome:
-    """Finish or requeue a job according to its script's exit status, or to the `cause` for which its node ended it."""
+def end_run(cluster: Cluster, job: Job, cause: RunCause, now_s: int) -> Outcome:
+    """Finish, requeue or retry a job whose script has ended for `cause`."""
     if job.preempted_s:
         return evict(cluster, job, now_s)
     if cause is RunCause.TIMEOUT:
-        return finish(mail.notify_timeout(cluster, job, now_s), job, "time out", now_s, reason=Reason.TIME_LIMIT)
+        return _time_out(cluster, job, now_s)
     if cause is RunCause.STALL:
         job = with_failure_status(cluster, job)
-        return finish(cluster, job, "fail", now_s, cause=cause, reason=Reason.INACTIVE_LIMIT, text=STALLED)
-    if (requeued := _requeue_on_exit_code(cluster, job, now_s)) is not None:
+    elif (requeued := _requeue_on_exit_code(cluster, job, now_s)) is not None:
         return requeued
-    if job.exit_status == 0:
+    if cause is RunCause.COMPLETED:
         return finish(cluster, job, "succeed", now_s)
-    if job.exit_status == OUT_OF_MEMORY:
+    if retries.should_retry(cluster, job, cause):
+        return retry(cluster, job, cause, now_s)
+    if cause is RunCause.STALL:
+        return finish(cluster, job, "fail", now_s, cause=cause, reason=Reason.INACTIVE_LIMIT, text=STALLED)
+    if cause is RunCause.OUT_OF_MEMORY:
         return finish_out_of_memory(cluster, job, now_s)
+    if expedite.is_requested(cluster, job) and not (job.kill_requested_s or job.spec.fault_tolerance.retries):
+        # A hold that the job already has must not turn into one that a failed Epilog releases.
+        job = job if job.hold else job.with_(flags=job.flags | JobFlag.REQUEUE_HOLD)
+        return requeue(cluster, job, now_s, cause=cause, hold=not job.hold)
     return finish_failed(cluster, job, now_s)
+
+
+def _time_out(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """Retry or end a job that has reached its time limit."""
+    leader = cluster.components_of(job)[0]
+    ends_alone = job.is_het_follower and not (
+        leader.state is JobState.PENDING or is_out_of_time(cluster, leader, now_s)
+    )
+    if not ends_alone and retries.should_retry(cluster, job, RunCause.TIMEOUT):
+        return retry(cluster, job, RunCause.TIMEOUT, now_s)
+    return finish(mail.notify_timeout(cluster, job, now_s), job, "time out", now_s, reason=Reason.TIME_LIMIT)
+
+
+def retry(cluster: Cluster, job: Job, cause: RunCause, now_s: int, failed_nodes: tuple[str, ...] = ()) -> Outcome:
+    """Use one of a job's retries: requeue it with the retry delay and the age priority that it has accrued."""
+    spec = job.spec.with_(begin_s=now_s + retries.delay_s(cluster, job, cause, now_s))
+    delay = any(retries.needs_requeue_delay(cluster, component) for component in cluster.components_of(job))
+    outcome = requeue(cluster, job.with_(spec=spec), now_s, delay=delay, cause=cause, failed_nodes=failed_nodes)
+    return count_retry(outcome, job, job.retries_used + 1)
+
+
+def count_retry(outcome: Outcome, before: Job, retries_used: int) -> Outcome:
+    """Turn the requeue in `outcome` into a retry. `before` is the job's record from before the requeue."""
+    job = outcome.cluster.jobs[before.id].with_(retries_used=retries_used, eligible_s=before.eligible_s)
+    return outcome._replace(cluster=put_job(outcome.cluster, priority.with_multifactor_priority(outcome.cluster, job)))
 
 
 @versioned
@@ -320,9 +367,12 @@ def finish(
         prolog_nodes=0,
         prolog_accepted=0,
         completing=mask,
+        unconfirmed_cause=None,
     )
     cluster, ended = prolog_epilog.start_epilog(_account_run_end(cluster, job, now_s), ended, now_s)
     cluster = mark_completing(put_job(cluster, ended), ended)
+    if job.array and counts_as_failure(ended):
+        cluster = _check_max_failures(cluster, job.array.job_id, job.spec.fault_tolerance.max_failures or 0)
     cluster = mail.notify_end(cluster, ended, now_s)
     cluster, notifications = completion.end_job_steps(cluster, job)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
@@ -333,6 +383,13 @@ def finish(
             *interactive.notify_client(job, SrunEvent.TIME_UP if reason is Reason.TIME_LIMIT else SrunEvent.OVER),
         )
     return Outcome(cluster, effects=(*effects, *notifications))
+
+
+def _check_max_failures(cluster: Cluster, array_id: int, limit: int) -> Cluster:
+    """Note an array that has reached --max-failures, so that its other tasks are cancelled after this rule."""
+    if cluster.arrays[array_id].failures < limit:
+        return cluster
+    return cluster.with_(failed_arrays=(*cluster.failed_arrays, array_id))
 
 
 @versioned
@@ -363,6 +420,9 @@ def requeue(
     assert job.allocation is not None
     mask = job.allocation.node_mask
     cluster, job = runs.record_run(cluster, job, cause, failed_nodes, now_s)
+    if expedite.applies(cluster, job, cause):
+        job = expedite.with_top_priority(job) if job.priority else job
+        delay = retries.needs_requeue_delay(cluster, job)
     requeued = _reset_for_requeue(cluster, job, now_s, reason=reason, hold=hold, delay=delay)
     if not show_hold_reason:
         requeued = requeued.with_(requeue_held=False)
@@ -379,7 +439,10 @@ def requeue(
 
 def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outcome:
     """Requeue a finished job, send the requeue mail and request a scheduling cycle."""
-    cluster = requeue_silently(mail.notify_requeue(cluster, job, now_s), job, now_s, hold=hold, delay=True)
+    delay = True
+    if expedite.is_requested(cluster, job) and job.priority:
+        job, delay = expedite.with_top_priority(job), retries.needs_requeue_delay(cluster, job)
+    cluster = requeue_silently(mail.notify_requeue(cluster, job, now_s), job, now_s, hold=hold, delay=delay)
     return Outcome(cluster, effects=(ScheduleSoon(),))
 
 
@@ -391,7 +454,7 @@ def requeue_silently(
     `delay` postpones its begin time by the requeue delay. `show_hold_reason` controls whether a hold is displayed as a
     requeue hold.
     """
-    requeued = _reset_for_requeue(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
+    requeued = _reset_for_requeue(cluster, job.with_(retries_used=0), now_s, reason=Reason.NONE, hold=hold, delay=delay)
     requeued = requeued if show_hold_reason else requeued.with_(requeue_held=False)
     if not job.is_completing:
         requeued = without_nodes(cluster, requeued)
@@ -438,6 +501,7 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
         time_limit_min=None,
         restarts=job.restarts + 1,
         kill_requested_s=0,
+        unconfirmed_cause=None,
     )
     if hold:
         hold_text = job.reason_text if job.reason_text == TOO_MANY_LAUNCHES_HELD else LAUNCH_FAILED_HELD
@@ -476,7 +540,7 @@ def handle_epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
         return Outcome(cluster, effects=(PingNodes((command.node,)),) if is_down else (ScheduleSoon(),))
     if command.return_code:
         cluster = _drain_node(cluster, node.name, EPILOG_FAILED, command.now_s)
-        node = cluster.nodes[node.name]
+        node, job = cluster.nodes[node.name], expedite.release_after_node_fault(cluster, job)
     cluster = vacate_node(cluster, job, node, command.now_s)
     job = clear_completing_if_done(cluster, job.with_(completing=job.completing & ~(1 << node.index)), command.now_s)
     cluster = put_job(cluster, job).with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
@@ -496,6 +560,8 @@ def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
     job = job.with_(flags=job.flags & ~JobFlag.COMPLETING, ending_steps=())
     if job.state is JobState.PENDING:
         job = job.with_(reason=Reason.NONE) if job.reason is Reason.NODE_DOWN else job
+        if job.retries_used or expedite.is_requested(cluster, job):
+            job = retries.after_revocation(cluster, job, now_s)
         job = with_pending_reason(cluster, job.with_(allocation=None, node_names=()), now_s)
     return job
 
@@ -543,11 +609,10 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
             outcome = expire_pending(cluster, job, command.now_s)
         elif job.preempted_s:
             outcome = evict(cluster, job, command.now_s)
+        elif event == "time out":
+            outcome = _time_out(cluster, job, command.now_s)
         else:
-            reason = Reason.DEADLINE if event == "deadline" else Reason.TIME_LIMIT
-            if event == "time out":
-                cluster = mail.notify_timeout(cluster, job, command.now_s)
-            outcome = finish(cluster, job, event, command.now_s, reason=reason)
+            outcome = finish(cluster, job, event, command.now_s, reason=Reason.DEADLINE)
         cluster = outcome.cluster
         effects.extend(outcome.effects)
     return Outcome(cluster, effects=tuple(effects))

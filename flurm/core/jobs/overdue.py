@@ -9,6 +9,8 @@ from flurm.core.records.record import UNLIMITED
 
 def is_out_of_time(cluster: Cluster, job: Job, now_s: int) -> bool:
     """Return whether a running job has exceeded its limit plus OverTimeLimit, or its preemption grace time."""
+    if job.unconfirmed_cause is not None:
+        return False  # Its script has already ended.
     partition = cluster.partitions.get(job.partition)
     overtime_min = cluster.settings.over_time_limit_min
     if partition is not None and partition.over_time_limit_min is not None:

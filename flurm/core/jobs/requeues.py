@@ -8,7 +8,6 @@ from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, can_modify_job, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
-from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
 
 
@@ -23,7 +22,7 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if job.is_het_follower and command.target != Target(job.het_components[0]) and not command.launch_failed:
         return rejected(cluster, Refusal.NOT_HET_JOB_LEADER)  # it would requeue all components
-    if not job.can_requeue:
+    if job.is_interactive or not (job.spec.requeue or (command.is_forced and not job.state.is_finished)):
         return rejected(cluster, Refusal.BATCH_ONLY if job.is_interactive else Refusal.DISABLED)
     if command.incomplete and (job.state.is_finished or job.state is JobState.PENDING):
         return Outcome(cluster)
@@ -35,9 +34,9 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return lifecycle.requeue_ended(cluster, job, command.now_s, hold=command.hold)
     if command.launch_failed and not command.hold:
         return lifecycle.handle_launch_failure(cluster, job, command.now_s, Reason.LAUNCH_FAILURE)
-    reason = Reason.LAUNCH_FAILURE if command.launch_failed else Reason.NONE
-    cause = RunCause.LAUNCH_FAILURE if command.launch_failed else RunCause.REQUEUED
-    return lifecycle.requeue(cluster, job, command.now_s, cause=cause, reason=reason, hold=command.hold)
+    if command.launch_failed:
+        return lifecycle.hold_failed_launch(cluster, job, command.now_s)
+    return lifecycle.requeue(cluster, job, command.now_s, hold=command.hold)
 
 
 @versioned

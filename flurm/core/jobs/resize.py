@@ -61,7 +61,7 @@ def nodes_to_release(job: Job, changes: Mapping[str, object]) -> frozenset[str] 
 def survives_node_failure(cluster: Cluster, job: Job, node: str) -> bool:
     """Return whether the job keeps running when this node fails (--no-kill)."""
     is_needed = len(job.node_names) == 1 or (node == job.batch_host and job.is_batch)
-    return not (job.spec.kill_on_node_fail or is_needed)
+    return not (job.spec.kill_on_node_fail or is_needed or job.unconfirmed_cause)
 
 
 def release_nodes(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:

@@ -11,7 +11,7 @@ from flurm.core.effects import (
     SrunEvent,
     TerminateJob,
 )
-from flurm.core.jobs import interactive, lifecycle, resize
+from flurm.core.jobs import expedite, interactive, lifecycle, resize, retries
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import gres_validation, reboots
 from flurm.core.nodes.drain import is_drained_or_failing
@@ -180,7 +180,7 @@ def evict_jobs(cluster: Cluster, name: str, job_ids: tuple[int, ...], now_s: int
     """Requeue the given jobs of a node, or fail those that cannot be requeued, without setting it DOWN."""
     effects: list[Effect] = []
     for job in (cluster.jobs[job_id] for job_id in job_ids if not cluster.jobs[job_id].is_completing):
-        cluster, _, new_effects = _requeue_or_fail(cluster, job, cluster.nodes[name], now_s)
+        cluster, _, new_effects = requeue_or_fail(cluster, job, (name,), now_s)
         effects += (*interactive.notify_client(job, SrunEvent.NODE_LOST, name), *new_effects)
     return cluster, tuple(effects)
 
@@ -262,7 +262,7 @@ def _reconcile_jobs(cluster: Cluster, node: Node, command: RegisterNode) -> tupl
         elif job_id not in reported and job.launch == "sent" and job.batch_host == node.name:
             # The batch host must know a launched batch job. Other jobs have nothing on their nodes between steps.
             if job.start_s < command.since_s:
-                outcome = _requeue_or_fail(cluster, job, node, command.now_s)
+                outcome = requeue_or_fail(cluster, job, (node.name,), command.now_s)
                 cluster = outcome.cluster
                 effects.extend(outcome.effects)
             else:
@@ -288,47 +288,41 @@ def _handle_node_failure(cluster: Cluster, job: Job, node: Node, now_s: int, *, 
     if resize.survives_node_failure(cluster, job, node.name):
         outcome = resize.remove_failed_nodes(cluster, job, (node.name,), now_s)
     else:
-        outcome = _requeue_or_fail(cluster, job, node, now_s, may_requeue=may_requeue)
+        outcome = requeue_or_fail(cluster, job, (node.name,), now_s, may_requeue=may_requeue)
     return outcome._replace(effects=(*notifications, *outcome.effects))
 
 
-def _requeue_or_fail(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
-    """Requeue a job that lost a node if allowed, or else end it as NODE_FAIL."""
+def requeue_or_fail(
+    cluster: Cluster, job: Job, names: tuple[str, ...], now_s: int, *, may_requeue: bool = True
+) -> Outcome:
+    """Retry or requeue a job that lost the named nodes if allowed, or else end it as NODE_FAIL."""
+    if may_requeue and retries.should_retry(cluster, job, RunCause.NODE_FAILURE):
+        return lifecycle.retry(cluster, job, RunCause.NODE_FAILURE, now_s, names)
     power_saving = cluster.settings.power
     never_launched = (
         power_saving is not None
         and power_saving.requeues_always
         and job.awaits_power_up
-        and node.sleep
+        and any(cluster.nodes[name].sleep for name in names)
         and not job.is_interactive
     )
-    if (job.can_requeue or never_launched) and may_requeue:
+    if (job.can_requeue or never_launched) and may_requeue and not retries.covers(cluster, job, RunCause.NODE_FAILURE):
         cluster = cluster if job.awaits_power_up else mail.notify_run_failed(cluster, job, JobState.NODE_FAIL, now_s)
-        return requeue_for_lost_node(cluster, job, node.name, now_s)
-    return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN, failed_nodes=(node.name,))
+        return requeue_for_lost_node(cluster, job, names, now_s)
+    return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN, failed_nodes=names)
 
 
 @versioned
-def requeue_for_lost_node(cluster: Cluster, job: Job, name: str, now_s: int) -> Outcome:
+def requeue_for_lost_node(cluster: Cluster, job: Job, names: tuple[str, ...], now_s: int) -> Outcome:
     """Requeue a job that lost a node. It shows the reason NodeDown while it is COMPLETING."""
     return lifecycle.requeue(
         cluster,
         job,
         now_s,
         reason=Reason.NODE_DOWN,
-        delay=_needs_requeue_delay(cluster, job),
+        delay=retries.needs_requeue_delay(cluster, job),
         cause=RunCause.NODE_FAILURE,
-        failed_nodes=(name,),
-    )
-
-
-def _needs_requeue_delay(cluster: Cluster, job: Job) -> bool:
-    """Return whether an old slurmd would mistake an immediate rerun for the previous run and skip its Prolog."""
-    if job.awaits_power_up:
-        return False
-    daemons = filter(None, (cluster.nodes[name].facts for name in job.node_names if name in cluster.nodes))
-    return any(
-        not facts.is_flurm and facts.protocol_version < cluster.settings.prolog_repeats_from for facts in daemons
+        failed_nodes=names,
     )
 
 
@@ -389,14 +383,15 @@ def set_down(
             if survives:
                 continue
             job = cluster.jobs[job_id]
-        outcome = _release_dead_node(cluster, job, cluster.nodes[node.name], now_s)
+        outcome = release_dead_node(cluster, job, cluster.nodes[node.name], now_s)
         cluster = outcome.cluster
         effects.extend(outcome.effects)
     return cluster, tuple(effects)
 
 
-def _release_dead_node(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:
+def release_dead_node(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:
     """Release a dead node from a completing job. The node must still clean up the job before it is reused."""
     cluster = vacate_node(cluster, job, node.with_(lost=(*node.lost, job.id)), now_s)
+    job = expedite.release_after_node_fault(cluster, job)
     job = lifecycle.clear_completing_if_done(cluster, job.with_(completing=job.completing & ~(1 << node.index)), now_s)
     return Outcome(put_job(cluster, job))

@@ -123,8 +123,11 @@ def _tres_factors(cluster: Cluster, spec: JobSpec, partition_name: str, weights:
 
 @versioned
 def queued_since_s(cluster: Cluster, job: Job) -> int:
-    """Return the time from which a job ages under ACCRUE_ALWAYS: its submission or latest requeue."""
-    return job.resubmitted_s
+    """Return the time from which a job ages under ACCRUE_ALWAYS: its submission or latest requeue.
+
+    A job that has been retried keeps its age.
+    """
+    return job.submit_s if job.retries_used else job.resubmitted_s
 
 
 def _size_factor(cluster: Cluster, job: Job, partition: Partition) -> float:

@@ -11,7 +11,9 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import Record
 
-__all__ = ["EMPTY_ARRAY_INDEX", "ArrayIndex", "array_task_mask"]
+__all__ = ["EMPTY_ARRAY_INDEX", "ArrayIndex", "array_task_mask", "counts_as_failure"]
+
+_FAILURE_STATES = (JobState.FAILED, JobState.TIMEOUT, JobState.NODE_FAIL, JobState.OUT_OF_MEMORY)
 
 
 class ArrayIndex(Record, frozen=True):
@@ -26,6 +28,8 @@ class ArrayIndex(Record, frozen=True):
     """Masks of all tasks, and of those that succeeded or failed and are no longer COMPLETING."""
     by_task: Map[int, int] = Map()
     """The job ids of the tasks that have a record of their own."""
+    failures: int = 0
+    """The number of tasks that count against --max-failures."""
 
     def __iter__(self) -> Iterator[int]:
         """Iterate over the job IDs of the array's records, in arbitrary order."""
@@ -60,10 +64,16 @@ class ArrayIndex(Record, frozen=True):
             _toggle_tasks(self.succeeded, [job for job in finished if job.state is JobState.COMPLETED]),
             _toggle_tasks(self.failed, [job for job in finished if job.state is not JobState.COMPLETED]),
             self.by_task if same_tasks else _update_task_map(self.by_task, removed, added),
+            self.failures + sum(map(counts_as_failure, added)) - sum(map(counts_as_failure, removed)),
         )
 
 
 EMPTY_ARRAY_INDEX = ArrayIndex()
+
+
+def counts_as_failure(job: Job) -> bool:
+    """Return whether an array task has --max-failures and has failed for good."""
+    return bool(job.spec.fault_tolerance.max_failures) and job.state in _FAILURE_STATES
 
 
 def array_task_mask(job: Job) -> int:

@@ -210,6 +210,8 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """Heterogeneous job components whose state the current command has changed."""
     changed_buffers: Index[tuple[int, ...]] = msgspec.field(default=(), name="moved_buffers")
     """Jobs with a burst buffer that the current command has updated."""
+    failed_arrays: Index[tuple[int, ...]] = ()
+    """Arrays that the current command has brought to their --max-failures."""
     text_sizes: Map[int, int] = msgspec.field(default=Map(), name="bulky")
     """Text size in characters by job ID, for large jobs (`flurm.core.records.text_budget`)."""
     arrays: Index[Map[int, ArrayIndex]] = Map()

@@ -22,11 +22,13 @@ from actors.protocol_decoder import CodecCrashed
 from actors.tracer import GetRecentSpans
 from flurm.controller import messages as m
 from flurm.controller.agent import node_rpcs
+from flurm.controller.agent.failure_prober import ProbeEvent
 from flurm.controller.agent.node_probes import ProbeNodes, ProbeResult
 from flurm.controller.ha.discovery import MembershipInfo
 from flurm.controller.scripts.runner import ScriptdExited
 from flurm.core import commands as c
 from flurm.core.effects import PingNodes, RequestRegistrationLater
+from flurm.core.nodes.failure_probes import Probe
 from flurm.core.nodes.heartbeats.events import HeartbeatDue
 from flurm.core.nodes.reachability import ReachabilitySurvey
 from flurm.core.records.nodes import NodeFacts, Partition
@@ -94,6 +96,7 @@ EXTRA_MESSAGES = (
     ("cast", "flurm_node_manager", ProbeNodes(frozenset({"n1"}), lambda _: None)),
     ("info", "flurm_node_manager", ProbeResult(ReachabilitySurvey(("n1",), ()), "c2", None)),
     ("info", "flurm_node_manager", RequestRegistrationLater("n1", 1)),
+    ("info", "flurm_node_manager", ProbeEvent(Probe(1, 0, {}))),
     ("info", "flurm_node_manager", PingNodes(("n1",))),
     ("info", "flurm_node_manager", HeartbeatSlice(HeartbeatDue(), ["n1"], [])),
     ("info", "flurm_node_manager", StepDebounce(1, NO_STEPS)),

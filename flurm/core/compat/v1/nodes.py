@@ -141,7 +141,7 @@ def return_to_service(cluster: Cluster, node: Node) -> Node:
     return node if node.state is NodeState.FUTURE else as_of(2, registration.return_to_service)(cluster, node)
 
 
-def requeue_for_lost_node(cluster: Cluster, job: Job, name: str, now_s: int) -> Outcome:
+def requeue_for_lost_node(cluster: Cluster, job: Job, names: tuple[str, ...], now_s: int) -> Outcome:
     """Requeue without a reason or delay, although an old slurmd may then skip the Prolog.
 
     This is the old rule of state machine version 1.
