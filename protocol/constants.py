@@ -376,6 +376,10 @@ class ShowFlag(IntFlag):
     SIBLING = 32
     FEDERATION = 64
     FUTURE = 128
+    FAULT_TOLERANCE = 0x2000
+    """FLURM extension for REQUEST_BATCH_SCRIPT with job id 0: confirm that `#FLURM` options are supported."""
+    SUBMISSION = 0x4000
+    """FLURM extension for REQUEST_BATCH_SCRIPT: return the job's whole submission as JSON."""
     STRUCK_OUT = 0x8000
     """FLURM extension for a query of one job array: add a record with job id 0 for the cancelled tasks that have no
     record.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 DIRECTIVE = "#FLURM"
@@ -115,8 +115,8 @@ OPTIONS = (
     Option("max-failures", "max_failures", _count(MAX_FAILURES), "N", "10",
         "Cancel the rest of a job array once N tasks have failed."),
 )  # fmt: skip
-_BY_ARGUMENT = {f"--{option.name}": option for option in OPTIONS}
-_BY_ARGUMENT |= {f"--no-{option.name}": option for option in OPTIONS if not option.metavar}
+BY_ARGUMENT = {f"--{option.name}": option for option in OPTIONS}
+BY_ARGUMENT |= {f"--no-{option.name}": option for option in OPTIONS if not option.metavar}
 
 
 def parse_arguments(text: str) -> OptionValues:
@@ -127,8 +127,8 @@ def parse_arguments(text: str) -> OptionValues:
     words = _split_words(text)
     for word in words:
         name, has_value, value = word.partition("=")
-        if (option := _BY_ARGUMENT.get(name)) is None:
-            raise ValueError(f"unknown option {name[:60]!r}; the options are {', '.join(_BY_ARGUMENT)}")
+        if (option := BY_ARGUMENT.get(name)) is None:
+            raise ValueError(f"unknown option {name[:60]!r}; the options are {', '.join(BY_ARGUMENT)}")
         if not option.metavar:
             if has_value:
                 raise ValueError(f"{name} takes no value; use --{option.name} or --no-{option.name}")
@@ -161,6 +161,21 @@ def format_arguments(values: Mapping[str, Any]) -> str:
             text = ",".join(value) if isinstance(value, tuple) else str(value)
             words.append(f"--{option.name}={shlex.quote(text)}{'s' if option.field.endswith('_s') else ''}")
     return " ".join(words)
+
+
+def requested_options(script: str | None, spank_job_env: Iterable[str | None]) -> OptionValues:
+    """Return the options of a job's script, overridden by those of its command line. Raises ValueError."""
+    values = parse_directives(script or "")
+    for entry in spank_job_env:
+        if entry and entry.startswith(SPANK_PREFIX):
+            return values | parse_arguments(entry.removeprefix(SPANK_PREFIX))
+    return values
+
+
+def reported_options(system_comment: str | None) -> str | None:
+    """Return a job's effective options, which the controller reports as a `#FLURM` line in its SystemComment."""
+    line = (system_comment or "").partition("\n")[0]
+    return line.removeprefix(f"{DIRECTIVE} ") if line.startswith(f"{DIRECTIVE} ") else None
 
 
 def parse_directives(script: str) -> OptionValues:

@@ -45,6 +45,7 @@ nav:
       - user-guide/batch-jobs.md
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
+      - user-guide/fault-tolerance.md
       - user-guide/pending-jobs.md
       - user-guide/web-ui.md
       - user-guide/python.md

@@ -83,7 +83,8 @@ class Cluster:
                 cancelled if one of them fails. An unknown job is ignored with a warning.
             **options: Long options of `sbatch`, with `_` in place of `-`, such as `partition="long"`, `hold=True` or
                 `array=range(10)`. An integer `time` is in minutes. `time`, `begin` and `deadline` accept a
-                `timedelta`, and the last two also accept a `datetime`. A leading `~` in a path is expanded.
+                `timedelta`, and the last two also accept a `datetime`. A leading `~` in a path is expanded. The fault
+                tolerance options are accepted too, such as `retries=3`, `fence=True` or `stall_timeout="10m"`.
 
         Returns:
             The submitted `Job`.

@@ -74,6 +74,7 @@ class Executor(concurrent.futures.Executor):
     Args:
         max_workers: The maximum number of worker jobs. The default is as many as fit on the cluster's CPUs, up to 64.
         retries: How many times to repeat a call whose worker dies. Use 0 for calls that must not run twice.
+            This is not the job option `--retries`.
         python: The path of the Python interpreter on the nodes. The default is `sys.executable`.
         address: The host name or address at which workers reach this host. By default, they try this host's addresses
             and its name.
@@ -297,6 +298,8 @@ def _worker_script(python: str, config: Config, is_one_job: bool, *, keeps_outpu
             "start --export=ALL --kill-on-bad-exit=0 --wait=0 --input=none"
             f" ${{SLURM_CPUS_PER_TASK:+--cpus-per-task=$SLURM_CPUS_PER_TASK}} {lines[1]}",
         ]
+    # Override partition defaults: the executor replaces failed workers itself, and workers write no output.
+    lines.insert(1, "#FLURM --retries=0 --stall-timeout=0")
     if not keeps_output:
         lines.append('[ -s "slurm-$SLURM_JOB_ID.out" ] || rm -f "slurm-$SLURM_JOB_ID.out"')
     return "\n".join([*lines, "exit $status", ""])

@@ -26,6 +26,7 @@ from flurm.client.options import Argument, ParsedOptions, UsageError
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
 from flurm.config.errors import closest_match
+from protocol import fault_tolerance
 from protocol.messages import JobDescription
 
 __all__ = ["Command", "OptionValue", "build_job_description", "check_env", "to_sbatch_options"]
@@ -44,6 +45,7 @@ _FOREIGN_KEYWORDS = {
 """Suggestions for keywords of submitit, Dask, subprocess and joblib, where the closest spelling would mislead."""
 _TIME_OPTIONS = ("begin", "deadline")
 _DURATION_OPTIONS = ("time", "time_min", "delay_boot")
+_EXACT_DURATION_OPTIONS = tuple(option.key for option in fault_tolerance.OPTIONS if option.metavar == "TIME")
 
 
 def build_job_description(
@@ -107,7 +109,7 @@ def check_env(env: object) -> None:
 def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
     """Convert keyword arguments to parsed sbatch options. Raises TypeError or ValueError.
 
-    None and False omit an option, except that `requeue=False` becomes `--no-requeue`.
+    None and False omit an option, except that `requeue` and `fence` have a `--no-` form for False.
     """
     parsed: dict[str, str | None] = {}
     for keyword, value in options.items():
@@ -118,8 +120,8 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             )
         if value is None or (keyword == "gpus" and value == 0):
             continue
-        if value is False and keyword == "requeue":
-            parsed["no_requeue"] = None
+        if value is False and keyword in ("requeue", "fence"):
+            parsed[f"no_{keyword}"] = None
         if value is False and option.argument is not Argument.REQUIRED:
             continue
         if option.dest in parsed:
@@ -165,6 +167,8 @@ def _format_value(keyword: str, value: object) -> str:
     match value:
         case datetime() if keyword in _TIME_OPTIONS:
             return f"uts{int(value.timestamp()):07}"  # A timestamp, because a local time can be ambiguous.
+        case timedelta() if keyword in _EXACT_DURATION_OPTIONS:
+            return f"{math.ceil(value.total_seconds())}s"
         case timedelta() if keyword in _TIME_OPTIONS + _DURATION_OPTIONS:
             if (seconds := math.ceil(value.total_seconds())) <= 0:
                 raise ValueError(f"{keyword}={value!r}: expected a positive duration")
@@ -185,7 +189,7 @@ def _format_value(keyword: str, value: object) -> str:
         "a datetime, a timedelta, "
         if keyword in _TIME_OPTIONS
         else "a timedelta, "
-        if keyword in _DURATION_OPTIONS
+        if keyword in _DURATION_OPTIONS + _EXACT_DURATION_OPTIONS
         else ""
     )
     raise TypeError(f"{keyword}={value!r}: expected {time_types}a string in sbatch's format or a whole number")
@@ -221,7 +225,9 @@ def _wrap_command(command: str | Sequence[str | os.PathLike[str]]) -> Script:
     if not args or not args[0].strip():
         raise ValueError("the command is empty")
     if path := batch_submit.script_with_ignored_directives(args):
-        log.warning("the #SBATCH lines of %s are ignored; use flurm.submit(Path(%r)) to apply them", path, path)
+        log.warning(
+            "the #FLURM and #SBATCH lines of %s are ignored; use flurm.submit(Path(%r)) to apply them", path, path
+        )
     return batch_submit.wrap_command(args, is_shell_line=isinstance(command, str))
 
 

@@ -13,6 +13,7 @@ from flurm.client.formatting import user_name
 from flurm.core.records.wait_status import describe_signal
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, JobReason, JobState
+from protocol.fault_tolerance import reported_options
 from protocol.hostlist import expand
 
 __all__ = ["JobInfo", "NodeInfo", "job_infos", "node_info"]
@@ -44,6 +45,8 @@ class JobInfo:
         started: The start time, or `None` until the job starts.
         ended: The end time, or `None` until the job ends.
         work_dir: The job's working directory.
+        restarts: The number of times that the job has been retried or requeued.
+        fault_tolerance: The job's effective fault tolerance options, such as `"--retries=3 --fence"`, or `None`.
     """
 
     id: int
@@ -64,6 +67,8 @@ class JobInfo:
     started: datetime | None
     ended: datetime | None
     work_dir: str
+    restarts: int = 0
+    fault_tolerance: str | None = None
 
     def __str__(self) -> str:
         """Return the job ID in Slurm's notation, such as `12` or `12_3`."""
@@ -134,6 +139,8 @@ def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
             started=_to_datetime(job.start_time) if has_started else None,
             ended=_to_datetime(job.end_time) if jobs.base_state(job) > JobState.SUSPENDED else None,
             work_dir=job.work_dir or "",
+            restarts=job.restart_cnt,
+            fault_tolerance=reported_options(job.system_comment),
         )
 
 

@@ -86,7 +86,8 @@ def describe_command(*path: str) -> CommandInfo:
         from flurm.cli.job_commands import JOB_OPTIONS
 
         options += tuple(
-            OptionInfo(tuple(re.findall(r"-[\w-]+", names)), names, text, True) for names, text in JOB_OPTIONS
+            OptionInfo(tuple(re.findall(r"-[\w-]+", names)), names, text, names[-1].isupper())
+            for names, text in JOB_OPTIONS
         )
     text = inspect.cleandoc(command.help or "")
     return CommandInfo(

@@ -23,6 +23,7 @@ COMMAND_GROUPS = {
         "show": "Show the details of a job.",
         "why": "Explain why a job is pending.",
         "wait": "Wait for jobs to finish.",
+        "retry": "Submit a failed job or failed array tasks again.",
         "cancel": "Cancel jobs.",
         "plan": "Show when and where jobs are expected to run.",
         "stats": "Summarize your recent jobs and CPU usage.",

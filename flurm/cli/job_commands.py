@@ -21,6 +21,7 @@ from flurm.client.options import ParsedOptions, UsageError, flag, parse, with_ar
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
 from flurm.client.version_negotiation import NegotiatingClient
+from protocol import fault_tolerance
 from protocol.messages import JobDescription
 
 __all__ = [
@@ -54,6 +55,10 @@ JOB_OPTIONS = (
     ("-p, --partition NAME", "Partition to run the job in."),
     ("-J, --job-name NAME", "Name of the job."),
     ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
+    *(
+        (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
+        for option in fault_tolerance.OPTIONS
+    ),
 )
 """Help for the most common job options. They are parsed with sbatch's other options, not by click."""
 
@@ -155,7 +160,8 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
             else ["sbatch", path]
         )
         print_notice(
-            f"the #SBATCH lines of {path} are ignored when it runs as a command; use `flurm {shlex.join(args)}`"
+            f"the #FLURM and #SBATCH lines of {path} are ignored when it runs as a command; "
+            f"use `flurm {shlex.join(args)}`"
         )
     # The name may be too long for a path.
     if command[1:] and " " in command[0] and not os.path.exists(command[0]):  # noqa: PTH110

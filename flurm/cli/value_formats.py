@@ -2,9 +2,9 @@
 
 import re
 
-__all__ = ["add_format_hint", "slurm_duration"]
+from protocol.fault_tolerance import parse_duration_s
 
-_DURATION = re.compile(r"(?:(\d{1,9})d)?(?:(\d{1,9})h)?(?:(\d{1,9})m(?:in)?)?(?:(\d{1,9})s)?", re.ASCII | re.I)
+__all__ = ["add_format_hint", "slurm_duration"]
 
 _FORMAT_HINTS = (
     ("time|time-min", "minutes, or a form such as 2:00:00 (two hours) or 1-12 (a day and a half)"),
@@ -15,10 +15,7 @@ _FORMAT_HINTS = (
 
 def slurm_duration(text: str) -> str:
     """Convert a duration with units, such as 2h or 1h30m, to minutes, rounding up. Return other text unchanged."""
-    if not text or (match := _DURATION.fullmatch(text)) is None:
-        return text
-    days, hours, minutes, seconds = map(int, match.groups("0"))
-    return str((days * 24 + hours) * 60 + minutes + (seconds + 59) // 60)
+    return text if (seconds := parse_duration_s(text)) is None else str((seconds + 59) // 60)
 
 
 def add_format_hint(message: str) -> str:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flurm.client import cluster_selection, submit_retry
+from flurm.client import cluster_selection, fault_tolerance, submit_retry
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import expand_hostfiles
@@ -41,9 +41,10 @@ OPTIONS = (
     with_arg("cpus_per_task", "", "cpus"),
     with_arg("export"),
     optional_arg("propagate"),
+    *fault_tolerance.OPTIONS,
 )
-"""The sbatch options that describe the job."""
-PATH_OPTIONS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container")
+"""The sbatch options that describe the job, and FLURM's own."""
+PATH_OPTIONS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container", "heartbeat_file")
 """Options in which a shell would have expanded `~`."""
 _STD_STREAM_REDIRECTS = (("output", "/dev/stdout"), ("error", "/dev/stderr"))
 """These paths discard output on a node. The user wants to see the output, so the default file is used instead."""
@@ -80,7 +81,7 @@ def is_batch_script(word: str) -> bool:
 
 
 def script_with_ignored_directives(command: Sequence[str]) -> str | None:
-    """Return the path of a script with #SBATCH lines that the command runs, or None.
+    """Return the path of a script with #SBATCH or #FLURM lines that the command runs, or None.
 
     The script may be run directly or through sh or bash.
     """
@@ -90,7 +91,7 @@ def script_with_ignored_directives(command: Sequence[str]) -> str | None:
         if Path(path).is_file():
             with Path(path).open("rb") as file:
                 head = file.read(4096)
-            return path if head.startswith(b"#!") and b"\n#SBATCH" in head else None
+            return path if head.startswith(b"#!") and re.search(rb"\n#(SBATCH|FLURM\b)", head) else None
     return None
 
 
@@ -119,7 +120,9 @@ def build_submission(
     options = {name: value for name, value in options.items() if (name, value) not in _STD_STREAM_REDIRECTS}
     if remote := cluster_selection.first_remote_name(options.get("clusters"), controller):
         raise CommandError(f"{script.name}: '{remote}' is another cluster; use sbatch to submit to it")
-    return build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
+    job = build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
+    fault_tolerance.add_options(job, given)
+    return job
 
 
 def submit(
@@ -132,6 +135,7 @@ def submit(
 
     `log` is called if a busy controller forces a retry. Raises RpcError or CommandError.
     """
+    fault_tolerance.check_support(job, controller)
     response = submit_retry.retry_while_busy(
         lambda: controller.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job), log, timeout_s
     )

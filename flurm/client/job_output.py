@@ -26,6 +26,7 @@ from flurm.node.output_records import CHUNK_BYTES
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, OpenMode
 from protocol.errno import Errno
+from protocol.fault_tolerance import reported_options
 from protocol.job_output import JobOutputRequest
 
 __all__ = ["STREAMS", "OutputMissingError", "OutputReader", "is_configuring", "open_failure_message", "stream_path"]
@@ -59,7 +60,7 @@ class OutputReader:
 
     Reading starts over when the job is requeued or a file is truncated, as by `echo > /dev/stderr`. If `submission`, a
     job about to be submitted, appends to its files, their current local contents are skipped, as is output already read
-    in earlier runs.
+    in earlier runs. The runs of a job with --retries also append.
     """
 
     def __init__(self, controller: ControllerClient, submission: wire.JobDescription | None = None) -> None:
@@ -97,7 +98,8 @@ class OutputReader:
         if reason := open_failure_message(job):
             raise CommandError(f"job {jobs.format_job_id(job)}: {reason}")
         if self._restart_count != job.restart_cnt:
-            self._initial_positions = self._positions | self._initial_positions if self._appends else {}
+            appends = self._appends or (self._restart_count is not None and has_retries(job))
+            self._initial_positions = self._positions | self._initial_positions if appends else {}
             self._restart_count, self._positions = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
             self._nodes = NodeClient(self._sibling_client(job) or self._controller, [job.batch_host])
         if stream in self._initial_positions:
@@ -170,6 +172,11 @@ def open_failure_message(job: wire.JobInfo) -> str:
     files = [f"write {path}" for path in dict.fromkeys(stream_path(job, stream) for stream in streams)]
     files += [f"read {job.std_in}"] if job.std_in not in (None, os.devnull) else []
     return f"the batch script did not run: node {job.batch_host} could not {' or '.join(files)}"
+
+
+def has_retries(job: wire.JobInfo) -> bool:
+    """Return whether the job has --retries, so that each run appends to the output of the earlier ones."""
+    return bool(re.match("--retries=[1-9]", reported_options(job.system_comment) or ""))
 
 
 def is_configuring(job: wire.JobInfo) -> bool:

@@ -126,6 +126,11 @@ class _ConfigBuilder:
         base |= {"source": None if self.file.name == "defaults" else self.file.name}
         config = Config(**base, **managed)
         config = self._with_nodes_and_partitions(config, site, "embedded_node" in explicit)
+        if "partition_defaults" in self.file.table:
+            from flurm.config.partition_defaults import read_partition_defaults  # Most clients never need it.
+
+            defaults = read_partition_defaults(self.file, [item.name for item in config.partitions], self.warnings)
+            config = msgspec.structs.replace(config, partition_defaults=defaults)
         self._check_consistency(config)
         power.check_power_saving(config, self.warnings)
         if self.role is ConfigRole.CONTROLLER:

@@ -302,6 +302,8 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     """The NodeName=DEFAULT values in effect at the end of slurm.conf, for nodes that are created or join later."""
     node_sets: dict[str, NodeSetConfig] = {}
     partitions: tuple[PartitionConfig, ...] = ()
+    partition_defaults: dict[str, str] = {}
+    """The default fault tolerance options in command-line syntax, by partition."""
     slurm: dict[str, str] = {}
     """The raw values of slurm.conf and [flurm.slurm], for display and rendering. Behavior depends on the attributes."""
 

@@ -240,6 +240,7 @@ CLUSTER_TABLES = {
     "slurmd": True,
     "nodes": False,
     "partitions": False,
+    "partition_defaults": False,
     "slurm": False,
 }
 """The keys that load.py parses itself, mostly tables and lists, and whether changing each needs a restart."""

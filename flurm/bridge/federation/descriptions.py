@@ -7,14 +7,14 @@ from collections.abc import Callable, Collection
 
 from flurm.bridge.info.requested import requested_memory
 from flurm.bridge.jobs.fields import FIELDS
-from flurm.bridge.sanitize import restore_record
+from flurm.bridge.sanitize import restore_record, restore_text
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.select import gres_request
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription, StepId
 from protocol.versions import Version
 
-__all__ = ["build_job_description", "build_partial_description", "clear_controller_defaults"]
+__all__ = ["build_job_description", "build_partial_description", "clear_controller_defaults", "rebuild_request"]
 
 _MEMORY_FIELDS = ("memory_per_node_mib", "memory_per_cpu_mib")
 _ALWAYS_SENT = {"min_cpus", "min_nodes", "requeue", "mail_type"}
@@ -29,6 +29,16 @@ def build_job_description(job: Job, read_blob: Callable[[str], bytes], origin: s
     `origin` is the origin cluster's name. `read_blob` loads the script and environment by digest; its errors propagate.
     """
     assert job.federation is not None
+    record = rebuild_request(job, read_blob, job.federation.defaulted_fields, version)
+    record.alloc_node, record.alloc_sid = restore_text(job.spec.submit_host or origin), job.spec.submit_sid
+    record.origin_cluster, record.restart_cnt = origin, min(job.restarts, 0xFFFF)
+    return record
+
+
+def rebuild_request(
+    job: Job, read_blob: Callable[[str], bytes], omitted: Collection[str], version: int
+) -> JobDescription:
+    """Rebuild the description that submits a job, without the `omitted` fields. Errors of `read_blob` propagate."""
     spec, script = job.spec, job.script
     set_fields = {
         name
@@ -36,12 +46,8 @@ def build_job_description(job: Job, read_blob: Callable[[str], bytes], origin: s
         for name in record.__struct_fields__
         if getattr(record, name) != getattr(defaults, name)
     }
-    record = build_partial_description(
-        job, (set_fields | _ALWAYS_SENT) - _CLUSTER_LOCAL - set(job.federation.defaulted_fields), version
-    )
+    record = build_partial_description(job, (set_fields | _ALWAYS_SENT) - _CLUSTER_LOCAL - set(omitted), version)
     record.user_id, record.group_id = spec.user_id, spec.group_id
-    record.alloc_node, record.alloc_sid = spec.submit_host or origin, spec.submit_sid
-    record.origin_cluster, record.restart_cnt = origin, min(job.restarts, 0xFFFF)
     record.bitflags = spec.bit_flags & ~int(JobFlag.STEPMGR_ENABLED)
     record.priority = job.priority if job.has_fixed_priority else NO_VAL
     record.argv, record.spank_job_env = list(script.argv), list(spec.spank_environment)

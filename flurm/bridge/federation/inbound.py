@@ -14,6 +14,7 @@ from flurm.bridge.federation.dependencies import dependencies_from_wire, parse_r
 from flurm.bridge.federation.descriptions import clear_controller_defaults
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs import allocations, control, submission
+from flurm.bridge.jobs.fault_tolerance import without_fault_tolerance
 from flurm.bridge.jobs.job_desc import MAX_NAME_LEN
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.bridge.jobs.job_submit_targets import plugin_targets
@@ -138,7 +139,10 @@ def _build_sibling_submit(
         return call if isinstance(call, Rejected) else Rejected(Refusal.INTERNAL)
     if call.command.spec.burst_buffer:
         return Rejected(Refusal.NOT_SUPPORTED, "a job with a burst buffer runs only at its origin cluster")
-    return validation.validate_submission(context.cluster, call.command.with_(strict=True)) or call.command
+    command = without_fault_tolerance(call.command, record, user, "a job from another cluster")
+    if isinstance(command, Rejected):
+        return command
+    return validation.validate_submission(context.cluster, command.with_(strict=True)) or command
 
 
 def _build_sibling_update(

@@ -313,7 +313,7 @@ def _fill_burst_buffer(info: JobInfo, job: Job) -> None:
         info.state_desc = f"{PLUGIN}: Stage-out in progress"
     failures = job.buffer.failures if job.buffer else ()
     lines = (f"{time.strftime('%m/%d/%y %H:%M:%S', time.localtime(when_s))} {text}" for when_s, text in failures)
-    info.system_comment = "\n".join(lines) or None
+    info.system_comment = "\n".join(filter(None, [info.system_comment, *lines])) or None
 
 
 _FAILURE_REASONS = (Reason.NON_ZERO_EXIT_CODE, Reason.RAISED_SIGNAL)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
-from flurm.bridge.jobs import submission
+from flurm.bridge.jobs import fault_tolerance, submission
 from flurm.bridge.replies import ResponseForm, rc_response, to_wire
 from flurm.bridge.sanitize import restore_text
 from flurm.core.commands import SetCrontab, SubmitJob
@@ -19,6 +19,7 @@ from flurm.sched.local_time import next_cron_time_s
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.fault_tolerance import directive_lines, line_number
 from protocol.field_constants import CronFlag
 
 __all__ = ["get_crontab", "job_descriptions", "parse_cron_entry", "update_crontab"]
@@ -61,6 +62,9 @@ def update_crontab(request: wire.CrontabUpdateRequest, context: Context) -> RpcR
         return to_wire(
             ResponseForm.RETURN_CODE, CrontabSet(refusal=Rejected(Refusal.PATHNAME_TOO_LONG, too_long)), context
         )
+    if directive := next(directive_lines(text), None):  # scrontab does not copy comments into a job's script.
+        refusal, line = fault_tolerance.reject_for("a scrontab job"), line_number(directive)
+        return to_wire(ResponseForm.RETURN_CODE, CrontabSet(refusal=refusal, lines=(line, line)), context)
     budget = RequestBudget(context.cluster)
     for record in job_descriptions(request):
         schedule = parse_cron_entry(record.crontab_entry)
@@ -98,6 +102,7 @@ def _build_cron_job(
         return Rejected(Refusal.INVALID_TIME_VALUE, "the crontab schedule never matches a valid date")
     record.environment = record.environment or ["SLURM_GET_USER_ENV=1"]
     job = submission.build_batch_submit(record, context)
+    job = fault_tolerance.without_fault_tolerance(job, record, context, "a scrontab job")
     if isinstance(job, Rejected):
         return job
     job = job.with_(spec=job.spec.with_(cronspec=record.crontab_entry.cronspec or ""))

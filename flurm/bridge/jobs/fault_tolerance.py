@@ -1,14 +1,21 @@
-"""Resolution of a submitted job's fault tolerance options into `JobSpec.fault_tolerance`."""
+"""Resolution of a submitted job's fault tolerance options into `JobSpec.fault_tolerance`.
+
+The command line overrides the script's `#FLURM` lines, which override the defaults of the job's first partition. The
+leader logs the result, so a later change of the defaults or of the job's partition does not affect the job.
+"""
 
 from __future__ import annotations
 
 from flurm.bridge.context import Context
+from flurm.core.commands import SubmitJob
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
+from flurm.core.jobs.defaults import partition_names
 from flurm.core.records.enums import Refusal
-from flurm.core.records.fault_tolerance import FaultTolerance
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance
 from flurm.core.records.jobs import JobSpec
-from protocol.fault_tolerance import SPANK_PREFIX, OptionValues, parse_arguments, parse_directives
+from protocol.constants import NO_VAL16
+from protocol.fault_tolerance import OptionValues, parse_arguments, requested_options
 from protocol.messages import JobDescription
 
 NEEDS_UPGRADE = "fault tolerance options need state machine version 5; upgrade all controllers first"
@@ -17,23 +24,53 @@ NEEDS_UPGRADE = "fault tolerance options need state machine version 5; upgrade a
 def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context) -> JobSpec | Rejected:
     """Return the spec with the job's effective options, or a rejection if they are invalid."""
     try:
-        requested = _requested_options(record)
+        requested = requested_options(record.script, record.spank_job_env)
     except ValueError as error:
         return Rejected(Refusal.NOT_SUPPORTED, str(error))
-    if not requested:
+    values = _partition_defaults(spec, record, context) | requested
+    if not any(values.values()):
         return spec
     if not capabilities.supports_fault_tolerance(context.cluster):
         return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
-    options = FaultTolerance(**requested)
-    if options.retries and record.requeue == 0:
-        return Rejected(Refusal.NOT_SUPPORTED, "--retries cannot be combined with --no-requeue")
+    options = FaultTolerance(**values)
+    if conflict := _find_conflict(options, requested, record):
+        return Rejected(Refusal.NOT_SUPPORTED, conflict)
     return spec.with_(fault_tolerance=options, requeue=spec.requeue or bool(options.retries))
 
 
-def _requested_options(record: JobDescription) -> OptionValues:
-    """Return the options of the script, overridden by those of the command line. Raises ValueError."""
-    values = parse_directives(record.script or "")
-    for entry in record.spank_job_env:
-        if entry and entry.startswith(SPANK_PREFIX):
-            return values | parse_arguments(entry.removeprefix(SPANK_PREFIX))
-    return values
+def without_fault_tolerance(
+    command: SubmitJob | Rejected, record: JobDescription, context: Context, kind: str
+) -> SubmitJob | Rejected:
+    """For a `kind` of job that cannot have the options, reject requested ones and remove partition defaults."""
+    if isinstance(command, Rejected) or command.spec.fault_tolerance is NO_FAULT_TOLERANCE:
+        return command
+    if any(requested_options(record.script, record.spank_job_env).values()):
+        return reject_for(kind)
+    requeue = context.config.job_requeue if record.requeue == NO_VAL16 else bool(record.requeue)
+    return command.with_(spec=command.spec.with_(fault_tolerance=NO_FAULT_TOLERANCE, requeue=requeue))
+
+
+def reject_for(kind: str) -> Rejected:
+    """Build the rejection for a kind of job that cannot have fault tolerance options."""
+    return Rejected(Refusal.NOT_SUPPORTED, f"{kind} cannot have fault tolerance options; remove the #FLURM lines")
+
+
+def _partition_defaults(spec: JobSpec, record: JobDescription, context: Context) -> OptionValues:
+    """Return the defaults of a batch job's first partition, unless the job has --no-requeue."""
+    if not (defaults := context.config.partition_defaults) or not record.script or record.requeue == 0:
+        return {}
+    text = defaults.get(next(iter(partition_names(context.cluster, spec)), ""))
+    return parse_arguments(text) if text else {}
+
+
+def _find_conflict(options: FaultTolerance, requested: OptionValues, record: JobDescription) -> str | None:
+    """Return why a requested option could have no effect, or None."""
+    if not record.script:
+        return "only batch jobs can have fault tolerance options"
+    if options.retries and record.requeue == 0:
+        return "--retries cannot be combined with --no-requeue"
+    if options.retries is None and requested.keys() & {"retry_on", "retry_delay_s"}:
+        return "--retry-on and --retry-delay need --retries"
+    if options.stall_timeout_s is None and "heartbeat_file" in requested:
+        return "--heartbeat-file needs --stall-timeout"
+    return None

@@ -15,10 +15,12 @@ from operator import attrgetter, is_not, ne
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
+from protocol.fault_tolerance import DIRECTIVE, format_arguments
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
 __all__ = [
@@ -177,6 +179,7 @@ SPECIAL_FIELDS = {
     "cronspec": "from a crontab",
     "digest": "computed from the script",
     "environment_digest": "computed from the environment",
+    "fault_tolerance": "from #FLURM lines, `spank_job_env` and partition defaults; reported in `system_comment`",
     "group_id": "from the credential",
     "group_proven": "from the credential",
     "kill_invalid_dependency": "from the flags",
@@ -264,6 +267,8 @@ def spec_to_info(spec: JobSpec) -> JobInfo:
     info.boards_per_node = replace(info.boards_per_node)
     _copy_to_info(info, spec, compress(_INFO_FIELDS, map(is_not, _INFO_VALUES(spec), _INFO_DEFAULTS)))
     info.container__2 = info.container  # Clients before 24.05 receive the field twice and keep the second.
+    if spec.fault_tolerance is not NO_FAULT_TOLERANCE and (text := format_arguments(asdict(spec.fault_tolerance))):
+        info.system_comment = f"{DIRECTIVE} {text}"
     return info
 
 

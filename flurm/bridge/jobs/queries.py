@@ -12,9 +12,11 @@ from flurm.bridge.info import job_export
 from flurm.bridge.info import steps as show_steps
 from flurm.bridge.info.job_filter import in_listing_order, is_revoked
 from flurm.bridge.info.response_cache import ListingFilter
+from flurm.bridge.jobs import resubmission
 from flurm.bridge.jobs.remote_cluster import remote_cluster_name, with_remote_addresses
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, rc_response
 from flurm.config.accounting import has_extern_steps
+from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import cancelled_placeholder, records_for_tasks, sorted_records
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS
 from flurm.core.outcome import is_operator
@@ -252,12 +254,16 @@ def _allocation_error(job: Job | None) -> RpcResponse | None:
     return None
 
 
-def batch_script(request: wire.JobIdRequest, context: Context) -> RpcResponse:
+def batch_script(request: wire.JobIdRequest, context: Context) -> RpcResponse | Rejected:
     """Handle REQUEST_BATCH_SCRIPT: return a job's script, byte for byte, to its owner or an operator."""
+    if request.show_flags == ShowFlag.FAULT_TOLERANCE:
+        return resubmission.confirm_fault_tolerance(context)
     records = _find_records(context.cluster, _job_id(request))
     if not records:
         return _NO_SUCH_JOB
     job = context.cluster.components_of(records[0])[0]
+    if request.show_flags == ShowFlag.SUBMISSION:
+        return resubmission.describe_submission(job, context)
     if context.uid != job.spec.user_id and not is_operator(context.cluster, context.uid):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
     if job.script.digest is None:

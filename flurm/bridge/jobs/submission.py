@@ -16,7 +16,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import privileged_fields
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
-from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
+from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance, without_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, split_fields
 from flurm.bridge.jobs.job_desc import parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
@@ -128,6 +128,7 @@ def build_het_submit(
         command = (
             Rejected(Refusal.INVALID_ARRAY) if desc.array_inx else (follower if components else leader)(desc, context)
         )
+        command = without_fault_tolerance(command, desc, context, "a heterogeneous job")
         if isinstance(command, Rejected):
             return command
         if (refusal := budget.charge(command.spec, command.dependencies)) is not None:

@@ -259,6 +259,13 @@ def _submit(
     Several `jobs` form a heterogeneous job. `cluster_name`, if given, is printed with the ID. Raises CommandError.
     """
     error_prefix = "sbatch: error: Batch job submission failed: "
+    if "#FLURM" in (jobs[0].script or ""):
+        from flurm.client.fault_tolerance import check_support
+
+        try:
+            check_support(jobs[0], controller)
+        except RpcError as error:
+            raise CommandError(error_prefix + (error.message or str(error))) from error
     if len(jobs) == 1:
         response = _send_job(jobs[0], MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, error_prefix)
     else:

@@ -10,6 +10,7 @@ from flurm.config.records import Config, NodeConfig, PartitionConfig, SlurmdConf
 from flurm.config.reference.markdown import descriptions, render_page, render_table
 from flurm.config.slurmconf import SLURM_CONF, Key, Support
 from flurm.config.slurmconf.parameters import PARAMETERS
+from protocol import fault_tolerance
 
 PAGE = "flurm-toml.md"
 
@@ -64,7 +65,9 @@ _TYPES = {
 
 def render() -> str:
     """Return the flurm.toml reference page as Markdown."""
-    return render_page(PAGE, {name: render_table(_COLUMNS, _rows(name)) for name in SECTIONS})
+    options = ([f"`{option.key}`", option.help] for option in fault_tolerance.OPTIONS)
+    defaults = {"partition_defaults": render_table(("Key", "Description"), options)}
+    return render_page(PAGE, defaults | {name: render_table(_COLUMNS, _rows(name)) for name in SECTIONS})
 
 
 def describe_type(parser: values.Parser) -> str:

@@ -2,6 +2,7 @@
 
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.federation import Membership, cluster_bit
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.name_case import ascii_lower
@@ -23,6 +24,8 @@ def viable_clusters(
     candidates = _mask_for_names(federation, spec.clusters) & featured & accepting
     local = candidates & cluster_bit(federation.own)
     local_kind = "a job array" if is_array else "a job with a burst buffer" if spec.burst_buffer else None
+    if spec.fault_tolerance != NO_FAULT_TOLERANCE:  # A sibling may be Slurm, and has no history of the job's runs.
+        local_kind = "a job with fault tolerance options"
     if local_kind and candidates and not local:
         return Rejected(Refusal.FED_NO_VALID_CLUSTERS, f"{local_kind} runs only on the cluster that it is submitted to")
     return (local if local and (local_kind or spec.immediate) else candidates) or Rejected(

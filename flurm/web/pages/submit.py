@@ -13,7 +13,9 @@ from typing import Any, NamedTuple
 import anyio
 from starlette.responses import RedirectResponse, Response
 
+from flurm.bridge.jobs.fault_tolerance import NEEDS_UPGRADE
 from flurm.bridge.name_service import identity_of
+from flurm.client import fault_tolerance
 from flurm.client.batch_submit import PATH_OPTIONS, dedent_script
 from flurm.client.errors import CommandError
 from flurm.client.options import UsageError, parse
@@ -21,12 +23,14 @@ from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.environment import exported_env, option_env
 from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options
 from flurm.client.sbatch.request import Script, build_base_description
+from flurm.core.compat import capabilities
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import render
 from flurm.web.pages.handlers import Form
 from flurm.web.pages.request import PageRequest
 from protocol.constants import JobFlag, MessageType
 from protocol.errors import EncodeError
+from protocol.fault_tolerance import OPTIONS as FAULT_TOLERANCE_FIELDS
 from protocol.messages import JobDescription, SubmitResponse
 
 __all__ = ["FIELDS", "job_from_form", "submit_job", "view"]
@@ -61,7 +65,14 @@ def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the empty submission form."""
     partitions = [partition for partition in page.viewer.partitions(page.context) if partition.accepts_jobs]
     home = _home_directory(page.user) if page.user else ""
-    return {"fields": FIELDS, "form": {}, "partitions": partitions, "home": home, "failure": []}
+    return {
+        "fields": FIELDS,
+        "fault_tolerance": FAULT_TOLERANCE_FIELDS,
+        "form": {},
+        "partitions": partitions,
+        "home": home,
+        "failure": [],
+    }
 
 
 async def submit_job(page: PageRequest, form: Form) -> Response:
@@ -71,6 +82,9 @@ async def submit_job(page: PageRequest, form: Form) -> Response:
     def send_submission(user: HttpUser) -> SubmitResponse:
         """Build a batch job from the web form and submit it as `user`, blocking for the response."""
         job = job_from_form(form, user, page.context.now_s)
+        # The leader may run an older release, which would ignore the options.
+        if not capabilities.supports_fault_tolerance(page.context.cluster) and fault_tolerance.has_options(job):
+            raise CommandError(NEEDS_UPGRADE)
         return user.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
 
     try:
@@ -106,7 +120,7 @@ async def _show_submitted_job(page: PageRequest, response: SubmitResponse) -> Re
 def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
     """Build a job description from the submission form. Raises CommandError or UsageError."""
     text, args, home = _normalize_script(form.get("script", "")), _sbatch_args(form), _home_directory(user)
-    parsed, operands = parse("sbatch", OPTIONS, args)
+    parsed, operands = parse("sbatch", OPTIONS + fault_tolerance.OPTIONS, args)
     if operands:
         raise CommandError(f"“{operands[0]}” is not an sbatch option")
     parsed = [(name, _expand_home(value, home) if value and name in PATH_OPTIONS else value) for name, value in parsed]
@@ -120,6 +134,7 @@ def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
     work_dir = _expand_home(options.get("chdir") or "~", home)
     options["chdir"] = work_dir = work_dir if work_dir.startswith("/") else f"{home}/{work_dir}"
     job = build_base_description(options, Script(text, "script", []), shlex.join(["sbatch", *args]), now_s)
+    fault_tolerance.add_options(job, parsed)
     job.user_id, job.group_id, job.alloc_sid = user.uid, user.gid, 0
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
     variables = exported_env({}, options.get("export")) | option_env(options, job.name or "", tasks)
@@ -150,9 +165,12 @@ def _sbatch_args(form: Form) -> list[str]:
         extra_args = shlex.split(form.get("options", ""))
     except ValueError as error:
         raise CommandError(f"Additional sbatch options: {error}") from None
-    return [
-        f"--{field.option}={value}" for field in FIELDS if (value := form.get(field.option, "").strip())
-    ] + extra_args
+    args = [f"--{field.option}={value}" for field in FIELDS if (value := form.get(field.option, "").strip())]
+    for option in FAULT_TOLERANCE_FIELDS:
+        if value := form.get(option.name, "").strip():
+            flags = {} if option.metavar else {"yes": f"--{option.name}", "no": f"--no-{option.name}"}
+            args.append(flags.get(value, f"--{option.name}={value}"))
+    return args + extra_args
 
 
 def _expand_home(path: str, home: str) -> str:

@@ -147,6 +147,15 @@ def test_rejected_submission_shows_error_and_keeps_input(cluster, admin, fields,
     assert cluster.client.jobs().keys() <= before
 
 
+def test_form_sets_fault_tolerance_options(cluster, admin, tmp_path):
+    assert 'name="stall-timeout"' in admin.get("/submit").html
+    script = "#!/bin/sh\n#FLURM --retries=1 --fence --retry-on=3\ntrue"
+    job_id = submit_form(admin, tmp_path, script, retries="2", fence="no", options="--retry-delay=1m")
+    expected = "#FLURM --retries=2 --retry-on=3 --retry-delay=60s --no-fence"
+    assert cluster.client.jobs()[job_id].system_comment == expected
+    assert "for --retries: expected" in admin.post("/submit", {"script": "true", "retries": "x"}).text
+
+
 def test_no_option_makes_controller_read_a_file(tmp_path):
     (secret := tmp_path / "secret").write_text("A=classified")
     caller = SimpleNamespace(uid=CURRENT_USER.pw_uid, gid=CURRENT_USER.pw_gid)

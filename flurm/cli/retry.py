@@ -1,0 +1,98 @@
+"""`flurm retry`: submit a failed job, or the failed tasks of an array, as a new job."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import Any
+
+import click
+
+from flurm.cli import job_commands
+from flurm.cli.group import config_option
+from flurm.client import fault_tolerance, job_monitor, jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_targets import array_task_ids
+from protocol import messages as wire
+from protocol.constants import JobState, MessageType, ShowFlag
+from protocol.errno import Errno
+
+
+@click.command("retry")
+@config_option
+@click.option("--cancelled", is_flag=True, help="Include cancelled tasks, such as those stopped by --max-failures.")
+@click.option("--parsable", is_flag=True, help="Print only the new job ID.")
+@click.argument("name", metavar="JOB")
+def command(config_path: Path | None, cancelled: bool, parsable: bool, name: str) -> None:
+    """Submit a failed job, or the failed tasks of a job array, as a new job.
+
+    The new job has the same owner, script, environment and options, but no dependencies or begin time. The controller
+    stores a script for MinJobAge after its job ends.
+
+    \b
+    Examples:
+      flurm retry 12
+      flurm retry --cancelled '12_[1-100]'
+    """
+    with job_commands.connect(config_path) as controller:
+        records = _fetch_ended_records(name, controller)
+        original_id = records[0].array_job_id or records[0].job_id
+        submission = _fetch_submission(original_id, controller)
+        known = {task for job in records for task in array_task_ids(job)}
+        if name == str(original_id) and (purged := submission["tasks"] - len(known)) > 0:
+            job_commands.print_notice(f"the results of {purged} tasks have been purged; those tasks are left out")
+        tasks = sorted({task for job in _select_failed(name, records, cancelled) for task in array_task_ids(job)})
+        request = wire.JobDescription(**submission["description"], alloc_sid=os.getsid(0))
+        if tasks:
+            throttle = f"%{submission['max_running']}" if submission["max_running"] else ""
+            request.array_inx = jobs.format_id_ranges(tasks) + throttle
+        job_id = job_commands.submit_job(request, controller)
+    retried = f"{original_id}_[{jobs.format_id_ranges(tasks)}]" if tasks else original_id
+    click.echo(job_id if parsable else f"Submitted job {job_id} to retry {retried}")
+
+
+def _fetch_ended_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch the records of a batch job that has ended. Raises CommandError for any other job."""
+    try:
+        records = job_monitor.fetch_with_history(name, controller)
+    except RpcError as error:
+        if error.number != Errno.ESLURM_INVALID_JOB_ID:
+            raise
+        raise CommandError(
+            f"job {name} does not exist, or has been purged and its script is no longer stored"
+        ) from None
+    if not all(map(jobs.is_finished, records)):
+        raise CommandError(f"job {name} has not ended yet; `flurm wait {name}` waits for it")
+    if not any(job.batch_flag or job.array_job_id for job in records):
+        raise CommandError(f"job {name} is not a batch job, so it has no script to submit")
+    return records
+
+
+def _select_failed(name: str, records: list[wire.JobInfo], with_cancelled: bool) -> list[wire.JobInfo]:
+    """Return the records to retry. Raises CommandError if there are none."""
+    unsuccessful = [job for job in records if jobs.base_state(job) != JobState.COMPLETE]
+    failed = [job for job in unsuccessful if with_cancelled or jobs.base_state(job) != JobState.CANCELLED]
+    if len(failed) < len(unsuccessful):
+        job_commands.print_notice("cancelled jobs and tasks are left out; --cancelled includes them")
+    if not failed:
+        raise CommandError(f"job {name} did not fail, so there is nothing to retry")
+    return failed
+
+
+def _fetch_submission(job_id: int, controller: ControllerClient) -> dict[str, Any]:
+    """Fetch what `flurm.bridge.jobs.resubmission` reports about a job. Raises CommandError or RpcError."""
+    # Other controllers would ignore the flag and return the script, which could imitate the reply.
+    fault_tolerance.require_support(controller, "`flurm retry`")
+    request = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.SUBMISSION))
+    try:
+        text = controller.fetch(wire.BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data or ""
+    except RpcError as error:
+        if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_SCRIPT_MISSING):
+            raise
+        raise CommandError(
+            f"the script of job {job_id} is no longer stored, because the controller keeps it only for MinJobAge "
+            f"after the job ends; submit it again yourself (`flurm sacct -X -j {job_id}` shows what failed)"
+        ) from None
+    return dict(json.loads(text))

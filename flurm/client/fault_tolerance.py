@@ -1,0 +1,63 @@
+"""The client's side of the fault tolerance options: their command-line form and the check of the controller."""
+
+from __future__ import annotations
+
+import shlex
+
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.options import ParsedOptions, flag, with_arg
+from protocol import messages as wire
+from protocol.constants import MessageType, ShowFlag
+from protocol.errno import Errno
+from protocol.fault_tolerance import (
+    BY_ARGUMENT,
+    DIRECTIVE,
+    SPANK_PREFIX,
+    format_arguments,
+    parse_arguments,
+    requested_options,
+)
+
+OPTIONS = tuple(
+    (with_arg if option.metavar else flag)(name[2:].replace("-", "_")) for name, option in BY_ARGUMENT.items()
+)
+
+
+def add_options(job: wire.JobDescription, given: ParsedOptions) -> None:
+    """Add the fault tolerance options among `given` to a job, and validate its script's. Raises CommandError."""
+    names = {option.dest: f"--{option.longs[0]}" for option in OPTIONS}
+    words = [names[dest] + ("" if value is None else f"={value}") for dest, value in given if dest in names]
+    try:
+        if words:
+            job.spank_job_env.append(SPANK_PREFIX + format_arguments(parse_arguments(shlex.join(words))))
+        requested_options(job.script, job.spank_job_env)
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
+def has_options(job: wire.JobDescription) -> bool:
+    """Return whether a job requests fault tolerance, or tries to with an invalid option."""
+    try:
+        return any(requested_options(job.script, job.spank_job_env).values())
+    except ValueError:
+        return True
+
+
+def check_support(job: wire.JobDescription, controller: ControllerClient) -> None:
+    """Raise RpcError if a job has options that the controller would ignore, as Slurm and older releases do."""
+    if has_options(job):
+        require_support(controller, "fault tolerance options (#FLURM lines, --retries, --fence and so on)")
+
+
+def require_support(controller: ControllerClient, feature: str) -> None:
+    """Raise an RpcError that names `feature` unless all controllers support fault tolerance."""
+    request = wire.JobIdRequest(job_id=0, show_flags=int(ShowFlag.FAULT_TOLERANCE))
+    try:
+        if controller.fetch(wire.BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data == DIRECTIVE:
+            return
+    except RpcError as error:
+        if error.number != Errno.ESLURM_INVALID_JOB_ID:
+            raise
+    text = f"the controller does not support {feature}; it is Slurm or an older release of FLURM"
+    raise RpcError(Errno.ESLURM_NOT_SUPPORTED, text)

@@ -1,0 +1,161 @@
+"""Tests of how the controller derives a job's fault tolerance options, and rebuilds a submission."""
+
+import json
+
+import pytest
+from msgspec.structs import asdict, replace
+
+from flurm.bridge.jobs.fault_tolerance import NEEDS_UPGRADE
+from flurm.config import ConfigError, load
+from flurm.core.apply import apply
+from flurm.core.records.enums import Refusal
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, RunCause
+from protocol import fault_tolerance as table
+from protocol import messages as wire
+from protocol.constants import ShowFlag
+from tests.support.bridge.request_helpers import (
+    ALICE,
+    BOB,
+    CONFIG,
+    ROOT,
+    FakeBlobStore,
+    dispatch,
+    make_job_description,
+    make_recorded_cluster,
+)
+
+STATE = make_recorded_cluster().with_(machine_version=5)
+WITH_DEFAULTS = replace(CONFIG, partition_defaults={"debug": "--retries=1 --retry-delay=1 --fence"})
+
+
+def submit(lines, config=CONFIG, state=STATE, **fields):
+    record = make_job_description(script=f"#!/bin/sh\n{lines}\ntrue\n", **fields)
+    return dispatch("REQUEST_SUBMIT_BATCH_JOB", record, config=config, state=state)
+
+
+def options_of(lines, config=CONFIG, **fields):
+    return submit(lines, config, **fields).command.spec.fault_tolerance
+
+
+def test_table_matches_the_records():
+    assert {option.field for option in table.OPTIONS} == set(FaultTolerance.__struct_fields__)
+    assert set(table.RETRY_CAUSES) <= set(RunCause)
+
+
+def test_every_option_is_parsed_and_formatted():
+    options = options_of(
+        "#FLURM --retries=9 --retry-on=OOM,75 # it's text\n\n  # text\n#SBATCH -N1\n#FLURM\t--retries 3 --fence\r\n"
+        "#FLURM --retry-delay=5 --stall-timeout=5 --heartbeat-file='a #b' --max-failures=7"
+    )
+    assert options == FaultTolerance(3, ("oom", "75"), 5, True, 300, "a #b", 7)
+    assert table.parse_arguments(table.format_arguments(asdict(options))) == asdict(options)
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("1m30s", 90), ("1:30", 90), ("1:00:01", 3601), ("1-2", 93600)])
+def test_duration_formats(text, seconds):
+    assert options_of(f"#FLURM --stall-timeout={text}").stall_timeout_s == seconds
+
+
+@pytest.mark.parametrize(
+    "lines", ["true\n#FLURM --x", "##FLURM --x", "# FLURM --x", "#FLURM_CONF=x", "#FLURM --no-fence"]
+)
+def test_other_lines_request_nothing(lines):
+    assert options_of(lines) is NO_FAULT_TOLERANCE
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("--retrys=2", "unknown option '--retrys'"),
+        ("\u2013retries=2", "unknown option"),
+        ("--retries=-1", "invalid value '-1' for --retries"),
+        ("--retries=1001", "from 0 to 1000"),
+        ("--retries --fence", "needs a value"),
+        ("--retry-on=0", "exit codes from 1 to 255"),
+        ("--stall-timeout=999d", "up to a year"),
+        ("--fence=no", "takes no value"),
+        ("--heartbeat-file='a", "unmatched quote"),
+        pytest.param("--fence " * 2000, "longer than", id="long"),
+    ],
+)
+def test_rejection_names_the_line(text, message):
+    rejection = submit(f"\n#FLURM {text}")
+    assert rejection.text.startswith("#FLURM on line 3 of the script: ") and message in rejection.text
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [("--retries=1", "--no-requeue"), ("--retry-on=oom", "need --retries"), ("--heartbeat-file=a", "--stall-timeout")],
+)
+def test_option_without_effect_is_rejected(text, message):
+    assert message in submit(f"#FLURM {text}", requeue=0).text
+
+
+def test_command_line_overrides_script_which_overrides_partition():
+    command_line = [f"{table.SPANK_PREFIX}--retries=3"]
+    options = options_of("#FLURM --retries=2 --no-fence", WITH_DEFAULTS, spank_job_env=command_line)
+    assert options == FaultTolerance(retries=3, retry_delay_s=1, fence=False)
+
+
+@pytest.mark.parametrize("fields", [{"requeue": 0}, {"partition": "long,debug"}])
+def test_no_requeue_and_other_partitions_get_no_defaults(fields):
+    assert options_of("", WITH_DEFAULTS, **fields) is NO_FAULT_TOLERANCE
+
+
+def test_retries_override_job_requeue_setting():
+    assert submit("#FLURM --retries=1", replace(CONFIG, job_requeue=False)).command.spec.requeue
+
+
+def test_options_are_refused_until_version_5_is_active():
+    state = make_recorded_cluster().with_(machine_version=4)
+    assert submit("#FLURM --fence", state=state).text == NEEDS_UPGRADE
+    probe = wire.JobIdRequest(show_flags=ShowFlag.FAULT_TOLERANCE)
+    assert dispatch("REQUEST_BATCH_SCRIPT", probe, state=state).text == NEEDS_UPGRADE
+
+
+def test_heterogeneous_job_refuses_options_and_gets_no_defaults():
+    def submit_het(script):
+        components = wire.JobDescriptionList([make_job_description(script=script) for _ in range(2)])
+        return dispatch("REQUEST_SUBMIT_BATCH_HET_JOB", components, state=STATE, config=WITH_DEFAULTS)
+
+    assert "a heterogeneous job cannot" in submit_het("#!/bin/sh\n#FLURM --retries=1").text
+    command = submit_het("#!/bin/sh").command
+    assert {item.spec.fault_tolerance for item in (command, *command.other_components)} == {NO_FAULT_TOLERANCE}
+
+
+def test_crontab_refuses_options():
+    request = wire.CrontabUpdateRequest(crontab="\n#FLURM --retries=1\n@daily true\n", uid=ALICE, gid=ALICE)
+    _, response = dispatch("REQUEST_UPDATE_CRONTAB", request, state=STATE, config=replace(CONFIG, scron_enable=True))
+    assert response.failed_lines == "2-2" and "a scrontab job cannot" in response.err_msg
+
+
+def test_defaults_combine_with_slurm_conf(tmp_path):
+    (tmp_path / "slurm.conf").write_text(
+        "ClusterName=c\nSlurmctldHost=localhost\nNodeName=n1\nPartitionName=p Nodes=n1\n"
+    )
+    path, text = tmp_path / "flurm.toml", '[flurm]\nslurm_conf = "slurm.conf"\n[flurm.partition_defaults.p]\n'
+    path.write_text(text + 'retries = 2\nretry_on = ["oom", 75]\n[flurm.partition_defaults.typo]')
+    config = load(path)
+    assert config.partition_defaults["p"] == "--retries=2 --retry-on=oom,75"
+    assert any("partition_defaults.typo" in warning for warning in config.warnings)
+    path.write_text(text + "retries = true")
+    with pytest.raises(ConfigError, match=r"4.*partition_defaults\.p\.retries"):
+        load(path)
+
+
+def test_only_owner_and_administrators_get_a_submission_that_gives_the_same_job():
+    blobs = FakeBlobStore()
+    record = make_job_description(
+        argv=["a"], cpus_per_task=2, nice=2**31 + 5, spank_job_env=[f"{table.SPANK_PREFIX}--retries=3"]
+    )
+
+    def accept(description, uid):
+        return apply(
+            STATE, dispatch("REQUEST_SUBMIT_BATCH_JOB", description, uid, state=STATE, blobs=blobs).command
+        ).cluster
+
+    state, request = accept(record, ALICE), wire.JobIdRequest(job_id=1, show_flags=ShowFlag.SUBMISSION)
+    assert dispatch("REQUEST_BATCH_SCRIPT", request, BOB, state=state, blobs=blobs).code is Refusal.USER_ID_MISSING
+    for uid in (ALICE, ROOT):
+        _, reply = dispatch("REQUEST_BATCH_SCRIPT", request, uid, state=state, blobs=blobs)
+        assert accept(wire.JobDescription(**json.loads(reply.data)["description"]), uid).jobs[1] == state.jobs[1]
