@@ -281,6 +281,8 @@ class JobManager(GenServer[ControllerEnvironment]):
         """Propose this controller's configuration, unless it is already applied or older than the cluster's."""
         cluster, reading = self._cluster(), self.system.env.reading
         state.configured_version = cluster.machine_version
+        if reading is not None and reading.config.is_managed and is_config_stale(reading, cluster):
+            return  # This controller is about to adopt the latest revision.
         if reading is not None and self.system.env.peers is not None and is_config_stale(reading, cluster):
             log.error(
                 "local configuration files are older than the cluster's configuration and are ignored; copy the "

@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import structlog
 
@@ -27,6 +27,7 @@ from flurm.aliases import install_aliases
 from flurm.app import admin_requests, client_conf, startup
 from flurm.app.controller_upgrades import ControllerUpgrades
 from flurm.app.embedded_node import EmbeddedNode
+from flurm.app.managed_config import ManagedConfig
 from flurm.app.peering import Peering
 from flurm.app.reconfigure import ConfigReloader
 from flurm.app.shutdown import drain_for_restart, leave_service
@@ -53,6 +54,7 @@ from flurm.controller.snapshots import snapshot_now
 from flurm.core import versions
 from flurm.core.commands import Configure
 from flurm.core.effects import Rejected, Reply
+from flurm.core.records.cluster import ConfigRevision
 from flurm.net.server.munge_service import MungeService
 from flurm.node import daemon_startup as node_daemon
 from flurm.otp import CallTimeout
@@ -146,6 +148,8 @@ class Application:
 
         Raises StartupError, StorageError or ConfigError.
         """
+        if self.config.host_role in ("node", "login"):
+            raise StartupError(f"this host has the role {self.config.host_role}; start its daemon with `flurmd`")
         startup.make_directories(self.config)
         try:
             self._start_services()
@@ -184,6 +188,7 @@ class Application:
         if config.join_port:
             self.join_server = self.system.env.join_server = startup.create_join_server(config, self.system, join_key)
         self._reloader = ConfigReloader(self.system, self._reload_config, self._configure_live, self._refresh_plugins)
+        self._managed = ManagedConfig(self.system, self._reloader, self._stop)
         if self.peering is not None:
             self.peering.start(self.system)
         self.system.env.published.is_starting = True
@@ -191,7 +196,8 @@ class Application:
             self.system.start("supervisors.flurm_sup:SPEC", "flurm_sup")
             self._start_serving()
             self._await_http()
-        client_conf.write(config)
+        client_conf.write(self.config)
+        self._managed.start(lambda: self.listener.is_open)
         assert self._upgrades is not None
         if config.embedded_node_name is not None:
             self._node = self._upgrades.node = EmbeddedNode(lambda: self.config, self.config_path, self._nofile_limits)
@@ -264,6 +270,9 @@ class Application:
         """Apply the configuration of a single controller before it serves clients."""
         assert self.system is not None
         published = self.system.env.published
+        # The cache is behind the replicated state after a crash between the two writes, or after a restore.
+        if published.cluster.config_history and self._managed.sync():
+            return  # Serve with the stored settings, so that an administrator can roll back.
         command = configure.build_configure_command(self.config, now_s=int(time.time()), keep_changes=True)
         command = runtime_changes.preserve(command, self.config, published.cluster)
         self._commit_configuration(command)
@@ -425,6 +434,10 @@ class Application:
         """Reload and apply the configuration. On failure, change nothing and return a rejection."""
         assert self._reloader is not None
         return self._reloader.reconfigure()
+
+    def change_config(self, revision: ConfigRevision, *, dry_run: bool, force: bool) -> dict[str, Any]:
+        """Validate and commit a revision of the managed configuration. Raises ConfigError."""
+        return self._managed.change(revision, dry_run=dry_run, force=force)
 
     def _reload_config(self) -> Config:
         """Run the `before_reconfigure` hook, then read the configuration."""

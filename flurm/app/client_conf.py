@@ -29,8 +29,8 @@ __all__ = ["is_default_cluster", "link", "unlink", "write", "write_cache"]
 log = structlog.get_logger(__name__)
 
 
-def write(config: Config) -> None:
-    """Write a slurm.conf for local clients into the state directory.
+def write(config: Config) -> bool:
+    """Write a slurm.conf for local clients into the state directory, and return whether that succeeded.
 
     A failure is only logged, because the cluster works without it.
     """
@@ -42,6 +42,8 @@ def write(config: Config) -> None:
         log.warning(
             "cannot write the slurm.conf that local clients use to find this cluster", path=str(path), reason=str(error)
         )
+        return False
+    return True
 
 
 def write_cache(state_dir: str | Path, cluster: ClusterConfig) -> None:

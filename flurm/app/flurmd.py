@@ -17,6 +17,7 @@ from pathlib import Path
 import structlog
 from msgspec import structs
 
+from flurm.app.host_sync import HostSync
 from flurm.app.node_upgrades import NodeUpgrades
 from flurm.bridge.name_service import uid_and_gid
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
@@ -116,6 +117,8 @@ class NodeDaemon:
         self.lock: SpoolLock | None = None
         self.upgrades: NodeUpgrades | None = None
         self._is_stop_requested = False
+        self._sync: HostSync | None = None
+        self._reload_lock = threading.Lock()
 
     def check(self) -> None:
         """Validate the configuration and plugins while another flurmd may still run.
@@ -146,6 +149,10 @@ class NodeDaemon:
         if self._replace and self.lock.is_held() and not inherited_fds.is_handing_over():
             check_plugins(settings, config)
         self.lock.acquire(replace=self._replace)
+        if config.host_role:
+            self._sync = HostSync(config)
+            if self._sync.refresh():  # No job may start under settings that were replaced while the node was down.
+                config, settings, authority = self._load_and_check()
         file_limit.raise_soft_limit()
         try:
             self.listener = Listener(
@@ -157,7 +164,7 @@ class NodeDaemon:
         except OSError as error:
             raise make_listen_error(config, settings.port, error, settings.bind) from error
         settings = load_plugins(settings, config, self._plugins)
-        if config.munge_socket is not None and isinstance(authority.signer, Signer):
+        if (config.munge_socket is not None or config.host_role) and isinstance(authority.signer, Signer):
             self.munge = MungeService.from_config(config, authority.signer.key)
         if self.munge is not None:
             self.munge.start()
@@ -171,6 +178,8 @@ class NodeDaemon:
         self.listener.open()
         self.upgrades = NodeUpgrades(self.system, self.check, self._stop.set)
         self.upgrades.resume()
+        if self._sync is not None:
+            self._sync.start(self._reload)
         log.info("node daemon ready", node=settings.node_name, port=self.listener.address[1], pid=os.getpid())
 
     def wait(self) -> bool:
@@ -239,6 +248,8 @@ class NodeDaemon:
 
     def _stop_serving(self, drain: Callable[[Listener], object]) -> None:
         """Finish the requests in progress, then stop the actors, the credential sockets and the plugins."""
+        if self._sync is not None:
+            self._sync.close()
         if self.system is not None:
             _wait_for_scripts(self.system)
             self.system.env.slow_requests.wait(DRAIN_TIMEOUT_S)
@@ -258,6 +269,16 @@ class NodeDaemon:
         Settings that require a restart keep their values. `sent` holds the files that came with the request, for a
         configless node.
         """
+        if self._sync is not None:
+            self._sync.poll_now()
+        self._reload(sent)
+
+    def _reload(self, sent: ConfigResponse | None = None) -> None:
+        """Apply the local files. Reloads take turns, so that an older reading cannot replace a newer one."""
+        with self._reload_lock:
+            self._read_and_apply(sent)
+
+    def _read_and_apply(self, sent: ConfigResponse | None) -> None:
         assert self.system is not None
         if self.before_reconfigure is not None:
             self.before_reconfigure()

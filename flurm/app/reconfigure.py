@@ -14,12 +14,14 @@ from collections.abc import Callable
 from typing import Any
 
 import structlog
+from msgspec.structs import replace
 
 from flurm.app import client_conf
 from flurm.bridge import configure, name_service
 from flurm.bridge.configure import LoadedConfig
-from flurm.config import Config, diff_configs, effective_config
+from flurm.config import Config, ConfigError, diff_configs, effective_config
 from flurm.config.auth import reload_keys
+from flurm.config.managed.cache import SOURCE_NAME
 from flurm.config.reconfigure import check_file_not_empty
 from flurm.controller import messages as m
 from flurm.controller.agent import node_rpcs
@@ -57,7 +59,7 @@ class ConfigReloader:
         self._load = load
         self._apply = apply
         self._check = check
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
 
     def reconfigure(self) -> Reply:
         """Reload and apply the configuration. On failure, change nothing and return a rejection."""
@@ -66,9 +68,11 @@ class ConfigReloader:
             if isinstance(reply, Rejected):
                 log.error("reconfigure failed; keeping the previous configuration", reason=reply.text)
             return reply
-        with self._lock:
+        with self.lock:
             try:
                 reading = self._read_and_validate()
+                if reading.config.is_managed and is_config_stale(reading, self._system.env.published.cluster):
+                    raise ConfigError("the leader has not applied the latest revision; see its log", file=SOURCE_NAME)
                 nodes = self._system.env.published.cluster.nodes.values()
                 check_node_config_files(
                     reading.config, {node.name for node in nodes if node.facts and node.facts.is_flurm}
@@ -96,7 +100,7 @@ class ConfigReloader:
 
     def reload_as_follower(self) -> None:
         """Reload the local files after the leader's reconfigure, and adopt them if they match the cluster's."""
-        with self._lock:
+        with self.lock:
             published, previous = self._system.env.published, self._system.env.reading
             cluster = published.cluster
             try:
@@ -107,6 +111,10 @@ class ConfigReloader:
                     "cannot apply the cluster's new configuration: the local configuration files are invalid",
                     reason=str(error),
                 )
+                return
+            if reading.config.is_managed:  # Only the host's own file is of interest. `reload_managed` adopts revisions.
+                self._adopt(reading)
+                self._notify_actors()
                 return
             published.has_other_files = previous is not None and reading.fingerprint != previous.fingerprint
             source = reading.config.slurm_conf or reading.config.source or "defaults"
@@ -126,6 +134,21 @@ class ConfigReloader:
             self._adopt(reading)
             self._notify_actors()
 
+    def reload_managed(self) -> None:
+        """Adopt the cached cluster configuration, and notify the nodes. Raises ConfigError, StartupError or OSError."""
+        with self.lock:
+            reading, published = self._read_and_validate(), self._system.env.published
+            cluster = published.cluster
+            # A reconfigure with the previous revision may have been committed just after this one.
+            if (
+                published.is_active_leader
+                and not is_config_stale(reading, cluster)
+                and configure.is_same_config(reading.fingerprint, cluster.fingerprint) is False
+            ):
+                self._apply(reading)
+            self._adopt(reading)
+            self._system.beside(self._notify_nodes, "notifies nodes of the new configuration")
+
     def _read_and_validate(self) -> LoadedConfig:
         """Clear the user cache, reload the keys, and read and validate the configuration files."""
         name_service.clear_cache()
@@ -141,6 +164,8 @@ class ConfigReloader:
         """Make the loaded configuration active, except for settings that need a restart, which are logged."""
         env = self._system.env
         previous = env.config
+        if previous.host_role:  # The list follows the Raft membership, so it needs no restart.
+            previous = replace(previous, controllers=reading.config.controllers)
         for change in diff_configs(previous, reading.config):
             if change.needs_restart:
                 log.warning(

@@ -2,10 +2,22 @@
 
 from __future__ import annotations
 
+import hmac
+
+import msgspec
+
 from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.records import Config, ControllerAddress
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration
+from protocol import messages as wire
+from protocol.auth import NoneSigner, Signer, TokenSigner
+
+MANAGED_HOST_FLAG = 1 << 30
+"""FLURM's own flag in REQUEST_CONFIG, which asks for a `ConfigUpdate` instead of Slurm's files."""
+MIN_POLL_INTERVAL_S, MAX_POLLS_PER_S = 2.0, 10
+
+AnySigner = Signer | TokenSigner | NoneSigner
 
 
 def current_cluster_config(config: Config, cluster: Cluster, members: Configuration) -> ClusterConfig:
@@ -20,3 +32,48 @@ def current_cluster_config(config: Config, cluster: Cluster, members: Configurat
         return ClusterConfig(config.cluster_text or DEFAULT_TEXT, 0, tuple(controllers))
     latest = cluster.config_history[-1]
     return ClusterConfig(latest.text, latest.number, tuple(controllers))
+
+
+class ConfigUpdate(msgspec.Struct, frozen=True):
+    """The leader's answer to a managed host, which asks again after about `interval_s`."""
+
+    cluster: ClusterConfig
+    issued_s: int
+    interval_s: float
+
+
+def encode_update(current: ClusterConfig, node_count: int, now_s: int, signer: AnySigner) -> wire.ConfigResponse:
+    """Build the response to a managed host's REQUEST_CONFIG.
+
+    Slurm's responses carry no credential. This one names programs that run as root, so it includes a signature.
+    """
+    update = ConfigUpdate(current, now_s, MIN_POLL_INTERVAL_S + node_count / MAX_POLLS_PER_S)
+    text = msgspec.json.encode(update).decode()
+    files = {"update.json": text, "update.sig": _sign(text, signer)}
+    return wire.ConfigResponse(
+        [wire.ConfigFile(exists=True, file_name=name, file_content=content) for name, content in files.items()], None
+    )
+
+
+def decode_update(response: wire.ConfigResponse, signer: AnySigner, now_s: float, max_age_s: int) -> ConfigUpdate:
+    """Verify and decode the result of `encode_update`. Raises ValueError."""
+    files = {file.file_name: file.file_content or "" for file in response.config_files or ()}
+    text, signature = files.get("update.json", ""), files.get("update.sig", "")
+    if not (signature.isascii() and hmac.compare_digest(signature, _sign(text, signer))):
+        raise ValueError("the response is not signed with this cluster's key")
+    update = msgspec.json.decode(text, type=ConfigUpdate)
+    if abs(now_s - update.issued_s) > max_age_s:
+        raise ValueError("the response has expired; check that the clocks are synchronized")
+    return update
+
+
+def keyed_digest(signer: AnySigner, message: bytes) -> bytes:
+    """Return the HMAC of a message under the cluster's signing key, or nothing with auth/none."""
+    if isinstance(signer, NoneSigner):
+        return b""
+    secret = signer.key.mac_key if isinstance(signer, Signer) else signer.key.get_signing_key().secret
+    return hmac.digest(secret, message, "sha256")
+
+
+def _sign(text: str, signer: AnySigner) -> str:
+    return keyed_digest(signer, b"cluster configuration\0" + text.encode()).hex()

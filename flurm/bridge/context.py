@@ -16,6 +16,7 @@ from flurm.bridge.sanitize import sanitize_text
 from flurm.config.configless import ConfigFiles
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
+from flurm.raft.records import Configuration
 from flurm.sched.results import PendingReason
 from protocol.auth import Authenticator
 from protocol.auth.identity import TokenIdentity
@@ -87,6 +88,8 @@ class Context:
     sackds: SackdTable = field(default_factory=SackdTable)
     config_files: ConfigFiles | None = None
     """The files served to hosts without a slurm.conf, or None if configless mode is disabled."""
+    members: Configuration | None = None
+    """The Raft membership."""
     authority: Authenticator | None = None
     """The issuer of user tokens."""
     client_identity: TokenIdentity | None = None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.bridge import authorization
+from flurm.bridge import authorization, cluster_config
 from flurm.bridge import config_files as files
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
@@ -132,6 +132,8 @@ def config_files(request: wire.ConfigRequest, context: Context) -> RpcResponse:
 
     Only root and SlurmUser may fetch the node daemon's files or register as a sackd for change notifications.
     """
+    if request.flags & cluster_config.MANAGED_HOST_FLAG:
+        return _managed_config(context)
     if context.config_files is None:
         return rc_response(Errno.ESLURM_CONFIGLESS_DISABLED)
     if request.flags & ConfigRequestFlag.SLURMD and not authorization.is_daemon(context):
@@ -140,6 +142,18 @@ def config_files(request: wire.ConfigRequest, context: Context) -> RpcResponse:
         context.sackds.register(context.peer[0], request, context.version, context.config.slurmd_port, context.uid)
     return MessageType.RESPONSE_CONFIG, files.build_config_response(
         context.config_files, context.version, request.flags
+    )
+
+
+def _managed_config(context: Context) -> RpcResponse:
+    """Return the cluster settings and the controller list to the daemon of a managed host."""
+    if not authorization.is_daemon(context):
+        return rc_response(Errno.ESLURM_USER_ID_MISSING)
+    if not context.config.host_role or context.members is None or context.authority is None:
+        return rc_response(Errno.ESLURM_CONFIGLESS_DISABLED)
+    current = cluster_config.current_cluster_config(context.config, context.cluster, context.members)
+    return MessageType.RESPONSE_CONFIG, cluster_config.encode_update(
+        current, len(context.cluster.nodes), context.now_s, context.authority.signer
     )
 
 

@@ -57,6 +57,16 @@ def preserve(command: Configure, config: Config, cluster: Cluster) -> Configure:
     return command.with_(fingerprint=fingerprint, partitions=not_deleted)
 
 
+def preserve_unless_redefined(command: Configure, cluster: Cluster) -> Configure:
+    """Adjust a `Configure` command to keep scontrol's changes if it defines the same nodes and partitions."""
+    new, stored = Fingerprint.parse(command.fingerprint), Fingerprint.parse(cluster.fingerprint)
+    if new.definitions != stored.definitions:
+        return command
+    not_deleted = tuple(partition for partition in command.partitions if partition.name in cluster.partitions)
+    fingerprint = str(new._replace(generation=stored.generation))
+    return command.with_(fingerprint=fingerprint, partitions=not_deleted, keep_changes=True)
+
+
 def is_applied(command: Configure, cluster: Cluster) -> bool:
     """Return whether the cluster already has the fingerprint and all settings of a command."""
     return (

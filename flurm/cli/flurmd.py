@@ -96,9 +96,10 @@ def main(
     early_signals.defer_signals()
     tune_gc()
     from flurm.app.flurmd import NodeDaemon
+    from flurm.app.login_daemon import LoginDaemon
     from flurm.cli.daemons import logs
     from flurm.cli.daemons.daemon import detach, noop_notifier, set_safe_umask
-    from flurm.cli.daemons.serving import serve_node
+    from flurm.cli.daemons.serving import serve_login_host, serve_node
     from flurm.cli.join import InvalidJoinTokenError, JoinError
     from flurm.config import ConfigError, find_config_file
     from flurm.node.daemon_startup import LOG_FILE, SpoolLockedError
@@ -120,10 +121,14 @@ def main(
             notify_parent = noop_notifier if handover.received else detach()
         streams = _open_log(log_file, config)
         logs.start_logging(config.log_level, streams)
+        notify_ready = systemd.notify_ready if foreground else notify_parent
+        if config.host_role == "login":
+            serve_login_host(LoginDaemon(config, replace=replace), streams, notify_ready)
+            return
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )
-        sys.exit(serve_node(daemon, streams, systemd.notify_ready if foreground else notify_parent))
+        sys.exit(serve_node(daemon, streams, notify_ready))
     except SpoolLockedError as lock_error:
         click.echo(f"flurmd: {lock_error}", err=True)
         notify_parent(EXIT_SPOOL_LOCKED)

@@ -38,6 +38,7 @@ COMMAND_GROUPS = {
         "foreground": "Run the controller in the foreground.",
     },
     "Administration": {
+        "config": "Show and change the configuration of the whole cluster.",
         "cluster": "Manage the controllers and their Raft leadership.",
         "drain": "Stop accepting new jobs on the whole cluster.",
         "resume": "Accept new jobs again after `flurm drain`.",

@@ -117,6 +117,8 @@ class _ConfigBuilder:
         if texts := slurm_table.read_slurm_table(self.file, self.warnings):
             base["slurm"] = dict(base.get("slurm", {})) | texts
             base |= slurm_table.parse_shared_settings(texts)
+        if "cgroup" in self.file.table:
+            base["cgroup"] = slurm_table.read_cgroup_table(self.file) | base.get("cgroup", {})
         base |= self._derive_heartbeat_timeout(base, explicit) | self._resolve_paths(base, site)
         slurm_user = base["slurm_user"] if site or "slurm_user" in explicit else None
         base.setdefault("probe_nodes_on_failure", site is None)

@@ -242,6 +242,7 @@ CLUSTER_TABLES = {
     "partitions": False,
     "partition_defaults": False,
     "slurm": False,
+    "cgroup": False,
 }
 """The keys that load.py parses itself, mostly tables and lists, and whether changing each needs a restart."""
 

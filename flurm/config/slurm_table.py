@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 import flurm.config.settings as settings
@@ -9,11 +10,12 @@ import flurm.config.toml_lines as toml_lines
 from flurm.config.errors import closest_match
 from flurm.config.slurm_values import CLUSTER_PARSERS, parse_key_settings, parse_site_settings
 from flurm.config.slurmconf import SLURM_CONF
-from flurm.config.slurmconf.keys import Key
+from flurm.config.slurmconf.companions import CGROUP_CONF
+from flurm.config.slurmconf.keys import Key, Support
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
 from flurm.config.toml_source import TomlSource, display_value
 
-__all__ = ["check_option_lists", "parse_shared_settings", "read_slurm_table"]
+__all__ = ["check_option_lists", "parse_shared_settings", "read_cgroup_table", "read_slurm_table"]
 
 _LEGACY_ALLOWED_KEYS = (
     "PropagatePrioProcess",
@@ -54,6 +56,24 @@ def read_slurm_table(file: TomlSource, warnings: list[str]) -> dict[str, str]:
             )
         else:
             texts[key.name] = _validate_value(key, value, file, key_path, warnings)
+    return texts
+
+
+def read_cgroup_table(file: TomlSource) -> dict[str, str]:
+    """Validate [flurm.cgroup] and return its values as text, by cgroup.conf's key names. Raises ConfigError."""
+    table = file.table["cgroup"]
+    if not isinstance(table, dict):
+        raise file.error("expected a table [flurm.cgroup]", ("cgroup",), display_value(table))
+    supported = [key.name for key in CGROUP_CONF.keys if key.state is Support.SUPPORTED]
+    texts = {}
+    for name, value in table.items():
+        key, text = CGROUP_CONF.key(name), _to_slurm_text(value)
+        if key is None or key.name not in supported:
+            raise file.error(f"expected one of the keys {', '.join(supported)}", ("cgroup", name))
+        is_flag = key.name.startswith("Constrain")
+        if not re.fullmatch("yes|no" if is_flag else r"[0-9]{1,9}(\.[0-9]+)?", text, re.I):
+            raise file.error(f"expected {'yes or no' if is_flag else 'a number'}", ("cgroup", name), text)
+        texts[key.name] = text
     return texts
 
 

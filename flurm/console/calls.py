@@ -25,6 +25,7 @@ from flurm.bridge.state_names import format_job_state
 from flurm.console.accounting import Accounting
 from flurm.console.backups import Backups
 from flurm.console.base import ConsoleObject
+from flurm.console.cluster_config import ConfigCalls
 from flurm.console.consensus import Consensus
 from flurm.console.fleet import Fleet
 from flurm.console.forecast import forecast_schedule
@@ -69,6 +70,7 @@ def build_namespace(system: ControllerSystem) -> dict[str, Any]:
         "scheduler": Scheduler(system),
         "node_manager": NodeManagerCalls(system),
         "join_tokens": JoinTokens(system),
+        "cluster_config": ConfigCalls(system),
         "job_manager": JobManagerCalls(system),
         "consensus": Consensus(system),
         "health": Health(system),

@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import Protocol
+from typing import Any, Protocol
 
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.outbox import Outbox
@@ -22,6 +22,7 @@ from flurm.controller.peers import Peers
 from flurm.controller.published import Published
 from flurm.controller.rpc.forwarding import Forwarder
 from flurm.core.effects import Reply
+from flurm.core.records.cluster import ConfigRevision
 from flurm.net import rpc
 from flurm.otp import Environment
 from flurm.storage.layout import Store
@@ -63,6 +64,9 @@ class ApplicationControl(Protocol):
 
     def reload_as_follower(self) -> None:
         """Reload the local configuration files after another controller has reconfigured the cluster."""
+
+    def change_config(self, revision: ConfigRevision, *, dry_run: bool, force: bool) -> dict[str, Any]:
+        """Validate and commit a revision of the managed configuration. Raises ConfigError."""
 
     def request_stop(self, reason: str) -> None:
         """Request a normal shutdown of the controller."""

@@ -83,14 +83,15 @@ def check_truncation(cluster: Cluster, after: Cluster, command: Configure) -> Re
     """Reject a configuration without nodes or partitions if it would end jobs. Its file is probably truncated."""
     if command.nodes and command.partitions:
         return None
-    if lost_jobs := _count_unfinished_jobs(cluster) - _count_unfinished_jobs(after):
+    if lost_jobs := count_unfinished_jobs(cluster) - count_unfinished_jobs(after):
         kind = "partition" if command.nodes else "node"
         text = rejection_texts.EMPTY_CONFIGURATION.render(cluster, kind=kind, count=lost_jobs)
         return Rejected(Refusal.INVALID_ARGUMENT, text)
     return None
 
 
-def _count_unfinished_jobs(cluster: Cluster) -> int:
+def count_unfinished_jobs(cluster: Cluster) -> int:
+    """Return the number of pending and active job records that have not finished."""
     return sum(not cluster.jobs[job_id].state.is_finished for job_id in {*cluster.pending, *cluster.active})
 
 

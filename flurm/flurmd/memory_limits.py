@@ -14,6 +14,8 @@ from flurm.config.show_cgroup import is_yes
 
 __all__ = ["memory_limit_settings", "parse_percent"]
 
+_TABLE_DEFAULTS = {"ConstrainRAMSpace": "yes", "ConstrainSwapSpace": "yes", "MinRAMSpace": "0"}
+"""The defaults of [flurm.cgroup], which give the same limits as no table."""
 _UNSPECIFIED_MEMORY_MIB = 1
 """The memory of a node defined without RealMemory, and thus of each of its jobs."""
 
@@ -24,10 +26,13 @@ def memory_limit_settings(config: Config, node_name: str, cgroup_conf: Mapping[s
     if node is not None and node.real_memory_mib == _UNSPECIFIED_MEMORY_MIB:
         return {"ram_percent": 0.0}
     swap_percent = parse_percent(cgroup_conf.get("AllowedSwapSpace", ""))
-    if config.slurm_conf is None or config.over_memory_kill:
+    has_table = config.slurm_conf is None and bool(config.cgroup)
+    if (config.slurm_conf is None and not has_table) or config.over_memory_kill:
         return {"swap_percent": swap_percent}
+    if has_table:
+        cgroup_conf = {**_TABLE_DEFAULTS, **cgroup_conf}
     ram, swap = (is_yes(cgroup_conf.get(key, "")) for key in ("ConstrainRAMSpace", "ConstrainSwapSpace"))
-    if "cgroup" not in (config.task_plugin or "") or not (ram or swap):
+    if not (has_table or "cgroup" in (config.task_plugin or "")) or not (ram or swap):
         return {"ram_percent": 0.0}
     allowed = parse_percent(cgroup_conf.get("AllowedRAMSpace", "100")) if ram else 100 + swap_percent
     return {

@@ -97,6 +97,8 @@ def build_flurmd_settings(
     """
     hostname = socket.gethostname().partition(".")[0]
     name = config.slurmd.node_name or hostname
+    if joins_with is None and config.host_role and config.node(name) is None:
+        joins_with = ""
     dynamic = parse_dynamic_node(joins_with or "")
     slurmd = _with_dynamic_definition(_with_node_definition(config, name), dynamic, config.config_overrides)
     default_gres = config.node_defaults.get("Gres") if joins_with is not None and config.node(name) is None else None
@@ -183,7 +185,7 @@ def _resource_settings(config: Config, name: str, hostname: str, gres: str | Non
     conf_dir, detects = program_settings(config).conf_dir, config.slurm_conf is None or GPU in (config.gres_types or "")
     host = GpuHost(inventory.core_cpus())
     devices = load_gres_devices(name, gres, conf_dir, host, detects=detects, as_slurmd=config.slurm_conf is not None)
-    cgroup_conf = _read_cgroup_conf(Path(conf_dir, CGROUP_CONF.file))
+    cgroup_conf = config.cgroup | _read_cgroup_conf(Path(conf_dir, CGROUP_CONF.file))
     confines = cgroups.enforced_constraints(systemd_scope.job_cgroup_root())
     return {
         "node_gres": NodeGres(

@@ -132,7 +132,7 @@ def program_settings(config: Config) -> ProgramSettings:
     """
     conf_dir = Path(config.slurm_conf or "/").parent
     return ProgramSettings(
-        slurm_conf=config.slurm_conf or "",
+        slurm_conf=config.slurm_conf or (f"{config.state_dir}/{CLIENT_CONF}" if config.host_role else ""),
         user_state_dir=str(Path(config.state_dir).absolute()) if os.geteuid() else "",
         conf_dir=str(Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").parent),
         prolog=tuple(str(conf_dir / pattern) for pattern in config.prolog),

@@ -18,8 +18,9 @@ from flurm.portable.kernel import limit_malloc_arenas, required_address_space_li
 if TYPE_CHECKING:  # Neither daemon imports the other's code.
     from flurm.app.application import Application
     from flurm.app.flurmd import NodeDaemon
+    from flurm.app.login_daemon import LoginDaemon
 
-__all__ = ["format_listen_address", "log_readiness", "serve_node", "start_controller"]
+__all__ = ["format_listen_address", "log_readiness", "serve_login_host", "serve_node", "start_controller"]
 
 CONTROLLER_BYTES, CONTROLLER_THREADS = 160 << 20, 44
 """The memory and thread count of a mostly idle controller. Each thread has a stack of `ulimit -s`."""
@@ -63,6 +64,19 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
         return 0 if is_orderly else 1
     finally:
         daemon.stop()
+
+
+def serve_login_host(daemon: LoginDaemon, log_file: logs.LogFile | None, notify_ready: Callable[[], None]) -> None:
+    """Run the daemon of a login host until a signal stops it. Startup errors propagate."""
+    install_signal_handlers(
+        {
+            signal.SIGTERM: daemon.stop_requested.set,
+            signal.SIGINT: daemon.stop_requested.set,
+            signal.SIGHUP: daemon.sync.poll_now,
+            signal.SIGUSR2: lambda: logs.reopen(log_file),
+        }
+    )
+    daemon.run(notify_ready)
 
 
 def start_controller(application: Application, log_file: logs.LogFile | None) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from flurm.config import toml_lines
 from flurm.config.errors import ConfigError
 from flurm.config.managed.cache import SOURCE_NAME
+from flurm.config.records import Config
 from flurm.config.toml_source import TomlSource
 
 MAX_TEXT_BYTES = 256 << 10
@@ -58,3 +59,11 @@ def find_secrets(value: object, path: toml_lines.Path = ()) -> Iterator[toml_lin
             yield from find_secrets(item, (*path, key))
     elif _SECRET_KEY.search(str(path[-1])) or _URL_WITH_PASSWORD.search(str(value)):
         yield path
+
+
+def describe_unmanaged(config: Config) -> str:
+    """Return the error message of `flurm config` at a site that manages its own files."""
+    return (
+        f"this cluster is configured by {config.slurm_conf or config.source}, which `flurm config` does not manage; "
+        "edit that file on every host, then run `flurm scontrol reconfigure`"
+    )

@@ -8,19 +8,18 @@ configuration, and it does not impose its files if it becomes the leader (`is_co
 from __future__ import annotations
 
 import contextlib
-import hmac
 from collections.abc import Callable
 
 import structlog
 
 from flurm.bridge import configure
+from flurm.bridge.cluster_config import keyed_digest
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.peers import PeerError
 from flurm.core.effects import Done, Rejected, Reply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.util.threads import background_thread
-from protocol.auth import NoneSigner, Signer
 
 CALLS = FINGERPRINT_CALL, KEYS_CALL, RECONFIGURE_CALL = "configuration", "keys", "reconfigure"
 """The peer call kinds that this module serves."""
@@ -34,8 +33,11 @@ def is_config_stale(loaded: configure.LoadedConfig, cluster: Cluster) -> bool:
     """Return whether the local files differ from the cluster's configuration and are not newer than it.
 
     A new leader with such files has missed a change. A leader with newer files was restarted with them, so they take
-    effect.
+    effect. A managed controller's copy is stale if it is not the latest revision.
     """
+    if loaded.config.is_managed:
+        history = cluster.config_history
+        return bool(history) and not loaded.config.is_seed and loaded.config.cluster_text != history[-1].text
     if configure.is_same_config(loaded.fingerprint, cluster.fingerprint) is not False:
         return False
     return loaded.changed_s <= cluster.configured_s
@@ -95,11 +97,7 @@ class ConfigSync:
 
     def _key_fingerprint(self) -> bytes:
         """Return an HMAC that allows signing keys to be compared without revealing them."""
-        signer = self._env.authority.signer
-        if isinstance(signer, NoneSigner):
-            return b""
-        secret = signer.key.mac_key if isinstance(signer, Signer) else signer.key.get_signing_key().secret
-        return hmac.digest(secret, b"whether controllers have the same key", "sha256")
+        return keyed_digest(self._env.authority.signer, b"whether controllers have the same key")
 
     def reconfigure_cluster(self) -> Reply:
         """Ask the active leader to reread its configuration, which reconfigures all controllers."""

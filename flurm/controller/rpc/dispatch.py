@@ -547,6 +547,7 @@ class RpcService:
             now_s=int(self._clock.time()),
             config=self.env.config,
             config_files=self.env.config_files,
+            members=self.published.members,
             sackds=self.env.sackds,
             loads=self.published.loads.get,
             read_blob=store.blobs.get,

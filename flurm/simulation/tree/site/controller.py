@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
@@ -15,7 +15,7 @@ from flurm.app.reconfigure import ConfigReloader
 from flurm.app.startup import StartupError
 from flurm.bridge import configure
 from flurm.bridge.admin_requests import AdminRequest
-from flurm.config import Config
+from flurm.config import Config, ConfigError
 from flurm.controller import messages as m
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.controller.environment import ControllerEnvironment
@@ -25,6 +25,7 @@ from flurm.controller.ha.staleness import StalenessTracker
 from flurm.controller.names import JOB_MANAGER
 from flurm.controller.rpc import forwarding
 from flurm.core.effects import Rejected, Reply
+from flurm.core.records.cluster import ConfigRevision
 from flurm.otp.runtime.sim import Simulation
 from flurm.simulation.tree.controller import TREE_SPEC, SimController, SimPeerResponder
 from flurm.simulation.tree.disk import SimStore
@@ -160,6 +161,10 @@ class SiteController(SimController):
     def reconfigure(self) -> Reply:
         """Reload the configuration on this controller and on its peers."""
         return self._reloader.reconfigure()
+
+    def change_config(self, revision: ConfigRevision, *, dry_run: bool, force: bool) -> NoReturn:
+        """Raise ConfigError, because a simulated site manages its own configuration."""
+        raise ConfigError("a simulated cluster has no managed configuration")
 
     def reload_as_follower(self) -> None:
         """Reload the configuration after another controller has reconfigured the cluster."""

@@ -1,0 +1,131 @@
+"""Keeps the cached cluster configuration of a node or login host current.
+
+The host polls the controllers, and so catches up after any outage. A reconfigure request makes a node poll at once.
+Only a confirmed leader answers, so its answer is taken even if the revision is older, as it is after a restore.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+import structlog
+
+from flurm.app import client_conf
+from flurm.bridge.cluster_config import MANAGED_HOST_FLAG, MIN_POLL_INTERVAL_S, ConfigUpdate, decode_update
+from flurm.config import Config, ConfigError, create_signer, load
+from flurm.config.addresses import is_loopback
+from flurm.config.managed.cache import read_cache
+from flurm.config.roles import ConfigRole
+from flurm.flurmd.controllers import describe_controller_error, return_code
+from flurm.flurmd.settings import PREFERRED_VERSION
+from flurm.net import dns_srv, rpc
+from flurm.storage.errors import StorageError
+from flurm.util.supervised_threads import ServiceThread
+from protocol.constants import MessageType
+from protocol.errors import ProtocolError
+from protocol.messages import ConfigRequest, ConfigResponse
+
+TIMEOUT_S, CONNECT_TIMEOUT_S = 5.0, 2.0
+MAX_RESPONSE_BYTES = 4 << 20
+
+log = structlog.get_logger(__name__)
+
+
+class HostSync:
+    """The synchronization of one managed host. Call `refresh` before the daemon starts, then `start` and `close`."""
+
+    def __init__(self, config: Config) -> None:
+        """Prepare to update the files of the host with this configuration."""
+        self._config = config
+        self._owns_files = config.host_role != "controller"
+        """False for an embedded node daemon, which only watches the cache that its controller writes."""
+        self._has_client_conf = self._is_closed = False
+        self._wake = threading.Event()
+        self._interval_s = MIN_POLL_INTERVAL_S
+        self._preferred: tuple[str, int] | None = None
+        self._problem = ""
+
+    def start(self, on_change: Callable[[], None]) -> None:
+        """Poll in the background, and call `on_change` after each change of the cache."""
+
+        def poll() -> None:
+            """Refresh the cache until `close`. The jitter spreads out hosts that booted together."""
+            while not self._is_closed:
+                self._wake.wait(self._interval_s * random.uniform(0.75, 1.25))  # noqa: S311
+                self._wake.clear()
+                if not self._is_closed and self.refresh() and not self._is_closed:
+                    on_change()
+
+        ServiceThread("keeps the cluster configuration current", poll).start()
+
+    def poll_now(self) -> None:
+        """Make the background thread poll without further delay."""
+        self._wake.set()
+
+    def close(self) -> None:
+        """Stop polling. The files stay, because running jobs use them."""
+        self._is_closed = True
+        self._wake.set()
+
+    def refresh(self) -> bool:
+        """Update the cache and slurm.conf, and return whether anything changed. A failure is only logged."""
+        previous = self._config
+        try:
+            self._update_cache()
+            self._problem = ""
+        except (rpc.UnreachableError, ConfigError, StorageError) as error:
+            if str(error) != self._problem:
+                log.warning("cannot update the cluster configuration; using the cached copy", reason=str(error))
+            self._problem = str(error)
+        has_changed = self._config is not previous
+        if self._owns_files and (has_changed or not self._has_client_conf):
+            self._has_client_conf = client_conf.write(self._config)
+            client_conf.link(self._config)
+        return has_changed
+
+    def _update_cache(self) -> None:
+        """Store the leader's configuration, provided that this host could start from it."""
+        config = self._config
+        current = cached = read_cache(config.state_dir)
+        if self._owns_files:
+            update = self._fetch()
+            current, self._interval_s = update.cluster, update.interval_s
+        if current != cached or (current.text, current.controllers) != (config.cluster_text, config.controllers):
+            config = load(config.source, cluster=current, role=ConfigRole.NODE)
+        if current != cached:
+            client_conf.write_cache(config.state_dir, current)
+            log.info("received the cluster configuration", revision=current.revision)
+        if (config.cluster_text, config.controllers) != (self._config.cluster_text, self._config.controllers):
+            self._config = config
+
+    def _fetch(self) -> ConfigUpdate:
+        """Return the first verified answer of a controller. Raises UnreachableError or ConfigError."""
+        signer, failures = create_signer(self._config), []
+        for address in self._addresses():
+            try:
+                response = rpc.call(
+                    address, MessageType.REQUEST_CONFIG, ConfigRequest(flags=MANAGED_HOST_FLAG),
+                    version=PREFERRED_VERSION, signer=signer,
+                    timeout_s=TIMEOUT_S, connect_s=CONNECT_TIMEOUT_S, limit=MAX_RESPONSE_BYTES,
+                )  # fmt: skip
+                if not isinstance(response.body, ConfigResponse):
+                    raise ValueError(describe_controller_error(return_code(response)))
+                update = decode_update(response.body, signer, time.time(), self._config.munge_ttl)
+            except rpc.UnreachableError as error:
+                failures.append(str(error))
+            except (ProtocolError, ValueError) as error:
+                failures.append(f"{address[0]}:{address[1]}: {error}")
+            else:
+                self._preferred = address
+                return update
+        raise rpc.UnreachableError("; ".join(failures) or "no controller is known; run `flurm join` again")
+
+    def _addresses(self) -> Iterator[tuple[str, int]]:
+        """Yield the known controllers, then those in DNS, because all may have been replaced during an outage."""
+        known = [(entry.host, entry.port) for entry in (*self._config.controllers, *self._config.slurmd.controllers)]
+        yield from sorted(known, key=lambda address: address != self._preferred)
+        if not known or not all(is_loopback(host) for host, _ in known):
+            yield from (address for address in dns_srv.find_controllers() if address not in known)

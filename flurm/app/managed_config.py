@@ -1,0 +1,185 @@
+"""A controller's part in the managed configuration: committing changes and following the replicated state.
+
+A change is one Configure command that carries both the new text and the settings derived from it, so it takes effect
+entirely or not at all. Each controller then writes the text to its cache and reloads.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+import structlog
+from msgspec.structs import replace
+
+from flurm.app import client_conf
+from flurm.app.reconfigure import ConfigReloader
+from flurm.app.startup import StartupError, discover_site_plugins
+from flurm.bridge import configure, runtime_changes
+from flurm.bridge.cluster_config import current_cluster_config
+from flurm.config import Config, ConfigError, load
+from flurm.config.machine import detect_machine
+from flurm.config.managed import rules
+from flurm.config.managed.cache import SOURCE_NAME, ClusterConfig, read_cache
+from flurm.config.reconfigure import keys_needing_restart
+from flurm.config.toml_source import TomlSource
+from flurm.controller.environment import ControllerSystem
+from flurm.controller.ha import proposals
+from flurm.core import configuration
+from flurm.core.commands import Configure
+from flurm.core.compat import capabilities
+from flurm.core.effects import Rejected
+from flurm.core.records.cluster import Cluster, ConfigRevision
+from flurm.storage.errors import StorageError
+from flurm.util.supervised_threads import ServiceThread
+
+WATCH_INTERVAL_S, RETRY_DELAY_S = 0.2, 5.0
+
+log = structlog.get_logger(__name__)
+
+
+class ManagedConfig:
+    """The replicated configuration as seen by one controller. It does nothing if the site manages its own files."""
+
+    def __init__(self, system: ControllerSystem, reloader: ConfigReloader, stop: threading.Event) -> None:
+        """Attach to a controller. `stop` is set when it shuts down."""
+        self._system, self._env, self._reloader, self._stop = system, system.env, reloader, stop
+        self._adopted: ClusterConfig | None = None
+
+    def start(self, is_caught_up: Callable[[], bool]) -> None:
+        """Follow the changes that other controllers make, except while this one is replaying older log entries."""
+
+        def watch() -> None:
+            """Adopt each new revision and membership until the controller stops."""
+            while not self._stop.wait(WATCH_INTERVAL_S):
+                if is_caught_up() and self.sync():
+                    self._stop.wait(RETRY_DELAY_S)
+
+        if self._env.config.host_role:
+            ServiceThread("keeps the cluster configuration current", watch).start()
+
+    def sync(self) -> str:
+        """Cache and adopt the latest revision and controller list. Log and return any problem."""
+        env = self._env
+        try:
+            with self._reloader.lock:
+                if not env.config.is_managed or (current := self._commit_seed() or self._current()) == self._adopted:
+                    return ""
+                if current != read_cache(env.config.state_dir):
+                    self._load(current)  # The cache must remain something that this controller can start from.
+                    client_conf.write_cache(env.config.state_dir, current)
+                running = ClusterConfig(env.config.cluster_text or "", current.revision, env.config.controllers)
+                if current != replace(running, is_seed=env.config.is_seed):
+                    self._reloader.reload_managed()
+                self._adopted = current
+        except (ConfigError, StartupError, StorageError, OSError) as error:
+            log.error("cannot apply the cluster configuration on this controller", reason=str(error))
+            return str(error)
+        return ""
+
+    def change(self, revision: ConfigRevision, *, dry_run: bool, force: bool) -> dict[str, Any]:
+        """Validate and commit a revision. Return the keys that need a `restart`, and any `warnings`.
+
+        `force` allows a change that ends jobs. Raises ConfigError.
+        """
+        cluster, current = self._env.published.cluster, self._current()
+        if not capabilities.supports_managed_config(cluster):
+            raise _refusal("changes need state machine version 5; finish upgrading all controllers first")
+        if conflict := configuration.check_base_revision(cluster, revision.number - 1):
+            raise _refusal(conflict.text)
+        rules.check_cluster_text(revision.text)
+        running = self._env.config
+        config = self._load(replace(current, text=revision.text))
+        # The host's own keys may hide a mistake that would stop the other hosts.
+        before, after = (self._load_for_other_host(text) for text in (current.text, revision.text))
+        for key in rules.FIXED_KEYS if running.host_role else ("cluster_name", "slurm_user"):
+            if getattr(before, key) != getattr(after, key):
+                raise _refusal(f"{key} cannot be changed after the cluster was created")
+        command, warnings = self._build_command(config, revision, cluster)
+        warnings += _check_outcome(cluster, command, force=force)
+        warnings += [warning for warning in config.warnings if warning not in running.warnings]
+        warnings += [
+            f"{key} is also set in {running.source}, which takes precedence on this host"
+            for key in TomlSource.read(running.source).table
+            if getattr(before, key, None) != getattr(after, key, None) and key not in rules.HOST_KEYS
+        ]
+        if not dry_run:
+            self._commit(command)
+            if problem := self.sync():
+                warnings.append(f"this controller cannot apply the change yet: {problem}")
+        restart = [key for key in keys_needing_restart(running, config) if key not in ("controllers", "slurmd")]
+        return {"restart": restart, "warnings": warnings}
+
+    def _current(self) -> ClusterConfig:
+        config, published = self._env.config, self._env.published
+        return replace(current_cluster_config(config, published.cluster, published.members), is_seed=config.is_seed)
+
+    def _load(self, cluster: ClusterConfig) -> Config:
+        """Load this controller's configuration with other cluster settings."""
+        config, machine = self._env.config, detect_machine()
+        if config.source is None:  # The local node may have kept an earlier host name.
+            machine = replace(machine, hostname=config.slurmd.node_name)
+        return load(config.source, cluster=cluster, machine=machine)
+
+    def _load_for_other_host(self, text: str) -> Config:
+        host = {"host_role": "node", "state_dir": self._env.config.state_dir}
+        return load(None, overrides=host, cluster=ClusterConfig(text))
+
+    def _build_command(self, config: Config, revision: ConfigRevision, cluster: Cluster) -> tuple[Configure, list[str]]:
+        """Return the command for a revision, and a warning if it discards what scontrol has changed."""
+        try:
+            discover_site_plugins(config)
+            reading = configure.prepare_config(config)
+        except (StartupError, OSError) as error:
+            raise _refusal(str(error)) from error
+        command = configure.build_reconfigure_command(
+            reading, self._env.config, now_s=revision.time_s, keep_changes=False
+        )
+        command = runtime_changes.preserve_unless_redefined(command, cluster).with_(revision=revision)
+        reset = "the change redefines nodes or partitions, so it resets what `scontrol` has changed in them"
+        return command, [] if command.keep_changes else [reset]
+
+    def _commit_seed(self) -> ClusterConfig | None:
+        """Commit the settings that `flurm init` wrote, if that is still to be done, and return the new cache."""
+        config, cluster = self._env.config, self._env.published.cluster
+        if not (config.is_seed and capabilities.supports_managed_config(cluster)):
+            return None
+        current, number = self._current(), configuration.latest_revision(cluster)
+        if not number or cluster.config_history[-1].text != current.text:
+            number += 1
+            revision = ConfigRevision(number, current.text, os.getuid(), config.slurm_user, int(time.time()), "init")
+            self._commit(self._build_command(config, revision, cluster)[0])
+        return replace(current, revision=number, is_seed=False)
+
+    def _commit(self, command: Configure) -> None:
+        """Commit a revision through the leader, and wait until this controller has applied it too."""
+        assert command.revision is not None
+        published = self._env.published
+        try:
+            reply = proposals.propose(self._system, command, lambda: published.is_alone or self._stop.is_set())
+        except proposals.UnconfirmedCommandError as error:
+            raise _refusal(str(error)) from error
+        if isinstance(reply, Rejected):
+            raise _refusal(reply.text or reply.code.value)
+        deadline_s = time.monotonic() + proposals.TIMEOUT_S
+        while configuration.latest_revision(published.cluster) < command.revision.number:
+            if time.monotonic() > deadline_s or self._stop.wait(0.01):
+                return
+
+
+def _check_outcome(cluster: Cluster, command: Configure, *, force: bool) -> list[str]:
+    """Try a command on the current state. Raise ConfigError if it is rejected, or ends jobs without `force`."""
+    outcome = configuration.configure(cluster, command)
+    if isinstance(outcome.reply, Rejected):
+        raise _refusal(outcome.reply.text or outcome.reply.code.value)
+    lost = configuration.count_unfinished_jobs(cluster) - configuration.count_unfinished_jobs(outcome.cluster)
+    if lost > 0 and not force:
+        raise _refusal(f"the change would end {lost} job(s) by removing their node or partition; --force allows that")
+    return [f"the change ends {lost} job(s)"] if lost > 0 else []
+
+
+def _refusal(text: str | None) -> ConfigError:
+    return ConfigError(text or "the change was refused", file=SOURCE_NAME)

@@ -1,0 +1,237 @@
+"""`flurm config`: show and change the configuration of the whole cluster."""
+
+from __future__ import annotations
+
+import difflib
+import json
+import os
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import click
+
+from flurm.cli.common import ControlPermissionError, NotRunningError, evaluate, format_table, read_config
+from flurm.cli.group import config_option
+from flurm.config import Config, ConfigError
+from flurm.config.machine import detect_machine
+from flurm.config.managed.cache import CACHE_FILE, read_cache
+from flurm.config.managed.rules import MAX_TEXT_BYTES, check_cluster_text, describe_unmanaged
+
+TIMEOUT_S = 120.0
+
+_dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and show the change without making it.")
+_force_option = click.option("--force", is_flag=True, help="Make the change even if it ends jobs.")
+
+
+@click.group(name="config")
+def command() -> None:
+    """Show and change the configuration of the whole cluster.
+
+    A change is validated, stored as a new revision and sent to every host. Make changes on any controller, as root or
+    as the controller's user. These commands do not apply to a cluster with its own flurm.toml or slurm.conf.
+
+    \b
+    Example:
+      flurm config set default_time_limit=8:00:00
+    """
+
+
+@command.command("show")
+@config_option
+@click.argument("revision", type=click.IntRange(0), required=False)
+def show(config_path: Path | None, revision: int | None) -> None:
+    """Print the configuration, or an earlier revision.
+
+    Without access to a controller on this host, the command prints the host's cached copy.
+
+    \b
+    Example:
+      flurm config show
+    """
+    config = _read_managed_config(config_path)
+    try:
+        text = _call(config, "show", revision=revision)["text"]
+    except (NotRunningError, ControlPermissionError):
+        if revision is not None or not os.access(Path(config.state_dir, CACHE_FILE), os.R_OK):
+            raise
+        cached = read_cache(config.state_dir)
+        click.echo(f"This is the host's cached copy of revision {cached.revision}.", err=True)
+        text = cached.text
+    click.echo(text, nl=False)
+
+
+@command.command("set")
+@config_option
+@_dry_run_option
+@_force_option
+@click.argument("assignments", metavar="KEY=VALUE...", nargs=-1, required=True)
+def set_keys(config_path: Path | None, assignments: tuple[str, ...], **options: bool) -> None:
+    """Set one or more keys in a single change.
+
+    KEY is a key of flurm.toml, slurm.conf or cgroup.conf, or has the form partitions.NAME.KEY or nodes.NAME.KEY.
+
+    \b
+    Examples:
+      flurm config set HealthCheckProgram=/usr/sbin/nhc HealthCheckInterval=300
+      flurm config set partitions.short.max_time=30
+    """
+    from flurm.config.managed.editing import set_key
+
+    if len(assignments) == 2 and "=" not in assignments[0]:
+        assignments = ("=".join(assignments),)
+    for assignment in assignments:
+        if assignment.find("=") < 1:
+            raise click.UsageError(f"expected KEY=VALUE, found {assignment!r}")
+    _change_keys(config_path, "set", assignments, lambda text, item: set_key(text, *item.split("=", 1)), options)
+
+
+@command.command("unset")
+@config_option
+@_dry_run_option
+@_force_option
+@click.argument("keys", metavar="KEY...", nargs=-1, required=True)
+def unset_keys(config_path: Path | None, keys: tuple[str, ...], **options: bool) -> None:
+    """Remove keys, nodes or partitions.
+
+    \b
+    Example:
+      flurm config unset HealthCheckProgram partitions.short
+    """
+    from flurm.config.managed.editing import unset_key
+
+    _change_keys(config_path, "unset", keys, unset_key, options)
+
+
+@command.command("edit")
+@config_option
+@_dry_run_option
+@_force_option
+@click.option("--file", type=click.File("rb"), help="Take the new text from this file, or from standard input for -.")
+def edit(config_path: Path | None, file: BinaryIO | None, **options: bool) -> None:
+    """Edit the configuration in $VISUAL or $EDITOR.
+
+    If the change is refused, your text is kept in a temporary file.
+
+    \b
+    Example:
+      flurm config edit
+    """
+    config = _read_managed_config(config_path)
+    base = _call(config, "show")
+    if file is not None:
+        _submit(config, base, _read_text(file), "edit", options)
+        return
+    with tempfile.NamedTemporaryFile(prefix="flurm-config-", suffix=".toml", delete=False) as draft:
+        draft.write(base["text"].encode())
+    try:
+        click.edit(filename=draft.name)
+        with Path(draft.name).open("rb") as edited:
+            _submit(config, base, _read_text(edited), "edit", options)
+    except click.ClickException as error:
+        raise click.ClickException(f"{error.message}\nYour text is saved in {draft.name}.") from error
+    Path(draft.name).unlink()
+
+
+@command.command("history")
+@config_option
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def history(config_path: Path | None, as_json: bool) -> None:
+    """List the revisions with author and time.
+
+    \b
+    Example:
+      flurm config history
+    """
+    rows = _call(_read_managed_config(config_path), "history")
+    if as_json:
+        click.echo(json.dumps(rows, indent=2))
+        return
+    rows = [row | {"time": time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(row["time"]))} for row in rows]
+    click.echo(format_table(rows) if rows else "The configuration has never been changed.")
+
+
+@command.command("rollback")
+@config_option
+@_dry_run_option
+@_force_option
+@click.argument("revision", type=click.IntRange(0), required=False)
+def rollback(config_path: Path | None, revision: int | None, **options: bool) -> None:
+    """Return to an earlier revision.
+
+    The default is the previous revision. The rollback is itself recorded as a new revision.
+
+    \b
+    Example:
+      flurm config rollback 3
+    """
+    config = _read_managed_config(config_path)
+    base = _call(config, "show")
+    target = _call(config, "show", revision=max(base["revision"] - 1, 0) if revision is None else revision)
+    _submit(config, base, target["text"], f"rollback to {target['revision']}", options)
+
+
+def _read_managed_config(path: Path | None) -> Config:
+    config = read_config(path)
+    if not config.is_managed:
+        raise click.ClickException(describe_unmanaged(config))
+    return config
+
+
+def _read_text(file: BinaryIO) -> str:
+    """Read enough of a file for `check_cluster_text` to reject it if it is too long or not UTF-8."""
+    return file.read(4 * MAX_TEXT_BYTES).decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
+
+
+def _call(config: Config, method: str, **arguments: object) -> Any:
+    """Call a method of the console's `cluster_config` object and return its result. Raises ClickException."""
+    if config.host_role in ("node", "login"):
+        names = ", ".join(controller.name for controller in config.controllers)
+        raise NotRunningError(f"this host is not a controller; run the command on one of: {names}")
+    response = evaluate(config, f"cluster_config.{method}(**{arguments!a})", timeout_s=TIMEOUT_S, json=True)
+    if error := response["error"]:
+        is_older = error.startswith("NameError")
+        raise click.ClickException("the controller runs an older release; upgrade it first" if is_older else error)
+    return response["value"]
+
+
+def _change_keys(
+    path: Path | None, verb: str, items: tuple[str, ...], apply: Callable[[str, str], str], options: dict[str, bool]
+) -> None:
+    """Apply each command-line argument to the latest text, and submit the result."""
+    config = _read_managed_config(path)
+    base = _call(config, "show")
+    text = base["text"]
+    try:
+        for item in items:
+            text = apply(text, item)
+    except ConfigError as error:
+        raise click.ClickException(str(error)) from error
+    _submit(config, base, text, " ".join((verb, *items)), options)
+
+
+def _submit(config: Config, base: dict[str, Any], text: str, summary: str, options: dict[str, bool]) -> None:
+    """Send the text that replaces revision `base` to the controller, and print the difference and the outcome."""
+    number = base["revision"]
+    if text == base["text"]:
+        click.echo(f"The configuration is unchanged at revision {number}.")
+        return
+    try:
+        check_cluster_text(text)
+    except ConfigError as error:
+        raise click.ClickException(str(error)) from error
+    user, sudo_user = detect_machine().user, os.environ.get("SUDO_USER")
+    author = f"{user} (sudo by {sudo_user})" if sudo_user else user
+    result = _call(
+        config, "change", text=text, base=number, summary=summary, user_id=os.getuid(), author=author, **options
+    )
+    labels = f"revision {number}", f"revision {number + 1}"
+    for line in difflib.unified_diff(base["text"].splitlines(), text.splitlines(), *labels, lineterm=""):
+        click.secho(line, fg={"+": "green", "-": "red"}.get(line[:1]))
+    for warning in result["warnings"]:
+        click.echo(f"Warning: {warning}", err=True)
+    click.echo("The change is valid and was not made." if options["dry_run"] else f"Saved revision {number + 1}.")
+    if result["restart"]:
+        click.echo(f"These settings take effect when the daemons restart: {', '.join(result['restart'])}")

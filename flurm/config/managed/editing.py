@@ -1,0 +1,97 @@
+"""Sets and removes keys in the text of the cluster settings, preserving its comments and layout.
+
+A key is a key of [flurm], a slurm.conf or cgroup.conf key, or a dotted path such as `partitions.gpu.max_time`. The
+result is not validated here.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from typing import Any
+
+import tomlkit
+
+from flurm.config import settings
+from flurm.config.errors import ConfigError
+from flurm.config.managed.cache import SOURCE_NAME
+from flurm.config.slurmconf import SLURM_CONF
+from flurm.config.slurmconf.companions import CGROUP_CONF
+
+_RECORD_LISTS = ("nodes", "partitions")
+_DEFAULT_PARTITION = {"name": "debug", "default": True}
+
+
+def set_key(text: str, key: str, value: str) -> str:
+    """Return the text with a key set to a TOML value, or else to `value` as a string. Raises ConfigError."""
+    document = tomlkit.parse(text)
+    *parents, name = path = _resolve(key)
+    if len(path) == 2 and path[0] in _RECORD_LISTS:
+        raise ConfigError(f"expected {path[0]}.NAME.KEY", file=SOURCE_NAME, key=key)
+    table = _open_table(document, parents, key)
+    table[_spelling(table, name)] = _parse_value(value)
+    return tomlkit.dumps(document)
+
+
+def unset_key(text: str, key: str) -> str:
+    """Return the text without a key, or without a whole node or partition. Raises ConfigError if it is not set."""
+    document = tomlkit.parse(text)
+    *parents, name = path = _resolve(key)
+    if len(path) == 2 and path[0] in _RECORD_LISTS:
+        records = document.get("flurm", {}).get(path[0], [])
+        for index, record in enumerate(records):
+            if record.get("name") == name:
+                del records[index]
+                return tomlkit.dumps(document)
+    elif _spelling(table := _open_table(document, parents, key), name) in table:
+        del table[_spelling(table, name)]
+        return tomlkit.dumps(document)
+    raise ConfigError("this key is not set", file=SOURCE_NAME, key=key)
+
+
+def _resolve(key: str) -> list[str]:
+    """Return a key's path below [flurm]."""
+    if any(key == known.name for known in settings.CLUSTER):
+        return [key]
+    for table, grammar in (("slurm", SLURM_CONF), ("cgroup", CGROUP_CONF)):
+        if (known := grammar.key(key)) is not None:
+            return [table, known.name]
+    path = key.split(".")
+    if path[0] in _RECORD_LISTS and len(path) > 3:  # A node's name may contain dots.
+        return [path[0], ".".join(path[1:-1]), path[-1]]
+    return ["slurm", key] if len(path) == 1 and key[:1].isupper() else path
+
+
+def _open_table(document: tomlkit.TOMLDocument, path: list[str], key: str) -> Any:
+    """Return the table at a path below [flurm], creating it if necessary."""
+    table: Any = document.setdefault("flurm", {})
+    if path and path[0] in _RECORD_LISTS:
+        records = table.setdefault(path[0], tomlkit.aot())
+        if path[0] == "partitions" and not records:  # Declaring a partition would remove the implicit one.
+            records.append(_DEFAULT_PARTITION)
+        if not any(record.get("name") == path[1] for record in records):
+            if path[0] == "partitions" and len(records) == 1:  # A sole partition is implicitly the default.
+                records[0].setdefault("default", True)
+            records.append({"name": path[1]})
+        return next(record for record in records if record.get("name") == path[1])
+    for name in path:
+        table = table.setdefault(name, {})
+        if not isinstance(table, dict):
+            raise ConfigError(f"{name} is not a table", file=SOURCE_NAME, key=key)
+    return table
+
+
+def _spelling(table: Any, name: str) -> str:
+    """Return a key as the table already spells it, because Slurm's keys ignore case."""
+    return next((str(known) for known in table if known.lower() == name.lower()), name)
+
+
+def _parse_value(text: str) -> object:
+    try:
+        document = tomllib.loads(f"value = [{text}]")
+    except tomllib.TOMLDecodeError:
+        return text
+    # TOML would read a time limit such as 08:00:00 as a time of day.
+    match document["value"]:
+        case [str() | int() | float() | list() | dict() as value] if len(document) == 1:
+            return value
+    return text
