@@ -35,6 +35,7 @@ from flurm.controller.agent.failure_prober import FailureProber, ProbeEvent
 from flurm.controller.agent.pool import AgentPool
 from flurm.controller.agent.signal_queues import SignalQueues
 from flurm.controller.agent.tasks import backdate_for_recent_launches
+from flurm.controller.agent.time_limit_updates import TimeLimitUpdates
 from flurm.controller.agent.tree_forwarding import forwardable_pings, forwardable_tasks, is_large_cluster
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.failure_tracker import FailureTracker
@@ -151,6 +152,7 @@ class State(msgspec.Struct):
     timers: dict[str, TimerRef] = msgspec.field(default_factory=dict)
     """The timers with a configurable interval, by message."""
     signals: SignalQueues = msgspec.field(default_factory=SignalQueues)
+    time_limits: TimeLimitUpdates = msgspec.field(default_factory=TimeLimitUpdates)
     held: dict[str, HeldRegistration] = msgspec.field(default_factory=dict)
     accepted_launches: set[node_rpcs.AgentTask] = msgspec.field(default_factory=set)
     """Launches that nodes have accepted within LAUNCH_GRACE_S."""
@@ -184,6 +186,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.peer_check.survey = None
         state.signals = SignalQueues()
         state.prober = FailureProber()
+        state.time_limits = TimeLimitUpdates()
         effects: tuple[Effect, ...] = ()
         with self._failures.guard("resuming node requests after a leader change"):
             effects = outstanding_effects(cluster)
@@ -614,6 +617,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         cluster = self._cluster()
         event = events.HeartbeatDue(register=state.heartbeats % HEARTBEATS_PER_REGISTRATION == 0)
         state.heartbeats += 1
+        state.time_limits.prune(cluster)
         state.nodes = {name: record for name, record in state.nodes.items() if name in cluster.nodes}
         first, *later = split_heartbeat(event, list(cluster.nodes), list(cluster.active), self._heartbeat_interval_s())
         for position, part in enumerate(later, 1):
@@ -651,6 +655,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Resend the RPCs that active jobs are waiting for, and check that their sruns and sallocs are alive."""
         for job_id in filter(cluster.active.__contains__, job_ids):
             job = cluster.jobs[job_id]
+            for task in state.time_limits.due_tasks(job, cluster) if job.revision else ():
+                self._start_task(task, state)
             if job.pinged_by:
                 self._ping_submitter(node_rpcs.TaskKind.PING_CLIENT, job_id, state)
             if job.completing:

@@ -14,7 +14,9 @@ FAST_COMPLETION_PROFILE = 0x464C524D
 
 It announces that the controller understands `BatchCompletionInfo.is_cleaned_up`.
 """
-_MAGIC, _CLEANED_UP, _RUN_MASK = 0xFFFC0000, 0x10000, 0xFFFF
+_CLEANED_UP, _RUN_MASK = 0x10000, 0xFFFF
+_MAGIC_BY_CAUSE = {None: 0xFFFC0000, "stall": 0xFFFA0000, "timeout": 0xFFF80000}
+_CAUSE_BY_MAGIC = {magic: cause for cause, magic in _MAGIC_BY_CAUSE.items()}
 _HAS_RUN_MARKER = 0x80
 
 
@@ -47,12 +49,14 @@ class BatchCompletionInfo(NamedTuple):
     """The job's restart count, or None if it was not sent or is too large for a launch request."""
     is_cleaned_up: bool = False
     """Whether nothing of the job remains on the node, so that no terminate request is needed."""
+    cause: str | None = None
+    """Why the node itself ended the run, if it did: "stall" or "timeout"."""
 
     @property
     def wire_value(self) -> int:
-        """The restart count and cleanup flag, encoded for the `user_id` field of a batch completion."""
+        """These values, encoded for the `user_id` field of a batch completion."""
         return (
-            _MAGIC
+            _MAGIC_BY_CAUSE[self.cause]
             | _CLEANED_UP * self.is_cleaned_up
             | (_RUN_MASK if self.restart_count is None else min(self.restart_count, _RUN_MASK))
         )
@@ -60,7 +64,7 @@ class BatchCompletionInfo(NamedTuple):
     @classmethod
     def from_wire(cls, value: int) -> "BatchCompletionInfo":
         """Decode a `user_id` field. An ordinary uid gives the default values."""
-        if value & ~(_CLEANED_UP | _RUN_MASK) != _MAGIC:
+        if (magic := value & ~(_CLEANED_UP | _RUN_MASK)) not in _CAUSE_BY_MAGIC:
             return cls()
         run = value & _RUN_MASK
-        return cls(None if run == _RUN_MASK else run, bool(value & _CLEANED_UP))
+        return cls(None if run == _RUN_MASK else run, bool(value & _CLEANED_UP), _CAUSE_BY_MAGIC[magic])

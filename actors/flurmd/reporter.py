@@ -190,5 +190,5 @@ def deliver(report: m.Report, controllers: ControllerClient, tree: StepCompletio
         return DeliveryResult(report.job_id, False, repr(error))
     code = return_code(response)
     reason = describe_controller_error(code)
-    is_final = code in FINAL_CODES or (report.is_optional and code in REFUSAL_CODES)
+    is_final = report.accepts_any_reply or code in FINAL_CODES or (report.is_optional and code in REFUSAL_CODES)
     return DeliveryResult(report.job_id, is_final, reason, refused=code in REFUSAL_CODES)

@@ -1,10 +1,10 @@
 """The actor that owns the launcher and tracks the state of every job on this node.
 
 Calls    Launch, LaunchProlog -> Errno | 0; Terminate -> TerminateResult; GetJobOwner -> uid | None;
-         Signal, Suspend, Notify, SendPmiData, TerminateStep, SendToZygote, PrepareToStop -> bool;
+         Signal, Suspend, TimeLeft, Notify, SendPmiData, TerminateStep, SendToZygote, PrepareToStop -> bool;
          ListSteps -> tuple[StepKey]; Attach -> dict[task, pid]; ResolveComponent -> job ID
 Casts    ResendReports, Acknowledged, DisownSteps, EpilogDelivered, ResendSrunEvents, SrunEventsDelivered
-Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent and StepAbortRequested;
+Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent, StepOverdue, StepOpenedOutput and StepAbortRequested;
          PrologFinished, AllocationChecked, EpilogFinished
 Effects  starts, signals and terminates steps; runs prologs and epilogs; sends reports to the reporter and task
          events to the srun notifier
@@ -24,7 +24,7 @@ import structlog
 
 from flurm.bridge.nodes.return_codes import LAUNCH_TIMED_OUT
 from flurm.flurmd import messages as m
-from flurm.flurmd import reports, step_completion, step_launch
+from flurm.flurmd import reports, step_completion, step_launch, time_limits
 from flurm.flurmd.environment import NodeEnvironment
 from flurm.flurmd.job_state import NodeJob, State, job_owner_uid
 from flurm.flurmd.pending_srun_events import PendingSrunEvents
@@ -40,6 +40,8 @@ from flurm.node.launch.spec import (
     StepEnded,
     StepFailedToStart,
     StepKey,
+    StepOpenedOutput,
+    StepOverdue,
     StepStarted,
     TaskEvent,
     WaitingStep,
@@ -49,6 +51,7 @@ from flurm.node.suspend_state import SuspendedJobs
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.portable.machine import boot_id
 from protocol.constants import Signal
+from protocol.run_messages import OutputOpened, TimeLeft
 
 SWEEP_INTERVAL_S = 600.0
 SHUTDOWN_NOTICE_S = 2.0
@@ -117,6 +120,8 @@ class StepTracker(GenServer[NodeEnvironment]):
                 return Reply(self._signal(request, state), state)
             case m.Suspend():
                 return Reply(self._suspend(request, state), state)
+            case TimeLeft():
+                return Reply(time_limits.apply_update(request, state.launcher), state)
             case m.Notify():
                 return Reply(state.launcher.notify(request.job_id, request.text), state)
             case m.GetJobOwner(job_id):
@@ -150,6 +155,10 @@ class StepTracker(GenServer[NodeEnvironment]):
         match message:
             case StepAbortRequested(key):
                 self.cast(m.REPORTER, reports.cancel_step(key))
+            case StepOverdue():
+                time_limits.start_query(message, self.system.env.controllers, state.launcher)
+            case StepOpenedOutput(key, run, stdout_bytes, stderr_bytes):
+                self.cast(m.REPORTER, reports.run_report(OutputOpened(key.job_id, run, stdout_bytes, stderr_bytes)))
             case TaskEvent():
                 state.srun_events.add(message)
             case StepEnded(interrupted=True):

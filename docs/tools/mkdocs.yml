@@ -46,6 +46,7 @@ nav:
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
       - user-guide/fault-tolerance.md
+      - user-guide/stalled-jobs.md
       - user-guide/pending-jobs.md
       - user-guide/web-ui.md
       - user-guide/python.md

@@ -110,6 +110,7 @@ def _build_settings(config: Config) -> Settings:
         min_job_age_s=config.min_job_age,
         kill_wait_s=config.kill_wait,
         over_time_limit_min=UNLIMITED if config.over_time_limit is None else config.over_time_limit,
+        nodes_enforce_time_limits=config.slurm_conf is None,
         enforce_part_limits=config.enforce_part_limits,
         job_requeue=config.job_requeue,
         max_launch_failures=config.max_batch_requeue,

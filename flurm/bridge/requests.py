@@ -16,7 +16,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from flurm.bridge import administration as admin
-from flurm.bridge import authorization, queries, reservations, shares, tokens, triggers
+from flurm.bridge import authorization, extensions, queries, reservations, shares, tokens, triggers
 from flurm.bridge.authorization import (
     ADMINS,
     ADMINS_EACCES,
@@ -218,7 +218,7 @@ TABLE: dict[int, RpcSpec] = {
     MessageType.REQUEST_PING: RpcSpec(ANY_USER, queries.ping, ServedBy.RECEIVER),
     MessageType.REQUEST_CONTROL_STATUS: RpcSpec(ANY_USER, queries.control_status, ServedBy.RECEIVER),
     MessageType.REQUEST_AUTH_TOKEN: RpcSpec(ANY_USER, tokens.issue_token, ServedBy.RECEIVER),
-    MessageType.REQUEST_FORWARD_DATA: RpcSpec(ANY_USER, tokens.end_login, ServedBy.LEADER),
+    MessageType.REQUEST_FORWARD_DATA: RpcSpec(ANY_USER, extensions.forward_data, ServedBy.LEADER),
     MessageType.REQUEST_CONFIG: RpcSpec(CONFIG_CLIENTS, queries.config_files, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_BUILD_INFO: RpcSpec(ANY_USER, queries.build_info, ServedBy.UP_TO_DATE),
     MessageType.REQUEST_STATS_INFO: RpcSpec(ANY_USER, queries.stats_info, ServedBy.CONFIRMED_LEADER),

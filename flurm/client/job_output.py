@@ -60,7 +60,7 @@ class OutputReader:
 
     Reading starts over when the job is requeued or a file is truncated, as by `echo > /dev/stderr`. If `submission`, a
     job about to be submitted, appends to its files, their current local contents are skipped, as is output already read
-    in earlier runs. The runs of a job with --retries also append.
+    in earlier runs. The runs of a job with --retries, and all runs without a slurm.conf, also append.
     """
 
     def __init__(self, controller: ControllerClient, submission: wire.JobDescription | None = None) -> None:
@@ -98,7 +98,7 @@ class OutputReader:
         if reason := open_failure_message(job):
             raise CommandError(f"job {jobs.format_job_id(job)}: {reason}")
         if self._restart_count != job.restart_cnt:
-            appends = self._appends or (self._restart_count is not None and has_retries(job))
+            appends = self._appends or (self._restart_count is not None and self._keeps_output(job))
             self._initial_positions = self._positions | self._initial_positions if appends else {}
             self._restart_count, self._positions = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
             self._nodes = NodeClient(self._sibling_client(job) or self._controller, [job.batch_host])
@@ -117,6 +117,10 @@ class OutputReader:
                 yield chunk[len(tail) :]
             else:
                 return
+
+    def _keeps_output(self, job: wire.JobInfo) -> bool:
+        """Return whether a later run of the job appends by default. If it truncates, the overlap check notices."""
+        return has_retries(job) or self._controller.config.slurm_conf is None
 
     def _sibling_client(self, job: wire.JobInfo) -> ControllerClient | None:
         """Return a client for the other federation cluster that runs the job, or None."""

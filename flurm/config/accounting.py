@@ -10,6 +10,7 @@ from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.option_codes import ENFORCE_BITS
 from flurm.config.records import Config
 from flurm.core.records import cluster as cluster_records
+from flurm.core.records.registry import GPU_USAGE_TRES
 from protocol.constants import SLURMDBD_PORT
 
 __all__ = [
@@ -62,9 +63,12 @@ def build_accounting_settings(config: Config) -> cluster_records.AccountingSetti
 def tracked_tres(config: Config) -> tuple[str, ...]:
     """Return the GRES, license and burst buffer TRES that are tracked in addition to the standard ones.
 
-    Without a slurm.conf, GPUs are always tracked.
+    Without a slurm.conf, GPUs and their usage are always tracked.
     """
-    names = [*config.accounting_storage_tres.split(","), *(["gres/gpu"] if config.slurm_conf is None else [])]
+    names = [
+        *config.accounting_storage_tres.split(","),
+        *(["gres/gpu", *GPU_USAGE_TRES] if config.slurm_conf is None else []),
+    ]
     return tuple(dict.fromkeys(name for name in names if name.startswith(("gres/", "license/", "bb/"))))
 
 

@@ -425,6 +425,15 @@ class NodesProbed(Command, frozen=True):
     rebooted: tuple[str, ...] = ()
 
 
+class RecordOutputEnd(Command, frozen=True):
+    """Record where the output of an ended run stops in the job's files. Reply: Done."""
+
+    job_id: int
+    run: int
+    stdout_end: int | None
+    stderr_end: int | None
+
+
 class PrologAccepted(Command, frozen=True, tag="PrologTaken"):
     """Record that slurmd accepted the Prolog request for this run and will report its end. Reply: Done."""
 
@@ -829,7 +838,7 @@ FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | WakeWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | SetPendingSignals | PrologDone
-    | NodesProbed | PrologAccepted
+    | NodesProbed | PrologAccepted | RecordOutputEnd
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin

@@ -259,6 +259,8 @@ class Report(msgspec.Struct, frozen=True):
     """The report to send instead if a controller refuses this one."""
     is_optional: bool = False
     """Whether a refusal counts as delivery."""
+    accepts_any_reply: bool = False
+    """Whether every error code counts as delivery, so that the report cannot hold up the job's later ones."""
 
 
 class StepResult(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
 from protocol.messages.nodes import NodeUpdate
 from protocol.messages.steps import JobAccounting, StepComplete
+from protocol.run_messages import RunMessage
 
 _SIGKILL = 9
 
@@ -21,14 +22,14 @@ _SIGKILL = 9
 def batch_complete(result: m.StepResult, node_name: str) -> m.Report:
     """Build the REQUEST_COMPLETE_BATCH_SCRIPT report for a finished batch step."""
     event = result.event
-    usage = event.usage if isinstance(event, StepEnded) else None
+    usage, cause = (event.usage, event.cause) if isinstance(event, StepEnded) else (None, None)
     record = BatchComplete(
         jobacct=to_jobacct(usage) if usage else JobAccounting(),
         job_id=event.key.job_id,
         job_rc=event.wait_status,
         slurm_rc=event.slurm_rc,
         step_id=StepId(job_id=event.key.job_id, step_id=BATCH_STEP, step_het_comp=NO_VAL),
-        user_id=BatchCompletionInfo(event.key.restart_count, result.nothing_left).wire_value,
+        user_id=BatchCompletionInfo(event.key.restart_count, result.nothing_left, cause).wire_value,
         node_name=node_name,
     )
     name = f"end {event.key.restart_count} {event.key.step_id}"
@@ -51,6 +52,12 @@ def step_complete(result: m.StepResult, node_id: int) -> m.Report:
         record.jobacct.has_user_cpu_sec = encode_run_marker(key.restart_count)
     name = f"end {key.restart_count} {key.step_id}"
     return m.Report(key.job_id, name, MessageType.REQUEST_STEP_COMPLETE, record, m.Acknowledged(key))
+
+
+def run_report(message: RunMessage) -> m.Report:
+    """Build a report with one of FLURM's own messages about a run."""
+    name = f"{type(message).__name__} {message.run}"
+    return m.Report(message.job_id, name, MessageType.REQUEST_FORWARD_DATA, message.to_wire(), accepts_any_reply=True)
 
 
 def cancel_step(key: StepKey) -> m.Report:

@@ -15,7 +15,7 @@ import structlog
 
 from flurm.bridge.accounting import to_wire
 from flurm.config.debug_levels import from_slurm_level
-from flurm.core.records.registry import INITIAL_REGISTRY, STANDARD_TRES
+from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDARD_TRES, Tres
 from flurm.flurmd import (
     batch_launch,
     bcast,
@@ -26,6 +26,7 @@ from flurm.flurmd import (
     sattach,
     signal_requests,
     srun_launch,
+    time_limits,
     usage,
 )
 from flurm.flurmd import messages as m
@@ -48,6 +49,7 @@ from protocol.messages.launch import ForwardData
 from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCodeText
 from protocol.messages.steps import StepPids, StepStat
+from protocol.run_messages import RUN_ADDRESS
 
 log = structlog.get_logger(__name__)
 
@@ -58,7 +60,7 @@ def authorize_request(exchange: RpcExchange, system: NodeSystem) -> Response | N
     Raises OtpError if a required actor is unavailable.
     """
     msg_type, uid = exchange.frame.msg_type, exchange.identity.uid
-    route = ROUTES.get(msg_type)
+    route = _find_route(exchange)
     if route is None:
         return rc_response(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)
     settings = system.env.settings
@@ -72,10 +74,18 @@ def authorize_request(exchange: RpcExchange, system: NodeSystem) -> Response | N
 
 def serve_request(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse | None:
     """Run the handler of an authorized request. Raises OtpError if a required actor is unavailable."""
-    route = ROUTES[exchange.frame.msg_type]
+    route = _find_route(exchange)
+    assert route is not None
     if route.access is RpcAccess.CONTROLLER:
         system.env.controllers.record_contact()
     return route.serve(exchange, system)
+
+
+def _find_route(exchange: RpcExchange) -> Route | None:
+    """Return the route of a request, or None if flurmd does not serve it."""
+    if isinstance(exchange.record, ForwardData) and exchange.record.address == RUN_ADDRESS:
+        return Route(time_limits.serve_update, RpcAccess.CONTROLLER)
+    return ROUTES.get(exchange.frame.msg_type)
 
 
 def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
@@ -201,6 +211,7 @@ def _step_stat(exchange: RpcExchange, system: NodeSystem) -> Response:
     jobacct.tres_list = list(controllers.tracked_tres) or [
         to_wire.tres_record(INITIAL_REGISTRY.tres[name]) for name in STANDARD_TRES
     ]
+    jobacct.tres_list += map(to_wire.tres_record, map(Tres, GPU_USAGE_TRES, step_usage.gpu_tres))
     stat = StepStat(num_tasks=len(step_usage.tasks), jobacct=jobacct, step_pids=step_pids)
     return Response(MessageType.RESPONSE_JOB_STEP_STAT, controllers.pad_usage(stat))
 

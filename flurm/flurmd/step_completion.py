@@ -25,6 +25,7 @@ from flurm.node import private_dirs, spool
 from flurm.node.launch.spec import PROLOG_STAGE, StepEnded, StepFailedToStart, StepKey
 from flurm.node.login_env import LOGIN_STAGE
 from protocol.errno import Errno
+from protocol.run_messages import RunTimedOut
 
 REPORTED = "reported"
 SRUN_RELEASE_TIMEOUT_S = 2.0
@@ -245,6 +246,8 @@ def _report_end(steps: StepsActor, result: m.StepResult, state: State) -> None:
     if key in state.jobs[key.job_id].disowned:
         steps.cast(m.STEPS, m.Acknowledged(key, nothing_left=True))
     elif not key.is_batch:
+        if isinstance(result.event, StepEnded) and result.event.cause == "timeout":
+            steps.cast(m.REPORTER, reports.run_report(RunTimedOut(key.job_id, key.restart_count)))
         plan = spool.read_plan(Path(state.settings.spool_dir) / key.name)
         steps.cast(m.REPORTER, reports.step_complete(result, plan["node_id"] if plan and "node_id" in plan else 0))
     elif result.event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED:

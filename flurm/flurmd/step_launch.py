@@ -262,6 +262,7 @@ def _stepd_settings(settings: FlurmdSettings) -> StepdSettings:
         task_epilog=programs.task_epilog,
         unkillable=programs.unkillable,
         unkillable_s=programs.unkillable_s,
+        kill_wait_s=settings.kill_wait_s,
         slurm_conf=programs.conf_for_jobs(),
         conf_dir=programs.conf_dir,
         login_required=programs.login_required,

@@ -10,7 +10,7 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
-from flurm.bridge.accounting.step_usage import to_wire
+from flurm.bridge.accounting.step_usage import pad_tres_arrays, to_wire
 from flurm.core.records.registry import CPU, DISK, ENERGY, MEMORY, PAGES, VIRTUAL_MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.net import step_socket
@@ -74,7 +74,15 @@ def current_usage(spool_dir: str, key: StepKey, pids: list[int]) -> tuple[Measur
                     UsageSample(*step_socket.read_step_usage(_step_socket_path(spool_dir, key))),
                 ),
             )
-    return MeasuredUsage(user_s=sum(sample.cpu_ms for _, sample in tasks) / 1000, tasks=tasks), record.get("node_id", 0)
+    plan = spool.read_plan(Path(spool_dir) / key.name)
+    gpus = spool.read_record(Path(spool_dir) / key.name, spool.GPU_USAGE) or {}
+    usage = MeasuredUsage(
+        user_s=sum(sample.cpu_ms for _, sample in tasks) / 1000,
+        tasks=tasks,
+        gpu_tres=tuple(plan.get("run", {}).get("gpu_tres", ())) if plan else (),
+        gpu_tasks=tuple(map(tuple, gpus.get("tasks", ()))),
+    )
+    return usage, record.get("node_id", 0)
 
 
 def to_jobacct(usage: MeasuredUsage, node_id: int = 0) -> JobAccounting:
@@ -83,4 +91,8 @@ def to_jobacct(usage: MeasuredUsage, node_id: int = 0) -> JobAccounting:
     for field, (tres, direction) in enumerate(_GAUGES) if usage.tasks else ():
         values = [(sample[field], node_id, task) for task, sample in usage.tasks]
         gauges.append(TresUsage(tres, direction, sum(value[0] for value in values), max(values), min(values)))
-    return to_wire(StepUsage(int(usage.user_s * 1e6), int(usage.system_s * 1e6), tuple(gauges)))
+    for field, tres in enumerate(usage.gpu_tres, 1) if usage.gpu_tasks else ():
+        values = [(row[field], node_id, row[0]) for row in usage.gpu_tasks]
+        gauges.append(TresUsage(tres, "in", sum(value[0] for value in values), max(values), min(values)))
+    jobacct = to_wire(StepUsage(int(usage.user_s * 1e6), int(usage.system_s * 1e6), tuple(gauges)))
+    return pad_tres_arrays(jobacct, usage.gpu_tres)

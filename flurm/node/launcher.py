@@ -264,6 +264,10 @@ class Launcher:
         """Resume a suspended job and return whether it has any step here."""
         return self._send_command(job_id, {"do": "resume"})
 
+    def update_time_limit(self, job_id: int, fields: dict[str, int | None], *, only: StepFilter) -> bool:
+        """Send a "time limit" command (see `stepd.run_monitor`) to the matching steps; return whether any matched."""
+        return self._send_command(job_id, {"do": "time limit", **fields}, only)
+
     def notify(self, job_id: int, text: str) -> bool:
         """Write a `scontrol notify` message to the stderr of the job's batch step, or else of its other steps."""
         command = {"do": "notify", "text": text}

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
 PLAN, SCRIPT, LOCK, CONTROL, STARTED, STATUS = "plan", "slurm_script", "lock", "control", "started", "status"
+GPU_USAGE = "gpu_usage"
 PENDING_PROLOG, DEFERRED_COMMANDS = "waits", "orders"
 SUSPENDED_DIR = "pauses"
 _ACL, _UNDEFINED_ID = "system.posix_acl_access", 0xFFFFFFFF

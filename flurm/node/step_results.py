@@ -54,9 +54,17 @@ def resolve_step_result(directory: Path, key: StepKey, status: dict[str, Any] | 
         started_s=status["started_s"],
         ended_s=status["ended_s"],
     )
+    if gpu := status.get("gpu"):
+        usage = msgspec.structs.replace(usage, gpu_tres=tuple(gpu["tres"]), gpu_tasks=tuple(map(tuple, gpu["tasks"])))
     unkillable, interrupted = status.get("unkillable", False), status.get("interrupted", False)
     return StepEnded(
-        key, status["wait_status"], usage, status["slurm_rc"], unkillable=unkillable, interrupted=interrupted
+        key,
+        status["wait_status"],
+        usage,
+        status["slurm_rc"],
+        unkillable=unkillable,
+        interrupted=interrupted,
+        cause=status.get("cause"),
     )
 
 

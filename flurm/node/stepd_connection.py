@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool, step_results
-from flurm.node.launch.spec import StepAbortRequested, StepEvent, StepKey, StepStarted
+from flurm.node.launch.spec import StepAbortRequested, StepEvent, StepKey, StepOpenedOutput, StepOverdue, StepStarted
 from flurm.portable.sockets import NO_SIGNAL, connect_unix
 
 __all__ = ["StepdConnection", "connect_to_stepd"]
@@ -83,6 +83,10 @@ class StepdConnection:
                     yield step_results.parse_task_event(self.key, event)
                 case "gives up":
                     yield StepAbortRequested(self.key)
+                case "overdue":
+                    yield StepOverdue(self.key, event["run"], event["query"])
+                case "opened":
+                    yield StepOpenedOutput(self.key, event["run"], *event["sizes"])
                 case "ended":
                     self.status = event["status"]
                 case "rests":

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from msgspec.structs import replace
 
@@ -18,15 +18,15 @@ _FIELDS = {direction: [f"tres_usage_{direction}_{part}" for part in _STATISTICS]
 _STANDARD_TRES_IDS = range(1, len(STANDARD_TRES) + 1)
 
 
-def from_wire(jobacct: JobAccounting) -> StepUsage:
-    """Convert a jobacct record to a step's usage, keeping the standard TRES that were measured."""
+def from_wire(jobacct: JobAccounting, other_ids: Container[int] = ()) -> StepUsage:
+    """Convert a jobacct record to a step's usage, keeping the measured TRES that are standard or in `other_ids`."""
     gauges = {
         (tres, direction): TresUsage(tres, direction, total, (maximum, *rest[:2]), tuple(rest[2:]))
         for direction, names in _FIELDS.items()
         for tres, total, maximum, *rest in zip(
             jobacct.tres_ids, *(getattr(jobacct, name) for name in names), strict=False
         )
-        if total < MAX_USAGE and tres in _STANDARD_TRES_IDS
+        if total < MAX_USAGE and (tres in _STANDARD_TRES_IDS or tres in other_ids)
     }
     user_us, system_us = (
         jobacct.user_cpu_sec * 10**6 + jobacct.user_cpu_usec,
@@ -58,14 +58,14 @@ def to_wire(used: StepUsage) -> JobAccounting:
     """Convert a step's usage to a jobacct record, which is empty if nothing was measured."""
     if used == NO_USAGE:
         return JobAccounting()
-    jobacct = JobAccounting(
-        1, *divmod(used.user_us, 10**6), *divmod(used.system_us, 10**6), tres_ids=list(_STANDARD_TRES_IDS)
-    )
+    tres_ids = list(dict.fromkeys([*_STANDARD_TRES_IDS, *[gauge.tres for gauge in used.gauges]]))
+    jobacct = JobAccounting(1, *divmod(used.user_us, 10**6), *divmod(used.system_us, 10**6), tres_ids=tres_ids)
     for name in (*_FIELDS["in"], *_FIELDS["out"]):
-        setattr(jobacct, name, [INFINITE64] * len(_STANDARD_TRES_IDS))
+        setattr(jobacct, name, [INFINITE64] * len(tres_ids))
     for gauge in used.gauges:
+        position = tres_ids.index(gauge.tres)
         for name, amount in zip(_FIELDS[gauge.direction], (gauge.total, *gauge.maximum, *gauge.minimum), strict=True):
-            getattr(jobacct, name)[gauge.tres - 1] = amount
+            getattr(jobacct, name)[position] = amount
         if (gauge.tres, gauge.direction) == (ENERGY, "in"):
             jobacct.energy_consumed_energy = gauge.total
     return jobacct

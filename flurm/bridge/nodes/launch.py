@@ -61,7 +61,8 @@ def batch_launch(
     spec, script = job.spec, job.script
     assert job.allocation is not None
     assert script.digest is not None
-    environment = [*_batch_environment(job, blobs), *_het_job_variables(job, cluster)]
+    open_mode = _open_mode(job, config)
+    environment = [*_batch_environment(job, blobs, open_mode), *_het_job_variables(job, cluster)]
     if slurm_versions.controller_sets_tasks_per_node(version):
         environment = _set_variable(environment, "SLURM_TASKS_PER_NODE", format_tasks_per_node(job, cluster))
     for name, value in mixed_daemons.pmi2_variables(job, cluster).items():
@@ -81,7 +82,7 @@ def batch_launch(
         ntasks=task_count(job),
         pn_min_memory=memory,
         job_mem=memory,
-        open_mode=spec.open_mode,
+        open_mode=open_mode,
         overcommit=int(spec.overcommit),
         oom_kill_step=config.oom_kill_step if spec.oom_kill_step is None else bool(spec.oom_kill_step),
         array_job_id=array.job_id if array else 0,
@@ -179,7 +180,13 @@ _SIZE_VARIABLES = tuple(
 )
 
 
-def _batch_environment(job: Job, blobs: BlobReader) -> list[str]:
+def _open_mode(job: Job, config: Config) -> int:
+    """Return the job's --open-mode. By default a retry appends, and so does any requeued job without a slurm.conf."""
+    keeps_output = job.restarts and not job.is_recurring and (job.spec.fault_tolerance.retries or not config.slurm_conf)
+    return job.spec.open_mode or (_APPEND if keeps_output else 0)
+
+
+def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]:
     """Return the submitted environment plus the variables that the controller must supply.
 
     These are values that only the controller knows or that newer clients omit. The node adds the rest.
@@ -199,8 +206,8 @@ def _batch_environment(job: Job, blobs: BlobReader) -> list[str]:
         ]
     present = {item.partition("=")[0] for item in items}
     items = _set_variable(items, "SLURM_JOB_NAME", restore_text(job.script.name))
-    if job.spec.open_mode and "SLURM_OPEN_MODE" not in present:
-        items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
+    if open_mode and "SLURM_OPEN_MODE" not in present:
+        items.append(f"SLURM_OPEN_MODE={'a' if open_mode == _APPEND else 't'}")
     for name, text in inherited_options.option_variables(job.spec).items():
         items = _set_variable(items, name, restore_text(text))
     if job.spec.num_tasks and "SLURM_NTASKS" not in present:

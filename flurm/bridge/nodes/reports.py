@@ -8,6 +8,7 @@ from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.nodes import gres as node_gres
+from flurm.bridge.nodes.run_options import gpu_usage_tres
 from flurm.config import ConfigError
 from flurm.config.cpu_bind import format_cpu_bind_flags
 from flurm.config.dynamic_node import dynamic_node_defaults
@@ -31,8 +32,10 @@ from flurm.core.nodes.registration import AUTOMATIC_DOWN_REASONS
 from flurm.core.outcome import can_modify_job, is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
+from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.nodes import CREATED, UNKNOWN_DEFINITION, Node, NodeFacts
-from flurm.core.records.step_usage import NO_USAGE
+from flurm.core.records.registry import STANDARD_TRES
+from flurm.core.records.step_usage import NO_USAGE, StepUsage
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS, step_id_matches
 from flurm.core.steps import completion_tree
 from protocol import messages as wire
@@ -342,10 +345,12 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
         exit_status=_wait_status(record),
         slurm_rc=record.slurm_rc if record.slurm_rc in _NODE_FAULTS else 0,
         drain_reason=_drain_reason(record.slurm_rc, context.cluster.nodes.get(record.node_name or "")),
-        used=step_usage.from_wire(record.jobacct),
+        used=_reported_usage(record.jobacct, context.cluster),
         is_cleaned_up=script_end.is_cleaned_up,
         run=script_end.restart_count,
     )
+    if script_end.cause and capabilities.supports_fault_tolerance(context.cluster):
+        command = command.with_(cause=RunCause(script_end.cause))
     if (command.exit_status or command.cause) and _should_probe_nodes(command.job_id, context):
         command = command.with_(probe_nodes=True)
     return to_job_manager(command)
@@ -358,6 +363,11 @@ def _should_probe_nodes(job_id: int, context: Context) -> bool:
         return False
     is_wanted = context.config.probe_nodes_on_failure or bool(job.spec.fault_tolerance.retries)
     return is_wanted and capabilities.supports_fault_tolerance(context.cluster)
+
+
+def _reported_usage(jobacct: wire.JobAccounting, cluster: Cluster) -> StepUsage:
+    """Convert a node's jobacct record, keeping the standard TRES and any GPU usage."""
+    return step_usage.from_wire(jobacct, gpu_usage_tres(cluster) if len(jobacct.tres_ids) > len(STANDARD_TRES) else ())
 
 
 def supports_fast_completion(cluster: Cluster, name: str) -> bool:
@@ -443,10 +453,11 @@ def step_complete(record: wire.StepComplete, context: Context) -> Action:
     # Node ranges are per component, so this would be ambiguous.
     if len(matches) > 1 or not (matches or job.is_completing):
         return Done()
+    is_trusted = is_super_user(context.cluster, context.uid)
     ended = StepEnded(
         now_s=context.now_s, job_id=wire_id.job_id, step_id=min(matches, default=step_id), first=record.range_first,
         last=record.range_last, exit_status=record.step_rc if record.step_rc <= _MAX_STATUS else _FAILED,
-        used=step_usage.from_wire(record.jobacct) if is_super_user(context.cluster, context.uid) else NO_USAGE,
+        used=_reported_usage(record.jobacct, context.cluster) if is_trusted else NO_USAGE,
     )  # fmt: skip
     # flurmd reports only its own node.
     if ended.used != NO_USAGE and not is_run_marker(record.jobacct.has_user_cpu_sec):

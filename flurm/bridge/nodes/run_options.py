@@ -1,8 +1,14 @@
 """The options that a job's nodes must enforce during its current run."""
 
 from flurm.bridge.sanitize import restore_text
+from flurm.core.compat import capabilities
+from flurm.core.jobs.overdue import expiry_s
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
+from flurm.core.records.gres import GPU, SHARED_GRES
 from flurm.core.records.jobs import Job
+from flurm.core.records.registry import GPU_USAGE_TRES
 from flurm.node.launch.plan_types import RunOptions
 
 
@@ -16,6 +22,12 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["stall_timeout_s"] = requested.stall_timeout_s
         if requested.heartbeat_file:
             options["heartbeat_file"] = restore_text(requested.heartbeat_file)
+    if nodes_enforce_time_limit(job, cluster) and (left_s := time_left_s(job, cluster, now_s)) is not None:
+        options["time_left_s"] = left_s
+    if job.runs:
+        options["reports_output"] = True
+    if _has_gpus(job) and (tres_ids := gpu_usage_tres(cluster)):
+        options["gpu_tres"] = tres_ids
     if not options or not is_supervised(job, cluster):
         return {}
     options["number"] = job.restarts
@@ -26,3 +38,26 @@ def is_supervised(job: Job, cluster: Cluster) -> bool:
     """Return whether the daemons on all of a job's nodes understand run options."""
     nodes = map(cluster.nodes.get, job.node_names)
     return all(node and node.facts and node.facts.supervises_runs for node in nodes)
+
+
+def nodes_enforce_time_limit(job: Job, cluster: Cluster) -> bool:
+    """Return whether the site or the job asks that nodes enforce the job's time limit while they are cut off."""
+    return cluster.settings.nodes_enforce_time_limits or job.spec.fault_tolerance != NO_FAULT_TOLERANCE
+
+
+def time_left_s(job: Job, cluster: Cluster, now_s: int) -> int | None:
+    """Return for how much longer a started job may run, including OverTimeLimit, or None if there is no limit."""
+    if (limit_s := expiry_s(cluster, job)) is None:
+        return None
+    return max(0, limit_s - (job.suspension.since_s if job.state is JobState.SUSPENDED else now_s))
+
+
+def gpu_usage_tres(cluster: Cluster) -> list[int]:
+    """Return the IDs of gres/gpumem and gres/gpuutil, or an empty list unless the cluster tracks both."""
+    rows = cluster.registry.tres
+    ids = [rows[name].id for name in GPU_USAGE_TRES if name in cluster.accounting.tracked and name in rows]
+    return ids if len(ids) == len(GPU_USAGE_TRES) and capabilities.supports_fault_tolerance(cluster) else []
+
+
+def _has_gpus(job: Job) -> bool:
+    return job.allocation is not None and any(grant.name in (GPU, *SHARED_GRES) for grant in job.allocation.gres)

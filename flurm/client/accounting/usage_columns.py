@@ -92,7 +92,7 @@ def _all_tres_column(direction: str, statistic: str, width: int) -> Column:
             _format_cpu_time(usage)
             if tres_id == CPU
             else format_size(usage, "", row.unit)
-            if tres_id in _SIZE_TRES
+            if tres_id in _SIZE_TRES or row.tres_names.get(tres_id) == "gres/gpumem"
             else usage
         )
 

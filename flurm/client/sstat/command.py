@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from flurm.bridge.accounting import step_usage
+from flurm.bridge.accounting.tres import format_name
 from flurm.client import federation, help_lists
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import split_commas
@@ -55,7 +56,12 @@ class _StatRow(NamedTuple):
     step: wire.DbStep
     node_stats: Mapping[str, wire.StepStat]
     unit: str
-    tres_names: Mapping[int, str] = dict(enumerate(STANDARD_TRES, 1))
+
+    @property
+    def tres_names(self) -> Mapping[int, str]:
+        """The names of the standard TRES and of any others that the nodes list, by ID."""
+        listed = (tres for stat in self.node_stats.values() for tres in stat.jobacct.tres_list or ())
+        return {tres.id: format_name(tres.type or "", tres.name) for tres in listed} | dict(enumerate(STANDARD_TRES, 1))
 
 
 COLUMNS = (
@@ -153,7 +159,9 @@ def _fetch_node_stats(step: wire.StepInfo, controller: ControllerClient) -> dict
 def _aggregate_stats(step: wire.StepInfo, responses: list[wire.StepStat]) -> wire.DbStep:
     """Combine the usage that a step's nodes report into one accounting step record."""
     tasks = sum(stat.num_tasks for stat in responses)
-    used = step_usage.to_wire(sum((step_usage.from_wire(stat.jobacct) for stat in responses), NO_USAGE))
+    used = step_usage.to_wire(
+        sum((step_usage.from_wire(stat.jobacct, stat.jobacct.tres_ids) for stat in responses), NO_USAGE)
+    )
     used.act_cpufreq = sum(stat.jobacct.act_cpufreq for stat in responses)
     return wire.DbStep(
         step_id=step.step_id,

@@ -20,6 +20,7 @@ from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import control_messages, launch, return_codes, signers, step_launch
 from flurm.bridge.nodes.identities import missing_groups_error
+from flurm.bridge.nodes.run_options import time_left_s
 from flurm.config.records import Config
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.controller.agent import output_directory, srun_callbacks
@@ -49,6 +50,7 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import AcctGatherNodeResponse, PingResponse, ReturnCode, ShutdownRequest
+from protocol.run_messages import TimeLeft
 from protocol.versions import OLDEST, Version
 
 __all__ = [
@@ -467,6 +469,17 @@ def _forward_step_completion(
     return TaskResult(task, attempt, reached=True, done=is_accepted or attempt >= MAX_PARENT_RETRIES)
 
 
+def _send_time_limit(
+    task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment
+) -> TaskCoroutine:
+    """Tell a node for how much longer a job may run."""
+    message = TimeLeft(task.job_id, task.restarts, time_left_s(cluster.jobs[task.job_id], cluster, _now_s(env)))
+    response = yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, message.to_wire(), env)
+    # A node without a step of the job gets the limit with its next launch.
+    is_done = getattr(response.body, "return_code", None) in (0, Errno.ESLURM_INVALID_JOB_ID)
+    return TaskResult(task, attempt, reached=True, done=is_done or node.lacks_supervision)
+
+
 def _notify_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
     """Deliver a user's message to a job, without retrying if the node is unreachable."""
     try:
@@ -637,6 +650,7 @@ _NODE_HANDLERS = {
     TaskKind.LAUNCH_STEP: _launch_step,
     TaskKind.EXPIRE_STEP: _expire_step,
     TaskKind.FORWARD_STEP_COMPLETION: _forward_step_completion,
+    TaskKind.TIME_LIMIT: _send_time_limit,
     TaskKind.NOTIFY: _notify_job,
     TaskKind.PING: _ping,
     TaskKind.PROBE: _probe,

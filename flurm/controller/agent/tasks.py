@@ -50,6 +50,7 @@ class TaskKind(enum.Enum):
     TERMINATE = "terminate"
     SIGNAL = "signal"
     PAUSE = "pause"
+    TIME_LIMIT = "time limit"
     LAUNCH_STEP = "launch step"
     EXPIRE_STEP = "expire step"
     FORWARD_STEP_COMPLETION = "tell parent"
@@ -197,7 +198,7 @@ def is_task_needed(task: AgentTask, cluster: Cluster, *, is_retry: bool = False)
             return awaits_launch(job, task.restarts, task.node)
         case TaskKind.TERMINATE:
             return job is None or _is_termination_needed(job, node, is_retry)
-        case TaskKind.PROLOG | TaskKind.SIGNAL | TaskKind.NOTIFY | TaskKind.PAUSE:
+        case TaskKind.PROLOG | TaskKind.SIGNAL | TaskKind.NOTIFY | TaskKind.PAUSE | TaskKind.TIME_LIMIT:
             return job is not None and _is_job_task_needed(task, job, node)
         case TaskKind.LAUNCH_STEP | TaskKind.EXPIRE_STEP | TaskKind.FORWARD_STEP_COMPLETION:
             return _is_step_task_needed(task, cluster)
@@ -214,7 +215,7 @@ def _is_termination_needed(job: Job, node: Node, is_retry: bool) -> bool:
 
 
 def _is_job_task_needed(task: AgentTask, job: Job, node: Node) -> bool:
-    """Return whether a message, suspension, prolog or signal still applies to a job."""
+    """Return whether a message, suspension, time limit, prolog or signal still applies to a job."""
     if task.kind is TaskKind.NOTIFY:
         return job.state is JobState.RUNNING
     if task.kind is TaskKind.PAUSE:

@@ -34,6 +34,7 @@ from flurm.core.jobs import (
     qos_lists,
     requeues,
     resize,
+    run_reports,
     runs,
     submission,
     target_actions,
@@ -209,6 +210,7 @@ VERSION_4 = rule_table(
     replace(expedite.is_requested, v4.is_requested),
     replace(runs.record_run, v4.record_run),
     replace(registration.handle_daemon_change, v4.handle_daemon_change),
+    replace(run_reports.record_peak_memory, v4.record_peak_memory),
 )
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}

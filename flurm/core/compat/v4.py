@@ -4,6 +4,7 @@ from flurm.core.effects import Effect
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
+from flurm.core.records.step_usage import StepUsage
 
 
 def record_run(
@@ -21,3 +22,8 @@ def handle_daemon_change(cluster: Cluster, name: str, now_s: int) -> tuple[Clust
 def is_requested(cluster: Cluster, job: Job) -> bool:
     """Ignore a job's request for expedited requeues."""
     return False
+
+
+def record_peak_memory(cluster: Cluster, job_id: int, used: StepUsage) -> Cluster:
+    """Do nothing, because jobs have no run history."""
+    return cluster

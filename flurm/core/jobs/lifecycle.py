@@ -24,7 +24,7 @@ from flurm.core.commands import (
 )
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, PingNodes, ProbeJobNodes, ScheduleSoon, SrunEvent, TerminateJob
-from flurm.core.jobs import accounts, expedite, implicit_time_limit, interactive, qos_lists, retries, runs
+from flurm.core.jobs import accounts, expedite, implicit_time_limit, interactive, qos_lists, retries, run_reports, runs
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
@@ -171,6 +171,10 @@ def _drain_node(cluster: Cluster, name: str, reason: str, now_s: int) -> Cluster
 def handle_batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
     """End a job according to its script's exit status, and free the node at once if it is already clean."""
     outcome = _apply_script_exit(cluster, command)
+    job = cluster.jobs.get(command.job_id)
+    if job and job.batch_host == command.node and (job.is_completing or command.run in (None, job.restarts)):
+        measured = run_reports.record_peak_memory(outcome.cluster, job.id, command.used)
+        outcome = Outcome(measured, outcome.reply, outcome.effects)
     terminate = TerminateJob(command.job_id, (command.node,))
     # A job that had steps always needs TerminateJob, because step credentials stay valid until the node receives it.
     if not command.is_cleaned_up or command.job_id in cluster.steps or terminate not in outcome.effects:

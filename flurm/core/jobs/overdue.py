@@ -7,19 +7,23 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 
 
-def is_out_of_time(cluster: Cluster, job: Job, now_s: int) -> bool:
-    """Return whether a running job has exceeded its limit plus OverTimeLimit, or its preemption grace time."""
-    if job.unconfirmed_cause is not None:
-        return False  # Its script has already ended.
+def expiry_s(cluster: Cluster, job: Job) -> int | None:
+    """Return the time at which a started job exceeds its limit plus OverTimeLimit, or None if it never does."""
+    if job.time_limit_min in (None, UNLIMITED):
+        return None
     partition = cluster.partitions.get(job.partition)
     overtime_min = cluster.settings.over_time_limit_min
     if partition is not None and partition.over_time_limit_min is not None:
         overtime_min = partition.over_time_limit_min
-    is_expired = (
-        job.time_limit_min not in (None, UNLIMITED)
-        and overtime_min != UNLIMITED
-        and now_s >= job.end_s + 60 * overtime_min
-    )
+    return None if overtime_min == UNLIMITED else job.end_s + 60 * overtime_min
+
+
+def is_out_of_time(cluster: Cluster, job: Job, now_s: int) -> bool:
+    """Return whether a running job has exceeded its limit plus OverTimeLimit, or its preemption grace time."""
+    if job.unconfirmed_cause is not None:
+        return False  # Its script has already ended.
+    limit_s = expiry_s(cluster, job)
+    is_expired = limit_s is not None and now_s >= limit_s
     return job.state is JobState.RUNNING and (is_expired or bool(job.preempted_s and now_s >= job.end_s))
 
 

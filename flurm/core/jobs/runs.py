@@ -27,4 +27,6 @@ def record_run(
     run = JobRun(
         job.restarts, cause, job.start_s, max(now_s, job.start_s), job.node_names, job.exit_status, failed_nodes
     )
+    if job.id in cluster.steps:
+        run = run.with_(peak_memory_bytes=cluster.steps[job.id].peak_memory_bytes)
     return failures.record_run(cluster, job, run), job.with_(runs=(*job.runs, run)[-MAX_RUNS:])

@@ -52,6 +52,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     requeue_delay_s: int = 121
     """Delay before a requeued job can start. Nodes reject its new credential until the old one is purged."""
     over_time_limit_min: int = 0
+    nodes_enforce_time_limits: bool = False
+    """Whether nodes also enforce the time limits of jobs that have no fault tolerance options."""
     enforce_part_limits: str = "NO"
     """NO, ANY or ALL."""
     job_requeue: bool = True

@@ -19,6 +19,8 @@ from flurm.core.records.record import Record
 ROOT = "root"
 CPU, MEMORY, ENERGY, NODE, BILLING, DISK, VIRTUAL_MEMORY, PAGES = range(1, 9)
 STANDARD_TRES = ("cpu", "mem", "energy", "node", "billing", "fs/disk", "vmem", "pages")
+GPU_USAGE_TRES = ("gres/gpumem", "gres/gpuutil")
+"""TRES that are measured but never allocated. Their IDs differ between clusters."""
 NORMAL_QOS_ID = 1
 """The ID of the QOS that every registry starts with."""
 SHARES_USE_PARENT = 0x7FFFFFFF

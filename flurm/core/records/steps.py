@@ -210,6 +210,8 @@ class JobSteps(Record, frozen=True):
     """The end time and status of the step for which srun allocated the job (`flurm.core.jobs.interactive`)."""
     manager: str | None = None
     """The node to which slurmctld delegated an imported job's steps (`flurm.bridge.jobs.stepmgr`)."""
+    peak_memory_bytes: int = 0
+    """The largest MaxRSS that the steps of this run have reported."""
 
     @property
     def are_drained(self) -> bool:

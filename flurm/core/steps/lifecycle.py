@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from flurm.core.commands import CreateStep, KillStep, RegisterNode, StepEnded, StepLaunched, WatchSteps
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, NotifySruns, Rejected, SignalJob, StepCreated
-from flurm.core.jobs import interactive
+from flurm.core.jobs import interactive, run_reports
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -210,9 +210,10 @@ def handle_ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False)
 
     `is_lost` means that the step's result is unknown.
     """
-    job = cluster.jobs.get(command.job_id)
-    if job is None:
+    if command.job_id not in cluster.jobs:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
+    cluster = run_reports.record_peak_memory(cluster, command.job_id, command.used)
+    job = cluster.jobs[command.job_id]
     steps = cluster.steps.get(job.id, NO_STEPS)
     step = steps.find(command.step_id)
     if step is None:  # a duplicate report, or the job has ended

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
+from pathlib import PurePath
 from typing import TypeVar
 
 import msgspec
@@ -21,6 +22,7 @@ from flurm.node.launch.plan_types import BatchPlan, CommonPlan, SiteSection
 from flurm.node.launch.spec import LaunchSpec, OpenMode
 from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.login_env import LOGIN_TIMEOUT_S
+from flurm.node.stepd.stall import HEARTBEAT_VARIABLE
 
 DEFAULT_UMASK = 0o022
 
@@ -37,6 +39,7 @@ class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
     task_epilog: str = ""
     unkillable: str = ""
     unkillable_s: float = 60.0
+    kill_wait_s: float = 30.0
     login_s: float = LOGIN_TIMEOUT_S
     login_required: bool = False
     appends: bool = False
@@ -76,6 +79,9 @@ def make_plan(
     spec = resolve_user(spec)
     submitted = environment.parse_submitted_environment(spec.environment)
     variables = environment.batch_environment(spec, node_name, working_cluster, programs.slurm_conf)
+    variables.pop(HEARTBEAT_VARIABLE, None)  # It belongs to the job that submitted this one.
+    if pattern := spec.run.get("heartbeat_file"):
+        variables[HEARTBEAT_VARIABLE] = str(PurePath(spec.work_dir, filenames.expand_filename(pattern, spec, host)))
     stdout, stderr = _output_paths(spec, host)
     return {
         **common_plan(spec, submitted, node_name, cgroup_root, programs),
@@ -145,6 +151,7 @@ def _site_section(settings: StepdSettings) -> SiteSection:
         "task_epilog": settings.task_epilog,
         "unkillable": settings.unkillable,
         "unkillable_s": settings.unkillable_s,
+        "kill_wait_s": settings.kill_wait_s,
         "login_s": settings.login_s,
         "login_required": settings.login_required,
         "appends": settings.appends,

@@ -24,6 +24,7 @@ class SiteSection(TypedDict, total=False):
     task_epilog: str
     unkillable: str
     unkillable_s: float
+    kill_wait_s: float
     login_s: float
     login_required: bool
     appends: bool
@@ -46,6 +47,12 @@ class RunOptions(TypedDict, total=False):
     stall_timeout_s: int
     heartbeat_file: str
     """The filename pattern of --heartbeat-file."""
+    time_left_s: int
+    """The running time after which the job exceeds its limit plus OverTimeLimit."""
+    reports_output: bool
+    """Whether to report the initial sizes of the output files, because an earlier run may have written to them."""
+    gpu_tres: list[int]
+    """The IDs of gres/gpumem and gres/gpuutil, if GPU usage is to be measured."""
 
 
 class ContainerSection(TypedDict):

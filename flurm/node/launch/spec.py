@@ -186,6 +186,10 @@ class MeasuredUsage(msgspec.Struct, frozen=True, kw_only=True):
     """The usage of each task, as (task ID, usage)."""
     started_s: float = 0.0
     ended_s: float = 0.0
+    gpu_tres: tuple[int, ...] = ()
+    """The IDs of gres/gpumem and gres/gpuutil, if the step's GPU usage is measured."""
+    gpu_tasks: tuple[tuple[int, ...], ...] = ()
+    """(task ID, peak GPU memory in bytes, mean GPU utilization in percent) for each measured task."""
 
 
 class TaskEvent(msgspec.Struct, frozen=True, kw_only=True):
@@ -207,6 +211,23 @@ class StepAbortRequested(msgspec.Struct, frozen=True):
     """A request to terminate a whole srun step, because a task aborted or the step lost something it needs."""
 
     key: StepKey
+
+
+class StepOverdue(msgspec.Struct, frozen=True):
+    """A stepd's request to ask the controller whether the job's time limit has really passed."""
+
+    key: StepKey
+    run: int
+    query: int
+
+
+class StepOpenedOutput(msgspec.Struct, frozen=True):
+    """The event that a batch script opened its output files, which had these sizes."""
+
+    key: StepKey
+    run: int
+    stdout_bytes: int
+    stderr_bytes: int
 
 
 class StepStarted(msgspec.Struct, frozen=True):
@@ -231,6 +252,8 @@ class StepEnded(msgspec.Struct, frozen=True):
     lost: bool = False
     unkillable: bool = False
     interrupted: bool = False
+    cause: str | None = None
+    """Why the stepd itself ended the step, if it did: "stall" or "timeout"."""
 
 
 PROLOG_STAGE = "prolog"
@@ -249,7 +272,9 @@ class StepFailedToStart(msgspec.Struct, frozen=True):
     slurm_rc: int = 0
 
 
-StepEvent = StepStarted | TaskEvent | StepAbortRequested | StepEnded | StepFailedToStart
+StepEvent = (
+    StepStarted | TaskEvent | StepAbortRequested | StepOverdue | StepOpenedOutput | StepEnded | StepFailedToStart
+)
 
 
 class WaitingStep(msgspec.Struct, frozen=True):

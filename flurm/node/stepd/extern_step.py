@@ -138,10 +138,18 @@ class ExternStepd(Stepd):
     def _run_once(self, max_wait_ms: int | None = None) -> None:
         """Run one event loop iteration, then any usage sample and timers that are due."""
         self.loop.run_once(
-            min((ms for ms in (self.terminator.next_timeout_ms(), max_wait_ms) if ms is not None), default=None)
+            min(
+                (
+                    ms
+                    for ms in (self.terminator.next_timeout_ms(), self.monitor.next_timeout_ms(), max_wait_ms)
+                    if ms is not None
+                ),
+                default=None,
+            )
         )
         if self.sessions.has_processes and time.monotonic() >= self._next_sample_s:
             self._sample_usage()
+        self._monitor_run()
         self.terminator.run_timers()
 
     def _sample_usage(self) -> UsageSample:

@@ -51,14 +51,14 @@ def fork_as_user(plan: StepPlan, cgroup: Cgroup | None, work: Callable[[], objec
     return pid
 
 
-def fork_as_user_unconfined(plan: StepPlan, work: Callable[[], object]) -> int:
+def fork_as_user_unconfined(plan: StepPlan, work: Callable[[], object], *keep_fds: int) -> int:
     """Fork a child that calls `work` as the job's user outside the job's cgroup, and return its PID.
 
     `work` must not execute any program.
     """
     unconfined = plan.copy()
     unconfined["denied"] = []
-    return fork_as_user(unconfined, None, work)
+    return fork_as_user(unconfined, None, work, *keep_fds)
 
 
 def task_epilog_paths(plan: StepPlan) -> list[str]:

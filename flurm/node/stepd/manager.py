@@ -32,7 +32,9 @@ from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.stepd import helper_processes, task
 from flurm.node.stepd.control_socket import ControlServer
 from flurm.node.stepd.jobacct_gather import UsageMeter, UsageSample
+from flurm.node.stepd.probe import Probe
 from flurm.node.stepd.run_clock import RunClock
+from flurm.node.stepd.run_monitor import RunMonitor
 from flurm.node.stepd.slurmd_takeover import slurmd_request_handlers
 from flurm.node.stepd.step_socket import StepSocket
 from flurm.node.stepd.task_process import TaskProcess
@@ -85,6 +87,9 @@ class Stepd:
             self._handle_command, lambda: self.terminator.is_terminating
         )
         self.meter = UsageMeter()
+        self.monitor = RunMonitor(
+            plan, self.clock, self.control, self.tasks, partial(Probe, plan, self.loop, self.terminator.helper_pids)
+        )
         self._sigterm = shutdown.SigtermWatch()
         self.usage_history = UsageHistory(directory.parent, plan["job_id"])
         self.cancel_notice_written = self.unkillable = False
@@ -201,6 +206,7 @@ class Stepd:
             print(f"flurm stepd: {self.plan['name']}: {text}", file=sys.stderr, flush=True)
         if child.output_files:
             output_records.record_opened(self.spool_dir, self.plan, child.output_files)
+            self.monitor.on_output_opened(child.output_files)
             child.output_files = {}
         if child.channel is None:
             self.loop.unwatch(fd)
@@ -221,14 +227,30 @@ class Stepd:
         self.loop.run_once(
             min(
                 ms
-                for ms in (self.terminator.next_timeout_ms(), self.meter.next_timeout_ms(), max_wait_ms)
+                for ms in (
+                    self.terminator.next_timeout_ms(),
+                    self.meter.next_timeout_ms(),
+                    self.monitor.next_timeout_ms(),
+                    max_wait_ms,
+                )
                 if ms is not None
             )
         )
         self.meter.sample_if_due(
             (child.pid for child in self.tasks if child.is_alive and child.has_started), self.usage_history
         )
+        self._monitor_run()
         self.terminator.run_timers()
+
+    def _monitor_run(self) -> None:
+        """Terminate the step if it has stalled or exceeded its job's time limit."""
+        has_exited = bool(self.tasks) and not any(child.is_alive for child in self.tasks)
+        is_ending = has_exited or self.terminator.is_terminating or self.terminator.killed_s is not None
+        if reason := self.monitor.run_timers(is_ending=is_ending):
+            self.cancel_notice_written = False  # The step may have survived an earlier SIGTERM.
+            self._handle_command(
+                {"do": "terminate", "grace_s": self.plan["programs"].get("kill_wait_s", 0), "reason": reason}
+            )
 
     def _on_signal_wakeup(self, events: int = 0) -> None:
         """Drain the signal wakeup socket and reap any children that have exited."""
@@ -278,6 +300,8 @@ class Stepd:
             case {"do": "resume"}:
                 self.clock.resume("suspended")
                 self.terminator.resume()
+            case {"do": "time limit"}:
+                self.monitor.update_time_limit(command)
             case {"do": "notify", "text": str(text)}:
                 self._log_error(text)
             case _:
@@ -410,7 +434,7 @@ class Stepd:
             "unkillable": self.unkillable,
             "interrupted": self._sigterm.interrupted,
         }
-        self._report(status | self._outcome())
+        self._report(status | self.monitor.finish() | self._outcome())
 
     def _outcome(self) -> dict[str, Any]:
         """Return the status fields for the script's wait status and any setup failure."""

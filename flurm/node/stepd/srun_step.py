@@ -204,7 +204,7 @@ class SrunStepd(Stepd):
             if not child.is_alive:
                 self._on_task_exited(child)
         if self.suspend_after_launch and not self.terminator.is_terminating:
-            self.terminator.suspend()
+            self._handle_command({"do": "suspend"})
 
     def _send_task_event(self, event: dict[str, Any]) -> None:
         """Number a task event and publish it for flurmd to forward to srun."""

@@ -1,0 +1,15 @@
+"""Dispatch of FLURM's own requests to the controller, which all travel as REQUEST_FORWARD_DATA."""
+
+from flurm.bridge import tokens
+from flurm.bridge.context import Context
+from flurm.bridge.handler_results import Action, RpcResponse
+from flurm.bridge.nodes import run_reports
+from protocol.messages.launch import ForwardData
+from protocol.run_messages import RUN_ADDRESS
+
+
+def forward_data(request: ForwardData, context: Context) -> RpcResponse | Action:
+    """Select the handler by the request's address. Each handler authorizes its caller."""
+    if request.address == RUN_ADDRESS:
+        return run_reports.handle_run_message(request, context)
+    return tokens.end_login(request, context)

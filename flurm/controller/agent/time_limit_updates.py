@@ -1,0 +1,33 @@
+"""Tracking of the changed time limits that nodes must learn before they are cut off.
+
+A launch carries the job's limit, so only jobs that have been updated need a message. A new leader repeats those
+messages. If one is late, no harm is done while the node can reach a controller, because it asks before it ends a job.
+"""
+
+import msgspec
+
+from flurm.bridge.nodes.run_options import is_supervised, nodes_enforce_time_limit
+from flurm.controller.agent.tasks import AgentTask, TaskKind
+from flurm.core.jobs.overdue import expiry_s
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
+
+
+class TimeLimitUpdates(msgspec.Struct):
+    """The run number and expiry time that were last sent to the nodes of each updated job."""
+
+    sent: dict[int, tuple[int, int | None]] = {}
+
+    def due_tasks(self, job: Job, cluster: Cluster) -> list[AgentTask]:
+        """Return the tasks that send an updated job's time limit to its nodes, unless they were returned before."""
+        limit = job.restarts, expiry_s(cluster, job)
+        if self.sent.get(job.id) == limit or not (job.is_launched and nodes_enforce_time_limit(job, cluster)):
+            return []
+        self.sent[job.id] = limit
+        nodes = job.node_names if is_supervised(job, cluster) else ()
+        # The text keeps a task from counting as a duplicate of one that is in flight with an older limit.
+        return [AgentTask(TaskKind.TIME_LIMIT, name, job.id, job.restarts, text=str(limit)) for name in nodes]
+
+    def prune(self, cluster: Cluster) -> None:
+        """Forget the jobs that no longer run."""
+        self.sent = {job_id: limit for job_id, limit in self.sent.items() if job_id in cluster.active}

@@ -1,0 +1,37 @@
+"""The measurements that nodes add to a job's run history: peak memory and the positions of its output."""
+
+from flurm.core.commands import RecordOutputEnd
+from flurm.core.compat.dispatch import versioned
+from flurm.core.outcome import Outcome
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.registry import MEMORY
+from flurm.core.records.step_usage import MAX_USAGE, StepUsage
+from flurm.core.records.steps import NO_STEPS
+from flurm.core.records.tables import put_job
+
+
+def record_output_end(cluster: Cluster, command: RecordOutputEnd) -> Outcome:
+    """Store the end of a run's output. A job or run that has been forgotten is ignored."""
+    job = cluster.jobs.get(command.job_id)
+    if job is None or not job.runs:
+        return Outcome(cluster)
+    runs = tuple(
+        run.with_(stdout_end=command.stdout_end, stderr_end=command.stderr_end) if run.number == command.run else run
+        for run in job.runs
+    )
+    return Outcome(put_job(cluster, job.with_(runs=runs)))
+
+
+@versioned
+def record_peak_memory(cluster: Cluster, job_id: int, used: StepUsage) -> Cluster:
+    """Count a step's MaxRSS toward the peak memory of the run that holds the job's allocation."""
+    job = cluster.jobs[job_id]
+    if job_id not in cluster.active or (job.is_completing and not job.runs):
+        return cluster
+    peak = min(max((gauge.maximum[0] for gauge in used.gauges if gauge.tres == MEMORY), default=0), MAX_USAGE)
+    if job.is_completing:
+        if peak > job.runs[-1].peak_memory_bytes:
+            return put_job(cluster, job.with_(runs=(*job.runs[:-1], job.runs[-1].with_(peak_memory_bytes=peak))))
+    elif peak > (steps := cluster.steps.get(job_id, NO_STEPS)).peak_memory_bytes:
+        return cluster.with_(steps=cluster.steps.set(job_id, steps.with_(peak_memory_bytes=peak)))
+    return cluster

@@ -1,0 +1,68 @@
+"""The relay between the controller and the stepds that enforce time limits (`flurm.node.stepd.time_limit`)."""
+
+from __future__ import annotations
+
+import errno
+
+import structlog
+
+from flurm.flurmd import messages as m
+from flurm.flurmd.controllers import ControllerClient
+from flurm.flurmd.environment import NodeSystem
+from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
+from flurm.net import rpc
+from flurm.node import spool
+from flurm.node.launch.spec import StepKey, StepOverdue
+from flurm.node.launcher import Launcher
+from flurm.util.threads import background_thread
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.errors import ProtocolError
+from protocol.run_messages import TimeLeft, TimeLeftQuery, decode_run_message
+
+RECHECK_DELAY_S = 60
+"""The extra time that a step gets if a controller responds but does not state the limit."""
+
+log = structlog.get_logger(__name__)
+
+
+def serve_update(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Handle the controller's message that a job's time limit has changed. The caller has checked the sender."""
+    if not isinstance(message := decode_run_message(exchange.record), TimeLeft):
+        return rc_response(errno.EINVAL)
+    return rc_response(0 if system.call(m.STEPS, message, CALL_TIMEOUT_S) else Errno.ESLURM_INVALID_JOB_ID)
+
+
+def apply_update(message: TimeLeft, launcher: Launcher) -> bool:
+    """Pass a changed time limit to the steps of its run, and return whether there are any."""
+
+    def accepts_limit(key: StepKey) -> bool:
+        # The stepd of an earlier release, whose plan lacks this key, would complain in the job's output.
+        plan = spool.read_plan(launcher.spool_dir / key.name)
+        if plan is None or "kill_wait_s" not in plan.get("programs", {}):
+            return False
+        return plan.get("run", {}).get("number", key.restart_count) == message.run
+
+    log.info("received a job's time limit", job=message.job_id, left_s=message.left_s)
+    return launcher.update_time_limit(
+        message.job_id, {"run": message.run, "left_s": message.left_s}, only=accepts_limit
+    )
+
+
+def start_query(event: StepOverdue, controllers: ControllerClient, launcher: Launcher) -> None:
+    """Ask the controller about an overdue step in a background thread, and pass the result to its stepd."""
+    job_id = event.key.job_id
+
+    def query() -> None:
+        result: dict[str, int | None] = {"query": event.query}
+        try:
+            response = controllers.call(MessageType.REQUEST_FORWARD_DATA, TimeLeftQuery(job_id, event.run).to_wire())
+        except (rpc.UnreachableError, ProtocolError) as error:
+            log.warning("job is past its time limit and no controller answers", job=job_id, reason=str(error))
+        else:
+            answer = decode_run_message(response.body)
+            result["left_s"] = answer.left_s if isinstance(answer, TimeLeft) else RECHECK_DELAY_S
+            log.info("checked the time limit of an overdue job", job=job_id, left_s=result["left_s"])
+        launcher.update_time_limit(job_id, result, only=lambda key: key == event.key)
+
+    background_thread(f"asks the controller for the time limit of job {job_id}", query).start()

@@ -1,0 +1,74 @@
+"""The GPU memory and utilization of a step's tasks, from NVIDIA's NVML library.
+
+NVML reports both per process, so jobs that share a GPU are told apart. A task's values are summed over its processes
+and GPUs. Only the stepd of a job with GPUs imports this module, and only its probes load the library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+
+import pynvml
+
+from flurm.node import processes
+
+MIN_INTERVAL_S, MAX_INTERVAL_S = 1.0, 30.0
+
+GpuSample = list[tuple[int, int, int]]
+"""(task ID, memory in bytes, utilization in percent) for each task."""
+
+
+class GpuMeter:
+    """The peak GPU memory and the mean GPU utilization of each task. Times are on the `RunClock`."""
+
+    def __init__(self) -> None:
+        """Start without samples."""
+        self.due_s = MIN_INTERVAL_S
+        self.sampled_s = 0.0
+        self._tasks: dict[int, tuple[int, float, float]] = {}
+        """By task ID: the peak memory, the utilization integrated over time, and that time."""
+
+    def schedule_next(self, now_s: float) -> None:
+        """Set the time of the next sample. The interval grows with the step's age."""
+        self.due_s = now_s + min(max(MIN_INTERVAL_S, now_s / 2), MAX_INTERVAL_S)
+
+    def record(self, sample: GpuSample | None, now_s: float) -> None:
+        """Add a sample that stands for the time since the last one. None stops the sampling."""
+        if sample is None:
+            self.due_s = math.inf
+        elapsed_s, self.sampled_s = now_s - self.sampled_s, now_s
+        for task, memory, percent in sample or ():
+            peak, integral, total_s = self._tasks.get(task, (0, 0.0, 0.0))
+            self._tasks[task] = max(peak, memory), integral + percent * elapsed_s, total_s + elapsed_s
+
+    def totals(self) -> GpuSample:
+        """Return the peak memory and mean utilization so far."""
+        return [(task, peak, round(area / total_s)) for task, (peak, area, total_s) in self._tasks.items() if total_s]
+
+
+def sample_gpu_usage(task_by_pid: dict[int, int], window_s: float) -> GpuSample | None:
+    """Measure the tasks over the last `window_s`, or return None if the host has no NVML. This may block."""
+    try:
+        pynvml.nvmlInit()
+    except pynvml.NVMLError as error:
+        return None if error.value == pynvml.NVML_ERROR_LIBRARY_NOT_FOUND else []
+    memory: dict[int, int] = {}
+    percent: dict[int, float] = {}
+    for index in range(pynvml.nvmlDeviceGetCount()):
+        with contextlib.suppress(pynvml.NVMLError):  # An idle GPU has no samples, and some models have none at all.
+            gpu = pynvml.nvmlDeviceGetHandleByIndex(index)
+            for process in pynvml.nvmlDeviceGetComputeRunningProcesses(gpu):
+                memory[process.pid] = memory.get(process.pid, 0) + (process.usedGpuMemory or 0)
+            samples: dict[int, list[int]] = {}
+            for sample in pynvml.nvmlDeviceGetProcessUtilization(gpu, int((time.time() - window_s) * 1e6)):
+                samples.setdefault(sample.pid, []).append(sample.smUtil)
+            for pid, values in samples.items():
+                percent[pid] = percent.get(pid, 0) + sum(values) / len(values)
+    pynvml.nvmlShutdown()
+    members = {task: (pid, *processes.descendants(pid)) for pid, task in task_by_pid.items()}
+    return [
+        (task, sum(memory.get(pid, 0) for pid in pids), round(sum(percent.get(pid, 0) for pid in pids)))
+        for task, pids in members.items()
+    ]

@@ -1,0 +1,107 @@
+"""Tests of the placement of jobs that need a current flurmd, and of what the controller and nodes say about runs."""
+
+import pytest
+
+from flurm.bridge.context import Context
+from flurm.bridge.nodes.credentials import job_credential
+from flurm.bridge.nodes.run_reports import handle_run_message
+from flurm.core import commands as c
+from flurm.core.effects import Done, Rejected
+from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.fault_tolerance import FaultTolerance
+from flurm.core.records.nodes import NodeFacts
+from flurm.core.records.registry import MEMORY
+from flurm.core.records.step_usage import StepUsage, TresUsage
+from flurm.core.records.steps import StepSpec
+from flurm.core.select.placement import NEEDS_SUPERVISION
+from flurm.node.launch.run_options import load_run_options
+from protocol.messages.launch import ForwardData
+from protocol.run_messages import RUN_ADDRESS, OutputOpened, RunTimedOut, TimeLeftQuery, decode_run_message
+from protocol.versions import NEWEST
+from tests.support.core.world import ALICE, World
+
+WATCHED = FaultTolerance(stall_timeout_s=60)
+
+
+def upgrade(world, name="n2"):
+    facts = NodeFacts(cpus=2, real_memory_mib=1000, is_flurm=True, supervises_runs=True)
+    world.do(c.RegisterNode(name, facts, (), now_s=world.now_s))
+    return world
+
+
+def send(world, record, uid=0):
+    return handle_run_message(record, Context(world.cluster, NEWEST, uid, uid, world.now_s))
+
+
+def launch_options(world, job_id):
+    job = world.job(job_id)
+    return load_run_options(job_credential(job, world.cluster, world.now_s, version=NEWEST, step_nodes=job.batch_host))
+
+
+def memory(peak):
+    return StepUsage(gauges=(TresUsage(MEMORY, "in", peak, (peak, 0, 0), (peak, 0, 0)),))
+
+
+@pytest.mark.parametrize("options", [WATCHED, FaultTolerance(fence=True)])
+def test_job_is_refused_until_a_node_can_supervise_it_and_then_runs_there(options):
+    world = World()
+    assert world.try_submit(fault_tolerance=options).text == NEEDS_SUPERVISION
+    upgrade(world)
+    assert world.try_submit(fault_tolerance=options, min_nodes=2).text == NEEDS_SUPERVISION
+    assert world.job(world.start(fault_tolerance=options)).node_names == ("n2",)
+
+
+def test_job_leaves_a_node_whose_daemon_was_downgraded():
+    world = upgrade(World())
+    job_id = world.start(fault_tolerance=WATCHED)
+    world.register("n2", jobs=(job_id,))
+    assert world.state(job_id) is JobState.PENDING
+
+
+def test_launch_has_options_only_on_request_and_never_for_slurmd():
+    world = upgrade(World(over_time_limit_min=2))
+    assert launch_options(world, world.start(required_nodes="n2")) == {}
+    assert launch_options(world, world.start(required_nodes="n1", fault_tolerance=FaultTolerance(retries=1))) == {}
+    options = launch_options(world, world.start(fault_tolerance=WATCHED, time_limit_min=1))
+    assert options == {"number": 0, "stall_timeout_s": 60, "time_left_s": 180}
+
+
+@pytest.mark.parametrize(("run", "left_s"), [(0, 50), (1, 0)])
+def test_only_the_current_run_has_time_left(run, left_s):
+    world = World()
+    job_id = world.start(time_limit_min=1)
+    world.now_s += 10
+    assert decode_run_message(send(world, TimeLeftQuery(job_id, run).to_wire())[1]).left_s == left_s
+
+
+def test_allocation_times_out_on_the_report_of_a_step():
+    world = World()
+    job_id = world.start(digest=None, response_port=1, notice_port=1)
+    assert send(world, RunTimedOut(job_id, 1).to_wire()) == Done()
+    world.do(send(world, RunTimedOut(job_id, 0).to_wire()).command)
+    assert world.state(job_id) is JobState.TIMEOUT
+
+
+def test_run_messages_from_users_and_malformed_ones_are_refused():
+    world = World()
+    assert send(world, RunTimedOut(world.start(), 0).to_wire(), ALICE) == Rejected(Refusal.USER_ID_MISSING)
+    assert send(world, ForwardData(RUN_ADDRESS, 1, b"{")) == Rejected(Refusal.INVALID_ARGUMENT)
+
+
+def test_next_run_marks_the_end_of_earlier_output_in_shared_files():
+    world = World()
+    job_id = world.start(std_err="err-%r")
+    world.requeue(job_id)
+    world.do(send(world, OutputOpened(job_id, 1, 80, 0).to_wire()).command)
+    assert [(run.stdout_end, run.stderr_end) for run in world.job(job_id).runs] == [(80, None)]
+    assert world.do(c.RecordOutputEnd(99, 0, 1, 1, now_s=world.now_s)) == Done()
+
+
+@pytest.mark.parametrize(("step_peak", "script_peak"), [(9, 5), (5, 9)])
+def test_peak_memory_of_a_run_is_that_of_its_largest_step(step_peak, script_peak):
+    world = World()
+    job_id = world.start()
+    world.do(c.CreateStep(now_s=world.now_s, user_id=ALICE, job_id=job_id, spec=StepSpec()))
+    world.do(c.StepEnded(now_s=world.now_s, job_id=job_id, step_id=0, first=0, last=0, used=memory(step_peak)))
+    world.do(c.BatchEnded(job_id, "n1", 256, used=memory(script_peak), now_s=world.now_s))
+    assert [run.peak_memory_bytes for run in world.job(job_id).runs] == [9]
