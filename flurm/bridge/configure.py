@@ -24,6 +24,7 @@ from flurm.core.jobs.targets import parse_tasks
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
+from flurm.core.records.node_health import QuarantineSettings
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select.demand import SELECT_TYPE_PARAMETERS
@@ -154,7 +155,14 @@ def _build_settings(config: Config) -> Settings:
         power=build_power_saving(config),
         buffers=burst_buffer_settings(config),
         mcs=build_mcs_settings(config),
+        quarantine=_build_quarantine_settings(config),
     )
+
+
+def _build_quarantine_settings(config: Config) -> QuarantineSettings | None:
+    if not config.quarantine:
+        return None
+    return QuarantineSettings(config.quarantine_min_users, config.quarantine_max_fraction, config.quarantine_hold_time)
 
 
 _MAX_RESUME_TIMEOUT_S = 0xFFFF

@@ -225,6 +225,16 @@ class Config(SiteSettings, frozen=True, kw_only=True):
 
     heartbeat_interval: int = 30000
     heartbeat_timeout: int = 90000
+    quarantine: bool = False
+    quarantine_min_users: int = 2
+    quarantine_max_fraction: float = 0.1
+    quarantine_hold_time: int = 300
+    quarantine_check_interval: int = 60
+    quarantine_check_timeout: int = 30
+    quarantine_check_mounts: tuple[str, ...] = ()
+    quarantine_check_disks: tuple[str, ...] = ()
+    quarantine_min_free_space: int = 100
+    quarantine_check_gpus: bool = True
     node_down_threshold: int = 3
     probe_nodes_on_failure: bool = True
 

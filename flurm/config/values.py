@@ -174,6 +174,14 @@ def strings(value: object) -> tuple[str, ...]:
     raise ValueError("expected a list of names")
 
 
+def absolute_paths(value: object) -> tuple[str, ...]:
+    """Parse a list of at most 64 absolute paths."""
+    paths = strings(value)
+    if len(paths) > 64 or not all(path.startswith("/") and path.isprintable() for path in paths):
+        raise ValueError('expected at most 64 absolute paths, such as ["/home", "/scratch"]')
+    return paths
+
+
 def host_patterns(value: object) -> tuple[str, ...]:
     """Parse a list of host names, in which `*.example.org` matches all subdomains and `*` matches any name."""
     patterns = strings(value)

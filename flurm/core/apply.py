@@ -41,6 +41,7 @@ from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import failure_probes, future, join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
 from flurm.core.nodes import updates as node_updates
+from flurm.core.nodes.health import quarantine
 from flurm.core.nodes.power import power_save as power
 from flurm.core.outcome import Outcome
 from flurm.core.policy import priority, usage
@@ -111,6 +112,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.NodesMissing: nodes.handle_not_responding,
     c.NodesProbed: failure_probes.handle_probed,
     c.UpdateNode: node_updates.update,
+    c.QuarantineNode: quarantine.drain,
+    c.ReleaseNode: quarantine.release,
     c.CreateNodes: dynamic_nodes.create,
     c.DeleteNodes: dynamic_nodes.delete,
     c.ClaimFutureNode: future.claim,

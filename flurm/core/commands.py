@@ -562,6 +562,19 @@ class UpdateNode(Command, frozen=True):
     """Node fields by name."""
 
 
+class QuarantineNode(Command, frozen=True):
+    """Drain a bad node, unless it is already out of service or too many nodes are quarantined. Reply: Done."""
+
+    name: str
+    reason: str
+
+
+class ReleaseNode(Command, frozen=True):
+    """Return a node that has passed its health checks to service, if its quarantine may end. Reply: Done."""
+
+    name: str
+
+
 class CreateNodes(Command, frozen=True):
     """Create dynamic nodes (`scontrol create nodename=`). Reply: Done or Rejected."""
 
@@ -843,6 +856,7 @@ AnyCommand = (
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
+    | QuarantineNode | ReleaseNode
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SuspendJob | GangTick | SuspendAcked

@@ -21,7 +21,7 @@ from flurm.core.records.text_budget import MAX_UNCOUNTED_CHARS
 from flurm.core.select import licenses
 from flurm.core.select.exclusive_user import NodeUsers, needs_user_exclusive
 from flurm.core.select.placement import resource_request_of
-from flurm.sched import job_shapes, limits
+from flurm.sched import avoidance, job_shapes, limits
 from flurm.sched.backfill import BackfillState
 from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.job_shapes import JobShape
@@ -86,9 +86,22 @@ class EligibilityChecker:
         shape = self.shape_of(spec, partition, context, reservation, self._max_switches(job) if spec.req_switch else 0)
         if spec.time_min_min:
             shape = self.shorten_to_limits(spec, shape, context)
+        if job.runs or spec.user_id in self._cluster.avoided_nodes:
+            nodes, change_s = avoidance.nodes_to_exclude(self._cluster, job, shape, self._backfill.idle, self._now_s)
+            shape = self.avoiding(shape, nodes)
+            self.wakes_s.add(change_s)
         if not spec.reservation and self._outlasts_reservation(shape):  # Too long for a MAGNETIC one.
             return PendingReason(Reason.RESERVATION, reservation=reservation)
         return context.denial or shape.static_reason or self._blocking_reason(job, shape, context) or (shape, context)
+
+    def avoiding(self, shape: JobShape, nodes: int) -> JobShape:
+        """Return the shape that the jobs with this request share if they avoid the nodes in a mask."""
+        if not nodes:
+            return shape
+        if (result := self._shapes.get((shape, nodes))) is None:
+            result = self._shapes[shape, nodes] = shape.excluding(nodes)
+            result.avoided = nodes
+        return result
 
     def _outlasts_reservation(self, shape: JobShape) -> bool:
         """Return whether a job started now would outlast its reservation; False if it has no time limit."""
@@ -115,7 +128,8 @@ class EligibilityChecker:
         if not minimum <= minutes < requested:
             return shape
         shorter = spec.with_(time_limit_min=minutes)
-        return self.shape_of(shorter, shape.partition, context, shape.reservation, shape.demand.max_switches)
+        shortened = self.shape_of(shorter, shape.partition, context, shape.reservation, shape.demand.max_switches)
+        return self.avoiding(shortened, shape.avoided)
 
     def _limit_context(self, spec: JobSpec, partition: Partition) -> LimitContext:
         """Return the cached accounting limits and account and QOS access result of a job in a partition."""

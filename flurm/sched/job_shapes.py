@@ -57,6 +57,8 @@ class JobShape:
     """The pending reason for all further jobs of this shape, once none can get a backfill reservation."""
     reduced: dict[Demand, JobShape] = field(default_factory=dict)
     """Smaller variants tried in order to satisfy limits (`limit_fallback`)."""
+    avoided: int = 0
+    """The mask of the nodes that are left out of `eligible` for now because of earlier failures (`avoidance`)."""
 
     @property
     def excludes_others(self) -> bool:

@@ -28,7 +28,7 @@ from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.reservations.access import reservation_names
-from flurm.sched import hetjob_placement
+from flurm.sched import avoidance, hetjob_placement
 from flurm.sched.backfill import BLOCKED_BY_PRIORITY, BackfillState
 from flurm.sched.backfill_table import BackfillTable
 from flurm.sched.cache.cycle_cache import CycleCache
@@ -195,6 +195,9 @@ class JobStarter:
             if best is None or reason.is_more_informative(best):
                 is_other = name != job.partition and len(job.spec.partitions) > 1
                 best = replace(reason, partition=name) if is_other else reason
+        for shape in self.tried_shapes[-len(attempts) :]:
+            if shape.avoided and best is not None:
+                best = replace(best, avoided=as_mask(best.avoided | shape.avoided))
         return best or PendingReason(Reason.PARTITION_DOWN)
 
     def _try_start_in_tier(self, job: Job, task_id: int | None, names: Iterable[str], tier: int) -> bool:
@@ -257,6 +260,7 @@ class JobStarter:
             limit_reason = None
             for variant, variant_shape in self._request_variants(job, shape, context):
                 if (allocation := self._place_now(variant_shape)) is not None:
+                    allocation = self._prefer_other_nodes(job, variant_shape, allocation) if job.runs else allocation
                     limit_reason = self._start_within_limits(variant, task_id, variant_shape, context, allocation)
                     if limit_reason is None or not job.spec.prefer:
                         return limit_reason
@@ -305,9 +309,10 @@ class JobStarter:
     ) -> JobShape:
         """Return a job's resource needs with another time limit, in `template`'s partition and reservation."""
         spec = spec.with_(time_limit_min=minutes)
-        return self._eligibility.shape_of(
+        shape = self._eligibility.shape_of(
             spec, template.partition, context, template.reservation, template.demand.max_switches
         )
+        return self._eligibility.avoiding(shape, template.avoided)
 
     def _backfill_shape(self, spec: JobSpec, shape: JobShape, context: LimitContext) -> JobShape:
         """Return the variant of a job's request for which to make a backfill reservation.
@@ -343,6 +348,11 @@ class JobStarter:
             allocation = shape.constraints.place(shape.demand, free, candidates, self.now_s, end_s)
         shape.failed = allocation is None and among == -1
         return allocation
+
+    def _prefer_other_nodes(self, job: Job, shape: JobShape, allocation: Allocation) -> Allocation:
+        """Move a retry's allocation off the nodes on which the job has failed, if enough others are free."""
+        failed = avoidance.nodes_of_runs(self.cluster, avoidance.failed_runs(job)) & ~shape.demand.required
+        return (self._place_now(shape, ~failed) if allocation.node_mask & failed else None) or allocation
 
     def _start_within_limits(
         self, job: Job, task_id: int | None, shape: JobShape, context: LimitContext, allocation: Allocation

@@ -9,7 +9,9 @@ from flurm.core.records.cluster import Cluster
 from flurm.sched.cache.cycle_cache import CycleCache, scheduling_config_of
 from flurm.sched.plan import Plan, SchedulingCycle
 
-_TABLES = attrgetter("jobs", "nodes", "reservations", "priority_state", "usage", "qos_usage", "pools", "buffers")
+_TABLES = attrgetter(
+    "jobs", "nodes", "reservations", "priority_state", "usage", "qos_usage", "pools", "buffers", "avoided_nodes"
+)
 
 
 def scheduling_inputs(cluster: Cluster) -> tuple[object, ...]:

@@ -44,6 +44,8 @@ class PendingReason(msgspec.Struct, frozen=True, gc=False):
     """The partition that this reason applies to, if it is not the first that the job requests."""
     component_id: int = 0
     """The heterogeneous job component that blocks all others, if a single one does."""
+    avoided: Mask = EMPTY
+    """The nodes that the job does not use for now because of earlier failures."""
 
     @property
     def weight(self) -> int:

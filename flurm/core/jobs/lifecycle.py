@@ -28,7 +28,7 @@ from flurm.core.jobs import accounts, expedite, implicit_time_limit, interactive
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
-from flurm.core.nodes.drain import is_drained_or_failing
+from flurm.core.nodes.drain import is_drained_or_failing, is_quarantined
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.policy import preempt_rules, priority, usage
 from flurm.core.records.array_index import counts_as_failure
@@ -158,7 +158,8 @@ def hold_failed_launch(cluster: Cluster, job: Job, now_s: int) -> Outcome:
 
 def with_drain(cluster: Cluster, node: Node, reason: str, now_s: int) -> Node:
     """Return the node drained with the given reason, or unchanged if already drained or failing."""
-    if is_drained_or_failing(cluster, node):
+    # A quarantine ends by itself, so it must not hide a drain that needs an administrator.
+    if is_drained_or_failing(cluster, node) and not is_quarantined(cluster, node):
         return node
     return node.with_(flags=node.flags | NodeFlag.DRAIN, reason=reason, reason_s=now_s, reason_uid=0)
 

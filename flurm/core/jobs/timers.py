@@ -12,6 +12,7 @@ from flurm.core.jobs.lifecycle import needs_wake
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.nodes import reboots
 from flurm.core.nodes.admin_states import RESUME_AFTER_EXPIRED
+from flurm.core.nodes.health import evidence
 from flurm.core.nodes.power import power_save as power
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import REMINDERS, JobState
@@ -47,10 +48,12 @@ class DueWork(NamedTuple):
 
     srun_completions: tuple[c.BatchEnded, ...] = ()
     """Job completions that srun could not report."""
+    drains: tuple[c.QuarantineNode, ...] = ()
 
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """Yield the commands that perform the due work."""
         yield from self.srun_completions
+        yield from self.drains
         if self.reminders:
             yield c.SendTimeLimitWarnings(now_s=now_s, ids=self.reminders)
         if self.timed_out:
@@ -114,6 +117,7 @@ def find_due_work(
         power.is_tick_due(cluster, now_s), buffer_results.is_tick_due(cluster, now_s),
         tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),
         tuple(completions.values()),
+        drains=tuple(evidence.due_drains(cluster, now_s)),
     )  # fmt: skip
 
 

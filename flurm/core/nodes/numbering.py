@@ -11,6 +11,7 @@ from typing import NamedTuple
 from immutables import Map
 
 from flurm.core.compat.dispatch import versioned
+from flurm.core.nodes.health.quarantine import forget_node
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
@@ -26,6 +27,8 @@ def renumber_nodes(cluster: Cluster, names: list[str]) -> Cluster:
     if order[: len(cluster.node_order)] == cluster.node_order:
         return cluster.with_(node_order=order)
     new_index = {name: i for i, name in enumerate(order)}
+    for name in {*cluster.node_failures, *cluster.quarantines}.difference(order):
+        cluster = forget_node(cluster, name)
     index_map = {old: new_index[name] for old, name in enumerate(cluster.node_order) if name in new_index}
     placed = (job for job in cluster.jobs.values() if job.allocation or job.planned_nodes or job.completing)
     jobs = cluster.jobs.update({job.id: remap_job(cluster, job, index_map) for job in placed})

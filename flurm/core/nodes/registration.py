@@ -14,7 +14,7 @@ from flurm.core.effects import (
 from flurm.core.jobs import expedite, interactive, lifecycle, resize, retries
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import gres_validation, reboots
-from flurm.core.nodes.drain import is_drained_or_failing
+from flurm.core.nodes.drain import is_drained_or_failing, is_quarantined
 from flurm.core.nodes.power import jobs as power_jobs
 from flurm.core.nodes.power import states as power
 from flurm.core.outcome import Outcome, rejected
@@ -207,7 +207,7 @@ def mark_invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
     return node.with_(
         state=NodeState.IDLE if node.state is NodeState.UNKNOWN else node.state,
         flags=node.flags | NodeFlag.DRAIN | NodeFlag.INVALID_REG,
-        stays_drained=bool(was_drained),
+        stays_drained=bool(was_drained) and not is_quarantined(cluster, node),
         reason=fault, reason_s=now_s, reason_uid=cluster.settings.slurm_user_id,
     )  # fmt: skip
 

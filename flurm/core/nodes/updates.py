@@ -3,7 +3,14 @@
 from flurm.core.commands import UpdateNode
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, Effect, Rejected, Reply, ScheduleSoon
-from flurm.core.nodes.admin_states import RESUME_AFTER_EXPIRED, explain_rejection, is_in_service, set_state
+from flurm.core.nodes.admin_states import (
+    BACK_IN_SERVICE,
+    RESUME_AFTER_EXPIRED,
+    explain_rejection,
+    is_in_service,
+    set_state,
+)
+from flurm.core.nodes.health import quarantine
 from flurm.core.nodes.numbering import recompute_partitions
 from flurm.core.nodes.power import states as power
 from flurm.core.nodes.power.max_powered import PoweredNodeLimit
@@ -47,8 +54,10 @@ def update_nodes(cluster: Cluster, names: list[str], command: UpdateNode) -> Out
         node = with_field_changes(
             cluster, cluster.nodes[name], command, {field: values[index] for field, values in per_node.items()}
         )
-        cluster = put_node(cluster, node)
-        if command.state is None:
+        avoided_before = cluster.avoided_nodes
+        cluster = _override_quarantine(put_node(cluster, node), name, command)
+        was_only_avoided = cluster.avoided_nodes is not avoided_before and is_in_service(node)
+        if command.state is None or was_only_avoided:
             continue
         result = set_state(cluster, node, command)
         if not isinstance(result, Refusal):
@@ -60,6 +69,14 @@ def update_nodes(cluster: Cluster, names: list[str], command: UpdateNode) -> Out
         for node in filter(is_in_service, [cluster.nodes[name] for name in names]):
             cluster = put_node(cluster, node.without_reason())
     return Outcome(finish_update(cluster, command), reply, (*effects, ScheduleSoon()))
+
+
+def _override_quarantine(cluster: Cluster, name: str, command: UpdateNode) -> Cluster:
+    """Clear the evidence against a node that is resumed, or make a quarantine the administrator's own drain."""
+    if command.state in BACK_IN_SERVICE:
+        return quarantine.clear_evidence(cluster, name)
+    takes_over = command.state in ("drain", "fail", "down") or command.reason is not None
+    return quarantine.hand_over(cluster, name) if takes_over else cluster
 
 
 def check_power_limit(cluster: Cluster, names: list[str], command: UpdateNode) -> Rejected | None:

@@ -24,7 +24,7 @@ from flurm.core.records.federation import Membership
 from flurm.core.records.federation_messages import LockRequest, OutboxEntry, RemoteDependencies, SiblingChannel
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.mcs import Mcs
-from flurm.core.records.node_health import NodeFailure
+from flurm.core.records.node_health import Avoidance, NodeFailure, Quarantine, QuarantineSettings
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
@@ -115,6 +115,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """Whether a job may require or prefer features that no node has yet, or request more licenses than exist."""
     mcs: Mcs | None = None
     """None without an MCSPlugin, and before machine version 3."""
+    quarantine: QuarantineSettings | None = None
+    """None if quarantine is off, and before machine version 5."""
 
 
 class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
@@ -304,6 +306,10 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """The state machine version that determines how commands are applied (`flurm.core.versions`)."""
     node_failures: Map[str, tuple[NodeFailure, ...]] = Map()
     """The runs that recently failed on each node, oldest first (`flurm.core.nodes.health.failures`)."""
+    avoided_nodes: Map[int, tuple[Avoidance, ...]] = Map()
+    """The nodes that each uid's jobs avoid or have recently avoided."""
+    quarantines: Map[str, Quarantine] = Map()
+    """The latest quarantine by node name."""
 
     @property
     def registry(self) -> Registry:

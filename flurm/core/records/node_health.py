@@ -25,3 +25,31 @@ class NodeFailure(Record, frozen=True):
     def display_id(self) -> str:
         """The job ID as squeue shows it."""
         return str(self.job_id) if self.task_id is None else f"{self.array_job_id}_{self.task_id}"
+
+
+class Avoidance(Record, frozen=True):
+    """A period in which one user's jobs keep off a node (`flurm.core.nodes.health.avoidance`)."""
+
+    node: str
+    until_s: int
+    duration_s: int
+    unconfirmed_array_id: int = 0
+    """The array whose next success elsewhere confirms its failures on the node, or 0."""
+
+
+class Quarantine(Record, frozen=True):
+    """The latest quarantine of a node. It is kept after the node has returned, to lengthen the next one."""
+
+    reason: str
+    hold_s: int
+    until_s: int
+    """The earliest time at which the node may return, or the time at which it did."""
+    is_active: bool = True
+
+
+class QuarantineSettings(Record, frozen=True):
+    """The `quarantine_*` keys of flurm.toml."""
+
+    min_users: int
+    max_fraction: float
+    hold_s: int

@@ -16,8 +16,9 @@ from typing import Any
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.sched.avoidance import failed_runs
 from flurm.sched.backfill_table import BackfillTable
-from flurm.sched.cache.equivalence_keys import get_key_cache
+from flurm.sched.cache.equivalence_keys import NO_GROUP, get_key_cache
 from flurm.sched.cache.queue_entries import RANK, JobGroup, QueueEntry, insert_entries, remove_entries
 from flurm.sched.queue import is_ready
 from flurm.sched.ranking import JobOption, Ranking
@@ -146,13 +147,14 @@ class QueueIndex:
         for key, job in jobs:
             if job is None or not is_ready(job, now_s):
                 continue
-            spec, is_plain = job.spec, job.array is None and not job.het_components
+            spec, is_plain = job.spec, job.array is None and not job.het_components and not job.runs
             if is_plain and (known := by_spec.get(spec)):
                 group_key, members = known
                 entry = entries[job.id] = QueueEntry(key, job, group_key)
                 members.append(entry)
                 continue
-            shared_key = key_cache[spec].group
+            # Each retry avoids its own nodes for its own time.
+            shared_key = NO_GROUP if job.runs and failed_runs(job) else key_cache[spec].group
             group_key = shared_key or job.id
             if job.array is not None and job.array.max_running:
                 group_key = group_key, job.array.job_id

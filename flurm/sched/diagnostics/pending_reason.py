@@ -30,6 +30,7 @@ from flurm.core.select.node_names import NodeListError, compress, expand
 from flurm.core.select.placement import resource_request_of
 from flurm.core.select.request import takes_whole_nodes
 from flurm.sched.budget import DEFERRED_REASON
+from flurm.sched.diagnostics.why_avoidance import describe_avoidance
 from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
 from flurm.sched.job_shapes import max_duration_s
 from flurm.sched.results import PendingReason
@@ -52,6 +53,9 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
     if text is None:
         pending = reasons.get(job.id) or PendingReason(job.reason, job.reason_text, job.start_s)
         text = _describe_queued(cluster, job, pending, reasons, now_s)
+        if pending.avoided and (avoided := describe_avoidance(cluster, job, pending.avoided, now_s)):
+            lacks_nodes = pending.reason is Reason.RESOURCES
+            text = f"is waiting for other nodes: {avoided}" if lacks_nodes else f"{text}; {avoided}"
         if pending.start_s > now_s and not _is_blocked_by_floating(cluster, pending):
             text += f"; {_describe_start(cluster, job, pending, now_s)}"
     return f"Job {arrays.format_squeue_id(job)} {text}."

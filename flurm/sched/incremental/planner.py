@@ -122,6 +122,8 @@ class _PlannerState:
         if self._wake_s is not None and now_s >= self._wake_s:
             self._wake_s, changes = None, changes._replace(nodes=self.cache.free.usable | changes.nodes)
             self._sweep.request()
+        if cluster.avoided_nodes is not before.avoided_nodes:
+            changes = changes._replace(nodes=self.cache.free.usable | changes.nodes)
         self._add_quick_work(before, changes, queue)
         # The last cycle may have stopped at its limit of preemptions.
         if is_renumbered or self._last_plan.preemptions or _ELIGIBILITY_INPUTS(before) != _ELIGIBILITY_INPUTS(cluster):

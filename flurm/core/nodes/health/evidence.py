@@ -1,0 +1,65 @@
+"""The leader's decisions to drain a node or return it to service, from failed jobs and health checks."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from flurm.core.commands import QuarantineNode, ReleaseNode
+from flurm.core.nodes.health import quarantine
+from flurm.core.nodes.health.avoidance import MIN_FAILURES, is_evidence
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.fault_tolerance import RunCause
+from flurm.core.records.node_health import NodeFailure
+from flurm.core.records.nodes import Node
+from flurm.core.records.wait_status import split_wait_status
+
+MAX_REASON_CHARS = 300
+SCANNED_NODES_PER_S = 500
+
+
+def due_drains(cluster: Cluster, now_s: int) -> Iterator[QuarantineNode]:
+    """Yield the drains that failed jobs justify. Each second's call examines a part of a large cluster."""
+    if (settings := cluster.settings.quarantine) is None:
+        return
+    parts = len(cluster.node_order) // SCANNED_NODES_PER_S + 1
+    for name in filter(cluster.node_failures.__contains__, cluster.node_order[now_s % parts :: parts]):
+        failures = _confirmed_failures(cluster, cluster.nodes[name], now_s)
+        users = {failure.user_id for failure in failures}
+        if len(failures) < MIN_FAILURES or len(users) < settings.min_users or cluster.nodes[name].is_out_of_service:
+            continue
+        if quarantine.is_at_cap(cluster):
+            return
+        # Every user can read a node's reason, so it names no job and no user.
+        causes = ", ".join(cause for cause, _ in Counter(map(_describe, failures)).most_common(3))
+        reason = f"Quarantine: {len(failures)} runs of {len(users)} users failed here but succeed elsewhere ({causes})"
+        yield QuarantineNode(name, reason, now_s=now_s)
+
+
+def decide_on_health(
+    cluster: Cluster, node: Node, problems: Sequence[str], now_s: int
+) -> QuarantineNode | ReleaseNode | None:
+    """Return the command that the result of a node's health checks calls for, or None if nothing changes."""
+    if not problems:
+        return ReleaseNode(node.name, now_s=now_s) if quarantine.may_return(cluster, node, now_s) else None
+    if node.is_out_of_service or quarantine.is_at_cap(cluster):
+        return None
+    reason = f"Quarantine: health check failed: {'; '.join(problems)}"[:MAX_REASON_CHARS]
+    return QuarantineNode(node.name, "".join(char if char.isprintable() else " " for char in reason), now_s=now_s)
+
+
+def _confirmed_failures(cluster: Cluster, node: Node, now_s: int) -> list[NodeFailure]:
+    """Return the failures that only this node can have caused, of work that has succeeded elsewhere."""
+    failures = [
+        failure
+        for failure in cluster.node_failures[node.name]
+        if failure.succeeded_elsewhere_s and failure.node_count == 1 and is_evidence(failure, now_s)
+    ]
+    # Failures arrive sooner than successes, so a task that is still running here may yet clear its array's failures.
+    running = {job.array.job_id for job in map(cluster.jobs.__getitem__, node.jobs) if job.array} if failures else ()
+    return [failure for failure in failures if failure.array_job_id not in running]
+
+
+def _describe(failure: NodeFailure) -> str:
+    if failure.cause is not RunCause.EXIT:
+        return failure.cause.value
+    code, signal_number = split_wait_status(failure.exit_status)
+    return f"signal {signal_number}" if signal_number else f"exit code {code}"

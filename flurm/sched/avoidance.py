@@ -1,0 +1,82 @@
+"""The nodes that a job keeps off because it, or other jobs of its owner, failed there.
+
+A bad node is usually the only idle one, so a mere preference would send every retry back to it. A job therefore treats
+such nodes as excluded, but only for a bounded time and only if it could run without them. After that time, a retry
+still takes other nodes first if they are free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from flurm.core.nodes.health.avoidance import MAX_PERIOD_S, PROBATION_S
+from flurm.core.nodes.health.failures import FAILURE_CAUSES
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.fault_tolerance import JobRun
+from flurm.core.records.jobs import Job
+from flurm.sched.cache.idle_cluster import IdleCluster
+from flurm.sched.job_shapes import JobShape
+
+RETRY_WAIT_S = 60
+"""How long a retry waits for nodes on which it has not failed, counted from the end of its retry delay."""
+
+
+class AvoidedNodes(NamedTuple):
+    """The time until which a job avoids each node, by node name."""
+
+    for_job: dict[str, int]
+    """The nodes on which the job itself has failed."""
+    for_user: dict[str, int]
+
+
+def failed_runs(job: Job) -> list[JobRun]:
+    """Return the failed runs of a job with retries, oldest first. Other requeued jobs are placed as in Slurm."""
+    return [run for run in job.runs if run.cause in FAILURE_CAUSES] if job.spec.fault_tolerance.retries else []
+
+
+def nodes_of_runs(cluster: Cluster, runs: Iterable[JobRun]) -> int:
+    """Return the mask of the nodes that may have caused these runs to fail."""
+    return _mask_of(cluster, (name for run in runs for name in run.failed_nodes or run.nodes))
+
+
+def avoided_nodes(cluster: Cluster, job: Job, now_s: int) -> AvoidedNodes:
+    """Return the nodes that a job avoids now, provided that it can run without them."""
+    entries = cluster.avoided_nodes.get(job.spec.user_id, ()) if cluster.settings.quarantine else ()
+    for_job: dict[str, int] = {}
+    if runs := failed_runs(job):
+        ready_s = max(runs[-1].end_s, job.spec.begin_s)
+        for_job = {name: ready_s + RETRY_WAIT_S for run in runs for name in run.failed_nodes or run.nodes}
+        # A retry leaves the test of a suspect node to jobs that have not failed there, or it would use up its retries.
+        for entry in entries:
+            if entry.node in for_job:
+                for_job[entry.node] = max(for_job[entry.node], min(entry.until_s + PROBATION_S, ready_s + MAX_PERIOD_S))
+    return AvoidedNodes(
+        {name: until_s for name, until_s in for_job.items() if until_s > now_s},
+        {entry.node: entry.until_s for entry in entries if entry.until_s > now_s},
+    )
+
+
+def nodes_to_exclude(cluster: Cluster, job: Job, shape: JobShape, idle: IdleCluster, now_s: int) -> tuple[int, int]:
+    """Return the mask of the nodes to exclude from a job's shape, and the time at which it changes (0 for never)."""
+    for_job, for_user = avoided_nodes(cluster, job, now_s)
+    # The components of a heterogeneous job could each fit without the nodes, and yet not fit together.
+    if not (for_job or for_user) or job.het_components or shape.static_reason is not None:
+        return 0, 0
+    usable = shape.eligible & idle.usable
+    for other in shape.constraints.overlapping(now_s, now_s + shape.duration_s):
+        usable &= ~other.nodes
+    suspect, failed = _mask_of(cluster, for_user) & usable, _mask_of(cluster, for_job)
+    if 2 * suspect.bit_count() > usable.bit_count():  # Jobs that fail on most nodes are themselves at fault.
+        suspect = 0
+    excluded = 0
+    for nodes in (suspect, failed & nodes_of_runs(cluster, failed_runs(job)[-1:]), failed):
+        wider = excluded | nodes & shape.eligible & ~shape.demand.required
+        if wider != excluded and idle.fits(shape.demand, usable & ~wider):
+            excluded = wider
+    return excluded, min([*for_job.values(), *for_user.values()])
+
+
+def _mask_of(cluster: Cluster, names: Iterable[str]) -> int:
+    """Return the mask of those of the named nodes that still exist."""
+    return cluster.mask_of([name for name in names if name in cluster.nodes])

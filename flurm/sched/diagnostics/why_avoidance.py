@@ -1,0 +1,20 @@
+"""The explanation of a job's wait for nodes on which it, or other jobs of its owner, have not failed."""
+
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
+from flurm.core.select.node_names import compress
+from flurm.sched.avoidance import avoided_nodes
+from flurm.sched.diagnostics.why_resources import pluralize
+
+
+def describe_avoidance(cluster: Cluster, job: Job, excluded: int, now_s: int) -> str | None:
+    """Describe why and for how long a job avoids the nodes in a mask, or return None if it no longer does."""
+    for_job, for_user = avoided_nodes(cluster, job, now_s)
+    for_user = {name: until_s for name, until_s in for_user.items() if name not in for_job}
+    parts = []
+    for times_s, cause in ((for_job, "it failed there"), (for_user, "its owner's jobs keep failing there")):
+        if names := [name for name in times_s if name in cluster.nodes and excluded >> cluster.nodes[name].index & 1]:
+            left_s = max(times_s[name] for name in names) - now_s
+            duration = pluralize(left_s, "second") if left_s < 120 else pluralize(left_s // 60, "minute")
+            parts.append(f"{compress(sorted(names))} for another {duration} because {cause}")
+    return f"it avoids {', and '.join(parts)}" if parts else None
