@@ -27,6 +27,7 @@ import msgspec
 import structlog
 
 from actors.tracer import TRACER, SpanBatch
+from flurm.bridge.nodes.health_reports import nodes_to_check
 from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, launches_prologs
 from flurm.config.select_types import select_type_warning
 from flurm.controller import messages as m
@@ -147,6 +148,7 @@ class State(msgspec.Struct):
     """Jobs for which more waiting sruns are about to be woken."""
     requests: int = 0
     heartbeats: int = 1
+    builtin_check_ticks: int = 0
     last_health_checked: str = ""
     """The last node that was health-checked, when the checks cycle through the nodes."""
     timers: dict[str, TimerRef] = msgspec.field(default_factory=dict)
@@ -171,6 +173,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state = State(self.system.env.agents(self.system.env))
         self._start_timer("heartbeat", self._heartbeat_interval_s(), state)
         self._start_timer("health", HEALTH_TICK_S, state)
+        self._start_builtin_check_timer(state)
         return Ok(state, continue_="recover")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
@@ -280,6 +283,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._run_heartbeat_slice(message, state)
             case PingNodes():
                 self._execute_effects((message,), state)
+            case "built-in checks":
+                self._start_builtin_check_timer(state)
+                with self._failures.guard("scheduling built-in node health checks"):
+                    self._run_builtin_checks(state)
             case "health":
                 tick_s = HEALTH_TICK_S
                 with self._failures.guard("scheduling node health checks"):
@@ -687,6 +694,17 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.HEALTH, name), state)
             state.last_health_checked = checks.last_in_batch(cluster, state.last_health_checked)
         return checks.tick_s or HEALTH_TICK_S
+
+    def _start_builtin_check_timer(self, state: State) -> None:
+        self._start_timer("built-in checks", 1.0 if self.system.env.config.quarantine else HEALTH_TICK_S, state)
+
+    def _run_builtin_checks(self, state: State) -> None:
+        """With quarantine on, ask this second's share of the nodes to run the built-in health checks."""
+        env, cluster = self.system.env, self._cluster()
+        if cluster.settings.quarantine is not None and env.published.is_active_leader:
+            for name in nodes_to_check(cluster, env.config.quarantine_check_interval, state.builtin_check_ticks):
+                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.BUILTIN_CHECKS, name), state)
+            state.builtin_check_ticks += 1
 
     def _heartbeat_interval_s(self) -> float:
         interval_ms: int = self.system.env.config.heartbeat_interval

@@ -1,4 +1,4 @@
-"""Execution of HealthCheckProgram and RebootProgram, each in its own thread."""
+"""Execution of HealthCheckProgram, the built-in health checks and RebootProgram, each in its own thread."""
 
 from __future__ import annotations
 
@@ -9,11 +9,18 @@ from collections.abc import Callable
 from functools import partial
 
 import structlog
+from msgspec.structs import replace
 
+from flurm.flurmd.controllers import ControllerClient
 from flurm.flurmd.settings import FlurmdSettings
+from flurm.net import rpc
+from flurm.node.health_checks import HealthCheckRunner
 from flurm.node.prolog_epilog import health_environment
 from flurm.node.run_program import run_site_program
 from flurm.util.threads import background_thread
+from protocol.constants import MessageType
+from protocol.errors import ProtocolError
+from protocol.node_health import HealthChecks, HealthReport, to_request
 
 log = structlog.get_logger(__name__)
 
@@ -25,6 +32,8 @@ class NodeMaintenance:
         """Prepare to run HealthCheckProgram and RebootProgram. `settings` returns the current settings."""
         self._settings = settings
         self._checking = threading.Lock()
+        self._builtin_checking, self._runner = threading.Lock(), HealthCheckRunner()
+        self._logged_problems: tuple[str, ...] = ()
 
     def start_health_check(self) -> None:
         """Start HealthCheckProgram in the background, unless it is unset or already running."""
@@ -47,6 +56,26 @@ class NodeMaintenance:
             self._checking.release()
         if failure is not None:
             log.error("node health check failed (HealthCheckProgram)", reason=failure)
+
+    def start_builtin_checks(self, checks: HealthChecks, controllers: ControllerClient) -> None:
+        """Run the built-in health checks in the background and report the result, unless they are already running."""
+        background_thread("reports the node's health", partial(self._run_builtin_checks, checks, controllers)).start()
+
+    def _run_builtin_checks(self, checks: HealthChecks, controllers: ControllerClient) -> None:
+        settings = self._settings()
+        if not self._builtin_checking.acquire(blocking=False):
+            return
+        try:
+            checks = replace(checks, disks=(*checks.disks, settings.spool_dir))
+            problems = self._runner.run(checks, settings.node_gres.devices)
+            if problems and problems != self._logged_problems:
+                log.error("node health check failed", problems="; ".join(problems))
+            self._logged_problems = problems
+            controllers.call(MessageType.REQUEST_FORWARD_DATA, to_request(HealthReport(settings.node_name, problems)))
+        except (rpc.UnreachableError, ProtocolError, OSError, RuntimeError) as error:
+            log.warning("cannot report the node's health; the controller will ask again", reason=str(error))
+        finally:
+            self._builtin_checking.release()
 
     def reboot(self, features: str) -> None:
         """Start RebootProgram with flurmd's environment, passing any features requested for the next boot."""

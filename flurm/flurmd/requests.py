@@ -6,6 +6,7 @@ system and returns a `Response`, or None where Slurm closes the connection witho
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable
 from typing import NamedTuple
@@ -49,6 +50,7 @@ from protocol.messages.launch import ForwardData
 from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCodeText
 from protocol.messages.steps import StepPids, StepStat
+from protocol.node_health import HEALTH_ADDRESS, HealthChecks, from_request
 from protocol.run_messages import RUN_ADDRESS
 
 log = structlog.get_logger(__name__)
@@ -93,6 +95,8 @@ def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
     record = exchange.record
     step: StepId
     if isinstance(record, ForwardData):
+        if record.address == HEALTH_ADDRESS:
+            return 0  # Only trusted users may start the checks.
         if output_request := JobOutputRequest.from_address(record.address):
             return job_output.output_owner(output_request, system)
         step = mpi.target_step(exchange, system)
@@ -119,7 +123,9 @@ def _acknowledge(exchange: RpcExchange, system: NodeSystem) -> Response:
 
 
 def _forward_data(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
-    """Dispatch REQUEST_FORWARD_DATA, which carries PMI data or a request for job output."""
+    """Dispatch REQUEST_FORWARD_DATA, which carries PMI data or a request for job output or health checks."""
+    if exchange.record.address == HEALTH_ADDRESS:
+        return _run_builtin_checks(exchange, system)
     output_request = JobOutputRequest.from_address(exchange.record.address)
     return (
         mpi.forward_pmi_data(exchange, system)
@@ -219,6 +225,14 @@ def _step_stat(exchange: RpcExchange, system: NodeSystem) -> Response:
 def _check_health(exchange: RpcExchange, system: NodeSystem) -> Response:
     """Handle REQUEST_HEALTH_CHECK: start HealthCheckProgram and reply without waiting for it."""
     system.env.maintenance.start_health_check()
+    return rc_response(0)
+
+
+def _run_builtin_checks(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Start the built-in health checks. Their result is sent as a separate message."""
+    if (checks := from_request(exchange.record, HealthChecks)) is None:
+        return rc_response(errno.EINVAL)
+    system.env.maintenance.start_builtin_checks(checks, system.env.controllers)
     return rc_response(0)
 
 

@@ -51,6 +51,9 @@ SECTIONS = {
         _gauge(
             "flurm_nodes_drained", "Number of nodes that accept no new jobs because they have the DRAIN or FAIL flag"
         ),
+        _gauge("flurm_nodes_avoided", "Number of nodes that some user's jobs avoid because they keep failing there"),
+        _gauge("flurm_nodes_quarantined", "Number of nodes that quarantine keeps drained"),
+        _gauge("flurm_nodes_quarantine_limit", "Number of nodes that quarantine may drain at once; 0 if it is off"),
         _gauge("flurm_unseen_nodes", "1 if the metrics omit nodes that the requesting user may not see, otherwise 0"),
         _gauge("flurm_usable_cpus", "Total CPUs that jobs can use on nodes that are up"),
         _gauge("flurm_allocated_cpus", "CPUs allocated to jobs on nodes that are up"),

@@ -16,7 +16,9 @@ from flurm.controller.environment import ControllerEnvironment, ControllerSystem
 from flurm.controller.ha.replica_comparison import Agreement
 from flurm.controller.health import with_stuck_actors
 from flurm.controller.published import Published
+from flurm.core.nodes.health import quarantine
 from flurm.core.outcome import is_operator
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import OUT_OF_SERVICE, Node
@@ -102,6 +104,7 @@ def _cluster_metrics(viewer: Viewer, published: Published) -> Iterator[Metric]:
     yield _family("flurm_unseen_nodes", unseen)
     if viewer.can_see_nodes():
         yield from _node_metrics(nodes := viewer.nodes(context))
+        yield from _quarantine_metrics(context.cluster, {node.name for node in nodes}, context.now_s)
         yield from _resource_metrics([node for node in nodes if node.is_up])
     yield from _partition_metrics(context, published)
 
@@ -156,6 +159,15 @@ def _node_metrics(nodes: list[Node]) -> Iterator[Metric]:
     yield _family("flurm_nodes_down", down)
     drained = sum(1 for node in nodes if node.flags and node.flags & OUT_OF_SERVICE)
     yield _family("flurm_nodes_drained", drained)
+
+
+def _quarantine_metrics(cluster: Cluster, visible: set[str], now_s: int) -> Iterator[Metric]:
+    """Yield gauges of the quarantined and avoided nodes among the visible ones, and of the cap."""
+    by_user = cluster.avoided_nodes.values() if cluster.settings.quarantine else ()
+    avoided = {entry.node for entries in by_user for entry in entries if entry.until_s > now_s}
+    yield _family("flurm_nodes_avoided", len(visible & avoided))
+    yield _family("flurm_nodes_quarantined", len(visible.intersection(quarantine.quarantined_nodes(cluster))))
+    yield _family("flurm_nodes_quarantine_limit", quarantine.max_quarantined(cluster))
 
 
 def _resource_metrics(nodes: list[Node]) -> Iterator[Metric]:

@@ -39,6 +39,7 @@ _TYPES = {
     "flag": "boolean",
     "fraction": "number from 0 to less than 1",
     "gres": "string, list or table",
+    "absolute_paths": "list",
     "host_patterns": "list",
     "http_url": "URL",
     "job_submit_plugins": "list of " + ", ".join(f"`{name}`" for name in values.JOB_SUBMIT_PLUGINS),

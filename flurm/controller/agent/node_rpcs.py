@@ -18,7 +18,7 @@ from flurm.aliases import install_aliases
 from flurm.bridge import config_files, configure, name_service
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.jobs import owner
-from flurm.bridge.nodes import control_messages, launch, return_codes, signers, step_launch
+from flurm.bridge.nodes import control_messages, health_reports, launch, return_codes, signers, step_launch
 from flurm.bridge.nodes.identities import missing_groups_error
 from flurm.bridge.nodes.run_options import time_left_s
 from flurm.config.records import Config
@@ -46,6 +46,7 @@ from flurm.net import rpc
 from flurm.storage.blobs import BlobMissingError
 from flurm.storage.errors import CorruptBlobError, StorageError
 from flurm.util.threads import create_thread_pool
+from protocol import node_health
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -612,7 +613,11 @@ def _request_health_check(
 ) -> TaskCoroutine:
     """Ask a node to run its health check. An unreachable node is skipped until the next round."""
     try:
-        yield from _call_node(node, MessageType.REQUEST_HEALTH_CHECK, None, env)
+        if task.kind is TaskKind.HEALTH:
+            yield from _call_node(node, MessageType.REQUEST_HEALTH_CHECK, None, env)
+        else:
+            request = node_health.to_request(health_reports.checks_for(node, env.config))
+            yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, request, env)
     except rpc.UnreachableError as error:
         return TaskResult(task, attempt, reached=False, done=True, error=str(error))
     return TaskResult(task, attempt, reached=True, done=True)
@@ -658,6 +663,7 @@ _NODE_HANDLERS = {
     TaskKind.RECONFIGURE: _reconfigure,
     TaskKind.REBOOT: _reboot,
     TaskKind.HEALTH: _request_health_check,
+    TaskKind.BUILTIN_CHECKS: _request_health_check,
 }
 
 install_aliases(__name__)

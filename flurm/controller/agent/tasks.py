@@ -61,6 +61,7 @@ class TaskKind(enum.Enum):
     RECONFIGURE = "reconfigure"
     REBOOT = "reboot"
     HEALTH = "health"
+    BUILTIN_CHECKS = "built-in health checks"
     NOTIFY_SRUN = "call srun"
     CHECK_INACTIVE = "look for submitter"
     PING_CLIENT = "roll call"

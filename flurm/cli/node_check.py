@@ -1,0 +1,44 @@
+"""`flurm nodes check`: run the built-in health checks on this host."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import click
+
+from flurm.cli.group import config_option
+
+
+@click.command(name="check")
+@config_option
+@click.option("-N", "--node-name", envvar="SLURMD_NODENAME", help="Name of this node (default: the host name).")
+@click.option("--report", is_flag=True, help="Send the result to the controller, which drains or returns the node.")
+def command(config_path: Path | None, node_name: str | None, report: bool) -> None:
+    """Check this node's mounts, disk space and GPUs.
+
+    The controller's configuration selects the checks. The command prints each problem, and exits with status 1 if there
+    is any. Run it as root or SlurmUser. With --report, it serves as slurmd's HealthCheckProgram.
+
+    \b
+    Example:
+      flurm nodes check
+    """
+    import msgspec
+
+    from flurm.cli.controller_request import send_request
+    from flurm.node.health_checks import HealthCheckRunner
+    from protocol.constants import MessageType
+    from protocol.messages.replies import ReturnCodeText
+    from protocol.node_health import HealthChecks, HealthReport, to_request
+
+    name, msg_type = node_name or socket.gethostname().partition(".")[0], MessageType.REQUEST_FORWARD_DATA
+    reply = send_request(config_path, msg_type, to_request(HealthReport(name)), f"get the health checks of {name}")
+    if not isinstance(reply, ReturnCodeText) or not reply.err_msg:
+        raise click.ClickException("the controller does not support the built-in health checks")
+    problems = HealthCheckRunner().run(msgspec.json.decode(reply.err_msg, type=HealthChecks))
+    click.echo("\n".join(problems) or f"{name} passed its health checks")
+    if report:
+        send_request(config_path, msg_type, to_request(HealthReport(name, problems)), f"report the health of {name}")
+    if problems:
+        raise click.exceptions.Exit(1)
