@@ -62,6 +62,7 @@ nav:
           - administration/resources.md
           - administration/dynamic-nodes.md
           - administration/power-saving.md
+          - administration/quarantine.md
       - Operations:
           - administration/monitoring.md
           - administration/webhooks.md
@@ -143,4 +144,5 @@ nav:
           - decisions/029-election-backoff.md
           - decisions/030-restart-in-place.md
           - decisions/031-self-repair.md
+          - decisions/034-node-quarantine.md
   - Changelog: changelog.md

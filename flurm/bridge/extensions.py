@@ -3,8 +3,9 @@
 from flurm.bridge import tokens
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse
-from flurm.bridge.nodes import run_reports
+from flurm.bridge.nodes import health_reports, run_reports
 from protocol.messages.launch import ForwardData
+from protocol.node_health import HEALTH_ADDRESS
 from protocol.run_messages import RUN_ADDRESS
 
 
@@ -12,4 +13,6 @@ def forward_data(request: ForwardData, context: Context) -> RpcResponse | Action
     """Select the handler by the request's address. Each handler authorizes its caller."""
     if request.address == RUN_ADDRESS:
         return run_reports.handle_run_message(request, context)
+    if request.address == HEALTH_ADDRESS:
+        return health_reports.handle_report(request, context)
     return tokens.end_login(request, context)

@@ -41,7 +41,7 @@ COMMAND_GROUPS = {
         "config": "Show and change the configuration of the whole cluster.",
         "cluster": "Manage the controllers and their Raft leadership.",
         "drain": "Stop accepting new jobs on the whole cluster.",
-        "resume": "Accept new jobs again after `flurm drain`.",
+        "resume": "Accept new jobs again, or return nodes to service.",
         "backup": "Create, verify and restore backups.",
         "cert": "Manage the controllers' TLS certificates.",
         "audit": "Show the audit log of job and cluster changes.",

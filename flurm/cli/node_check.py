@@ -26,19 +26,20 @@ def command(config_path: Path | None, node_name: str | None, report: bool) -> No
     """
     import msgspec
 
-    from flurm.cli.controller_request import send_request
+    from flurm.cli.job_commands import connect
     from flurm.node.health_checks import HealthCheckRunner
     from protocol.constants import MessageType
     from protocol.messages.replies import ReturnCodeText
     from protocol.node_health import HealthChecks, HealthReport, to_request
 
     name, msg_type = node_name or socket.gethostname().partition(".")[0], MessageType.REQUEST_FORWARD_DATA
-    reply = send_request(config_path, msg_type, to_request(HealthReport(name)), f"get the health checks of {name}")
-    if not isinstance(reply, ReturnCodeText) or not reply.err_msg:
-        raise click.ClickException("the controller does not support the built-in health checks")
-    problems = HealthCheckRunner().run(msgspec.json.decode(reply.err_msg, type=HealthChecks))
-    click.echo("\n".join(problems) or f"{name} passed its health checks")
-    if report:
-        send_request(config_path, msg_type, to_request(HealthReport(name, problems)), f"report the health of {name}")
+    with connect(config_path) as controller:
+        reply = controller.request(msg_type, to_request(HealthReport(name)))
+        if not isinstance(reply, ReturnCodeText) or not reply.err_msg:
+            raise click.ClickException("the controller does not support the built-in health checks")
+        problems = HealthCheckRunner().run(msgspec.json.decode(reply.err_msg, type=HealthChecks))
+        click.echo("\n".join(problems) or f"{name} passed its health checks")
+        if report:
+            controller.request(msg_type, to_request(HealthReport(name, problems)))
     if problems:
         raise click.exceptions.Exit(1)

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from flurm.cli import join_tokens
+from flurm.cli import join_tokens, node_check
 from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, json_option, read_config
 from flurm.cli.group import config_option
 from flurm.console.formatting import format_value
@@ -115,3 +115,4 @@ def detect(root: Path) -> None:
 
 
 command.add_command(join_tokens.command)
+command.add_command(node_check.command)

@@ -1,4 +1,4 @@
-"""`flurm resume`: accept new jobs again after `flurm drain`."""
+"""`flurm resume`: accept new jobs again after `flurm drain`, or return nodes to service."""
 
 from __future__ import annotations
 
@@ -12,11 +12,25 @@ from flurm.cli.group import config_option
 
 @click.command(name="resume")
 @config_option
-def command(config_path: Path | None) -> None:
-    """Accept new jobs again after `flurm drain`.
+@click.argument("nodes", required=False)
+def command(config_path: Path | None, nodes: str | None) -> None:
+    """Accept new jobs again, or return nodes to service.
+
+    Without NODES, undo `flurm drain`. With NODES, resume those nodes and clear quarantine's evidence against them, like
+    `scontrol update State=RESUME`.
 
     \b
-    Example:
+    Examples:
       flurm resume
+      flurm resume node01
     """
-    evaluate_and_print(read_config(config_path), "resume()", False)
+    if nodes is None:
+        evaluate_and_print(read_config(config_path), "resume()", False)
+        return
+    from flurm.cli.job_commands import connect
+    from protocol.constants import MessageType, NodeStateFlag
+    from protocol.messages.nodes import NodeUpdate
+
+    with connect(config_path) as controller:
+        update = NodeUpdate(node_names=nodes, node_state=int(NodeStateFlag.RESUME))
+        controller.request(MessageType.REQUEST_UPDATE_NODE, update)

@@ -56,4 +56,4 @@ def handle_report(request: ForwardData, context: Context) -> RpcResponse | Manag
 
 
 def _text_response(code: int, text: str) -> RpcResponse:
-    return RpcResponse(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(code, text))
+    return MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(code, text)

@@ -5,7 +5,7 @@ end of a run, whatever happens to the job next, belong there.
 """
 
 from flurm.core.compat.dispatch import versioned
-from flurm.core.nodes.health import failures
+from flurm.core.nodes.health import avoidance, failures
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
@@ -22,11 +22,15 @@ def record_run(
 
     `job` still has the state, the allocation and the restart count of that run.
     """
-    if cause is RunCause.COMPLETED and not job.runs:
+    is_first_success = cause is RunCause.COMPLETED and not job.runs
+    if is_first_success and cluster.settings.quarantine is None:
         return cluster, job
     run = JobRun(
         job.restarts, cause, job.start_s, max(now_s, job.start_s), job.node_names, job.exit_status, failed_nodes
     )
     if job.id in cluster.steps:
         run = run.with_(peak_memory_bytes=cluster.steps[job.id].peak_memory_bytes)
-    return failures.record_run(cluster, job, run), job.with_(runs=(*job.runs, run)[-MAX_RUNS:])
+    cluster = failures.record_run(cluster, job, run)
+    if cluster.settings.quarantine is not None:
+        cluster = avoidance.follow_run(cluster, job, run)
+    return cluster, job if is_first_success else job.with_(runs=(*job.runs, run)[-MAX_RUNS:])

@@ -19,7 +19,7 @@ class NodeFailure(Record, frozen=True):
     succeeded_elsewhere_s: int = 0
     """When the same work succeeded on other nodes, or 0 if that is not known."""
     is_cleared: bool = False
-    """Whether the failure no longer counts as evidence for quarantine."""
+    """Whether the failure does not count as evidence for quarantine."""
 
     @property
     def display_id(self) -> str:

@@ -44,6 +44,8 @@ def _record_failure(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
     failure = NodeFailure(
         job.id, job.spec.user_id, run.cause, run.end_s, run.exit_status, node_count=len(run.failed_nodes or run.nodes)
     )
+    if cluster.settings.quarantine is None:  # Successes, which could clear it, are not tracked then.
+        failure = failure.with_(is_cleared=True)
     if job.array is not None:
         failure = failure.with_(array_job_id=job.array.job_id, task_id=job.array.task_id)
     table = cluster.node_failures
