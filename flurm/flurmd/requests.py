@@ -87,6 +87,8 @@ def _find_route(exchange: RpcExchange) -> Route | None:
     """Return the route of a request, or None if flurmd does not serve it."""
     if isinstance(exchange.record, ForwardData) and exchange.record.address == RUN_ADDRESS:
         return Route(time_limits.serve_update, RpcAccess.CONTROLLER)
+    if isinstance(exchange.record, ForwardData) and exchange.record.address == HEALTH_ADDRESS:
+        return Route(_run_builtin_checks, RpcAccess.CONTROLLER)
     return ROUTES.get(exchange.frame.msg_type)
 
 
@@ -95,8 +97,6 @@ def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
     record = exchange.record
     step: StepId
     if isinstance(record, ForwardData):
-        if record.address == HEALTH_ADDRESS:
-            return 0  # Only trusted users may start the checks.
         if output_request := JobOutputRequest.from_address(record.address):
             return job_output.output_owner(output_request, system)
         step = mpi.target_step(exchange, system)
@@ -123,9 +123,7 @@ def _acknowledge(exchange: RpcExchange, system: NodeSystem) -> Response:
 
 
 def _forward_data(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
-    """Dispatch REQUEST_FORWARD_DATA, which carries PMI data or a request for job output or health checks."""
-    if exchange.record.address == HEALTH_ADDRESS:
-        return _run_builtin_checks(exchange, system)
+    """Dispatch REQUEST_FORWARD_DATA, which carries PMI data or a request for job output."""
     output_request = JobOutputRequest.from_address(exchange.record.address)
     return (
         mpi.forward_pmi_data(exchange, system)

@@ -54,12 +54,10 @@ def update_nodes(cluster: Cluster, names: list[str], command: UpdateNode) -> Out
         node = with_field_changes(
             cluster, cluster.nodes[name], command, {field: values[index] for field, values in per_node.items()}
         )
-        avoided_before = cluster.avoided_nodes
-        cluster = _override_quarantine(put_node(cluster, node), name, command)
-        was_only_avoided = cluster.avoided_nodes is not avoided_before and is_in_service(node)
-        if command.state is None or was_only_avoided:
-            continue
-        result = set_state(cluster, node, command)
+        cluster = put_node(cluster, node)
+        overridden = _override_quarantine(cluster, name, command)
+        was_only_avoided = overridden.avoided_nodes is not cluster.avoided_nodes and is_in_service(node)
+        result = (overridden, ()) if command.state is None or was_only_avoided else set_state(overridden, node, command)
         if not isinstance(result, Refusal):
             cluster, new_effects = result
             effects += new_effects

@@ -134,6 +134,15 @@ def test_administrators_drain_is_neither_replaced_nor_undone(world, is_first):
     assert (world.drained(), world.node("n1").reason) == (["n1"], "bad fan")
 
 
+def test_rejected_update_does_not_make_a_quarantine_permanent(world):
+    world.start()
+    world.report_health("n1", "bad")
+    assert isinstance(update_n1(world, "idle"), Rejected)
+    world.tick(HOLD_S)
+    world.report_health("n1")
+    assert world.drained() == []
+
+
 def test_epilog_failure_outlasts_a_quarantine(world):
     world.kill(job_id := world.start())
     world.report_health("n1", "bad")
