@@ -111,6 +111,7 @@ class Job:
 
     info = _async_method(api.Job.info)
     done = _async_method(api.Job.done)
+    history = _async_method(api.Job.history)
     output = _async_method(api.Job.output)
     output_bytes = _async_method(api.Job.output_bytes)
     cancel = _async_method(api.Job.cancel)

@@ -29,6 +29,7 @@ _EXTENSIONS = """\
 - `REQUEST_FORWARD_DATA`, when sent to a controller, logs the sender out of a web UI session.
 - `REQUEST_FORWARD_DATA` also carries a run's time limit and output positions between flurmd and a controller. Only root
     and SlurmUser may send those.
+- `REQUEST_FORWARD_DATA` also returns a job's run history to its owner, a coordinator or an operator.
 - `REQUEST_JOB_INFO_SINGLE` accepts the additional show flag `0x8000`. With it, the reply for a job array includes a
     record with job ID 0, which lists the tasks that were cancelled before they had job records of their own."""
 

@@ -16,10 +16,11 @@ from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, 
 from flurm.api.executor import Executor
 from flurm.api.handle import Job
 from flurm.api.records import JobInfo, NodeInfo
+from flurm.client.history.report import JobHistory, RunInfo
 
 __all__ = [
-    "Cluster", "Error", "Executor", "Job", "JobFailed", "JobInfo", "NoSuchJob", "NodeInfo", "Refused", "Unreachable",
-    "WorkerLost", "cancel", "job", "jobs", "map", "nodes", "submit",
+    "Cluster", "Error", "Executor", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo", "Refused",
+    "RunInfo", "Unreachable", "WorkerLost", "cancel", "job", "jobs", "map", "nodes", "submit",
 ]  # fmt: skip
 
 _DEFAULT_CLUSTER = Cluster()

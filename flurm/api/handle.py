@@ -23,6 +23,7 @@ from flurm.client.cancelled_array_tasks import (
     requested_task_ids,
 )
 from flurm.client.connection import ControllerClient
+from flurm.client.history.report import JobHistory
 from protocol import messages as wire
 from protocol.constants import KillFlag
 from protocol.errno import Errno
@@ -171,6 +172,26 @@ class Job:
         while (exit_code := waiter.poll()) is None:
             time.sleep(waiter.next_delay_s())
         return exit_code
+
+    def history(self) -> JobHistory:
+        """Fetch the job's ended runs, each with its nodes, cause and last lines of output, as `flurm why` does.
+
+        Returns:
+            A `JobHistory`, which has no runs until the first one ends. For a whole array, it summarizes the failures.
+
+        Raises:
+            NoSuchJob: The job is unknown.
+            Refused: The job belongs to another user.
+
+        Example:
+            if job.wait() != 0:
+                print(job.history())
+        """
+        from flurm.client.history.query import history_of_records  # Slow to import.
+
+        records = self._fetch_records()
+        with translate_errors(self._controller, self):
+            return history_of_records(records, self._controller)
 
     def output(self, stream: Stream = "stdout") -> str:
         """Read the output that the job has written so far.

@@ -21,7 +21,7 @@ COMMAND_GROUPS = {
         "queue": "List pending and running jobs.",
         "logs": "Print the output of a batch job.",
         "show": "Show the details of a job.",
-        "why": "Explain why a job is pending.",
+        "why": "Explain why a job is pending or has failed.",
         "wait": "Wait for jobs to finish.",
         "retry": "Submit a failed job or failed array tasks again.",
         "cancel": "Cancel jobs.",

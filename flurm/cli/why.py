@@ -1,4 +1,4 @@
-"""`flurm why`: explain why a job is pending."""
+"""`flurm why`: explain why a job is pending, and how its runs ended."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _WAITING = (JobState.PENDING, JobState.SUSPENDED)
 @config_option
 @click.argument("names", metavar="JOB...", nargs=-1, required=True)
 def command(config_path: Path | None, names: tuple[str, ...]) -> None:
-    """Explain why one of your jobs is pending.
+    """Explain why one of your jobs is pending or has failed.
+
+    For each run that has ended, the report shows the nodes, the cause and the last lines of output, followed by advice.
+    For a job array, it summarizes the failures.
 
     \b
     Example:
@@ -48,8 +51,18 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
 
 
 def _print_explanation(name: str, controller: ControllerClient) -> None:
-    """Print why the job or each of its array tasks is waiting, or else its state."""
+    """Print the job's current state, followed by the history of its runs."""
     records = job_monitor.fetch_with_history(name, controller)
+    _print_state(name, records, controller)
+    if any(job.restart_cnt or jobs.is_finished(job) for job in records):
+        from flurm.client.history.query import history_of_records  # Slow to import.
+
+        if report := str(history_of_records(records, controller)):
+            click.echo(f"\n{report}".encode(errors="replace"))
+
+
+def _print_state(name: str, records: list[JobInfo], controller: ControllerClient) -> None:
+    """Print why the job or each of its array tasks is waiting, or else its state."""
     tasks = Counter(state_names.format_job_state(job.job_state) for job in records for _ in array_task_ids(job))
     if tasks.total() > 1 and all(map(jobs.is_finished, records)):
         state_counts = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))

@@ -145,7 +145,7 @@ class OutputReader:
         ):
             return b"", False
         try:
-            return _read_locally(job, path, offset)[1], not self._node_serves_output
+            return read_locally(job, path, offset)[1], not self._node_serves_output
         except OSError as error:
             if error.errno == errno.ESPIPE:  # The output goes to a pipe or to a device such as /dev/null.
                 return b"", False
@@ -213,11 +213,11 @@ def _existing_file_tails(submission: wire.JobDescription) -> dict[str, tuple[int
     for stream, pattern in zip(STREAMS, (submission.std_out, submission.std_err), strict=True):
         with suppress(OSError):
             if pattern:
-                tails[stream] = _read_locally(job, expand_job_path(job, pattern, None), -OVERLAP_BYTES)
+                tails[stream] = read_locally(job, expand_job_path(job, pattern, None), -OVERLAP_BYTES)
     return tails
 
 
-def _read_locally(job: wire.JobInfo, path: Path, offset: int) -> tuple[int, bytes]:
+def read_locally(job: wire.JobInfo, path: Path, offset: int) -> tuple[int, bytes]:
     """Read a chunk of a local file and return (offset, data). Raises OSError.
 
     Root reads it in a subprocess that runs as the job's owner.

@@ -56,7 +56,7 @@ def filter_visible_jobs(context: Context, jobs: Iterable[Job]) -> Iterator[Job]:
     return (job for job in jobs if id(job) in visible_ids or job.spec.user_id == context.uid)
 
 
-def _has_hidden_partitions(context: Context) -> bool:
+def has_hidden_partitions(context: Context) -> bool:
     """Return whether any partition is hidden from this user or denies the user access."""
     any_hidden = any(
         partition.hidden for partition in context.cluster.partitions.values()
@@ -115,12 +115,12 @@ class Viewer:
     def count_nodes_and_jobs(self) -> dict[str, Any]:
         """Return node and job counts, excluding partitions that this user may not see or use."""
         context = self.context
-        hidden_nodes = authorization.nodes_hidden_from_caller(context) if _has_hidden_partitions(context) else 0
+        hidden_nodes = authorization.nodes_hidden_from_caller(context) if has_hidden_partitions(context) else 0
         return {"nodes": count_nodes(context.cluster, hidden_nodes), "jobs": self.count_jobs(context)}
 
     def count_jobs(self, context: Context) -> dict[str, int]:
         """Count the running and pending jobs, excluding partitions that this user may not see or use."""
-        is_filtered, denied = _has_hidden_partitions(context), authorization.partitions_denied_to_caller(context)
+        is_filtered, denied = has_hidden_partitions(context), authorization.partitions_denied_to_caller(context)
         totals = Counter[JobState]()
         for job, total in self._system.env.published.job_counts.counts(context.cluster):
             is_requeuing = job.state is JobState.PENDING and job.is_completing
@@ -132,7 +132,7 @@ class Viewer:
         """Return a health report without the nodes, file paths and error details that this user may not see."""
         if self.is_administrator:
             return health
-        if "jobs" in health and _has_hidden_partitions(self.context):
+        if "jobs" in health and has_hidden_partitions(self.context):
             health = {
                 name: value for name, value in health.items() if name != "unconfined"
             } | self.count_nodes_and_jobs()

@@ -10,6 +10,7 @@ from flurm.accounting.event_types import AccountingEvent
 from flurm.bridge.info import jobs as info_jobs
 from flurm.bridge.info import requested
 from flurm.bridge.info.resources import NodeSizesCache
+from flurm.bridge.jobs.run_history import accounting_comment
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.core.change_set import ChangeSet
 from flurm.core.commands import (
@@ -330,6 +331,7 @@ def _completion_event(job: Job, state: int, change: ChangeSet) -> AccountingEven
         job_state=int(state),
         req_uid=_cancelling_uid(job, command),
         submit_time=queued_s,
+        system_comment=accounting_comment(cluster.jobs.get(job.id), job.restarts),
         tres_alloc_str=_tres_with_energy(cluster, job, command),
     )
 

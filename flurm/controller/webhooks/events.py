@@ -11,6 +11,7 @@ from typing import NamedTuple
 from flurm.config.webhooks import EventType
 from flurm.core.change_set import ChangeSet
 from flurm.core.jobs.arrays import format_squeue_id
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
@@ -50,7 +51,7 @@ def events_for_change(change: ChangeSet, index: int) -> Iterator[Event]:
     is_reshaped = before.shape_version != after.shape_version
     for name in changed_nodes(before, after) if is_reshaped else change.touched:
         if isinstance(name, str) and name in before.nodes and (node := after.nodes.get(name)) is not None:
-            for kind in _node_events(before.nodes[name], node):
+            for kind in _node_events(before.nodes[name], node, after):
                 yield Event(kind, index, now_s, node)
     for job_id in change.touched:
         if isinstance(job_id, int) and (job := after.jobs.get(job_id)) is not None and not job.is_on_sibling:
@@ -75,13 +76,15 @@ def _job_events(old: Job | None, job: Job) -> Iterator[EventType]:
         yield EventType.JOB_ENDED
 
 
-def _node_events(old: Node, node: Node) -> Iterator[EventType]:
+def _node_events(old: Node, node: Node, cluster: Cluster) -> Iterator[EventType]:
     if old.state is node.state and old.flags is node.flags:
         return
     if node.state is NodeState.DOWN and old.state is not NodeState.DOWN:
         yield EventType.NODE_DOWN
     if node.flags & OUT_OF_SERVICE and not old.flags & OUT_OF_SERVICE:
         yield EventType.NODE_DRAINED
+        if (quarantine := cluster.quarantines.get(node.name)) is not None and quarantine.is_active:
+            yield EventType.NODE_QUARANTINED
     if old.is_out_of_service and not node.is_out_of_service:
         yield EventType.NODE_RETURNED
 

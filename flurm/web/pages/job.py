@@ -25,7 +25,7 @@ from flurm.core.records.wait_status import describe_signal
 from flurm.core.select.node_names import compress
 from flurm.rest.tables.common import format_step_id
 from flurm.web.auth import HttpUser, PersistentRpcError
-from flurm.web.pages import purged_jobs, rows
+from flurm.web.pages import purged_jobs, rows, runs
 from flurm.web.pages.charts import build_charts
 from flurm.web.pages.probes import NodeQueryError
 from flurm.web.pages.request import PageError, PageRequest
@@ -66,10 +66,11 @@ async def gather(page: PageRequest) -> None:
     Raises PageError.
     """
     job = await _find_job(page)
-    page.gathered["tail"] = None
+    page.gathered["tail"] = page.gathered["history"] = None
     if (await _check_access(page, job)).may_read:
         page.site.usage_sampler.watch(job)
         await page.site.usage_sampler.wait_for_history(job)
+        page.gathered["history"] = await runs.fetch_history(page, job)
         if _has_output(job):
             third_party = _is_third_party(page, job)
             page.gathered["tail"] = await page.site.probes.tail(
@@ -97,6 +98,8 @@ def view(page: PageRequest) -> dict[str, Any]:
             for step in (steps.running if steps else ())
         ],
         "finished": page.gathered.get("finished"),
+        "history": page.gathered["history"],
+        "runs": runs.run_rows(page.gathered["history"]),
         "access": access,
         "script": (access.script or "")[:MAX_SCRIPT_LENGTH],
         "tail": page.gathered["tail"],

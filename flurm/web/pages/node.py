@@ -1,19 +1,23 @@
-"""The node page, which shows one node's hardware, reported load and jobs."""
+"""The node page, which shows one node's hardware, reported load, jobs and recent failures."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from flurm.bridge.authorization import nodes_hidden_from_caller
+from flurm.bridge.authorization import is_hidden_from_caller, nodes_hidden_from_caller
+from flurm.bridge.context import Context
 from flurm.bridge.info.nodes import derived_node_flags
+from flurm.client.history.report import describe_cause
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import gres_totals
+from flurm.core.records.node_health import NodeFailure
 from flurm.core.records.nodes import Node
 from flurm.web.pages.nodes import NodeView
 from flurm.web.pages.queue import PAGE_SIZE
 from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.pages.rows import JobRow
-from flurm.web.viewer import filter_visible_jobs
+from flurm.web.viewer import filter_visible_jobs, has_hidden_partitions
+from protocol.constants import PrivateData
 from protocol.messages import PingResponse
 
 __all__ = ["gather", "view"]
@@ -41,7 +45,21 @@ def view(page: PageRequest) -> dict[str, Any]:
         ],
         "rows": [JobRow(job, context) for job in jobs[:PAGE_SIZE]],
         "total": len(jobs),
+        "failures": [
+            (failure, describe_cause(failure.cause, failure.exit_status))
+            for failure in _visible_failures(context, node)
+        ],
     }
+
+
+def _visible_failures(context: Context, node: Node) -> list[NodeFailure]:
+    """Return the node's recent failures, newest first.
+
+    A failure does not record its partition, so a user from whom any jobs are hidden sees only their own.
+    """
+    sees_all = not is_hidden_from_caller(context, PrivateData.JOBS) and not has_hidden_partitions(context)
+    failures = reversed(context.cluster.node_failures.get(node.name, ()))
+    return [failure for failure in failures if sees_all or failure.user_id == context.uid]
 
 
 def _find_node(page: PageRequest) -> Node:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import posixpath
-import re
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
@@ -22,6 +21,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
+from flurm.client.output_tail import MAX_TAIL_READS, TAIL_BYTES, EndSearch, to_display_lines
 from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -37,19 +37,16 @@ from protocol.messages import ForwardData
 from protocol.schema import Record
 from protocol.versions import OLDEST
 
-__all__ = ["NodeProbes", "NodeQueryError", "OutputTail", "to_display_lines"]
+__all__ = ["NodeProbes", "NodeQueryError", "OutputTail", "RefreshingCache"]
 
-TAIL_BYTES, MAX_LINES = 64 << 10, 500
+MAX_LINES = 500
 OUTPUT_TTL_S, FINISHED_OUTPUT_TTL_S, LOAD_TTL_S = 0.9, 30.0, 10.0
 MAX_WAIT_S = 0.5
 """How long a page waits for a new result before it uses the previous one."""
 RPC_TIMEOUT_S = 10.0
 MAX_RPCS_PER_NODE, MAX_RPCS = 2, 64
 """Limits on concurrent RPCs."""
-MAX_TAIL_READS = 60
-"""The limit on reads in one search for the end of a file."""
 MAX_CACHE_ENTRIES = 256
-_ESCAPE_SEQUENCES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)?|[()][0-9A-Z]|[@-_])")
 _ERROR_MESSAGES = {
     errno.ENOENT: "The output file does not exist.",
     errno.ELOOP: f"The output file is not shown: {FOREIGN_LINK}.",
@@ -87,7 +84,7 @@ class _CacheEntry:
     task: asyncio.Task[None] | None = None
 
 
-class _RefreshingCache:
+class RefreshingCache:
     """An LRU cache that refreshes an expired entry in the background when it is requested."""
 
     def __init__(self) -> None:
@@ -122,7 +119,7 @@ class NodeProbes:
     def __init__(self, env: ControllerEnvironment) -> None:
         """Set up empty caches of job output and node load, and limits on concurrent RPCs to nodes."""
         self._env = env
-        self._tails, self._loads = _RefreshingCache(), _RefreshingCache()
+        self._tails, self._loads = RefreshingCache(), RefreshingCache()
         self._threads = anyio.CapacityLimiter(MAX_RPCS)
         self._node_semaphores: WeakValueDictionary[str, anyio.Semaphore] = WeakValueDictionary()
 
@@ -227,25 +224,12 @@ class NodeProbes:
         return response
 
     async def _fetch_tail(self, job: Job, stream: str, size: int, for_third_party: bool) -> OutputTail:
-        """Find the end of a job's output file and return its last lines.
-
-        Nodes do not report file sizes, but a partial chunk marks the end. The search starts at the last known `size`,
-        advances exponentially until it overshoots, and then bisects.
-        """
-        low, high, offset, stride = 0, None, max(0, size - TAIL_BYTES), CHUNK_BYTES
+        """Find the end of a job's output file near its last known `size`, and return its last lines."""
+        search = EndSearch(size)
         for _ in range(MAX_TAIL_READS):
-            response = await self._read_output(job, stream, offset, for_third_party)
-            if len(response.data) == CHUNK_BYTES:
-                low = offset + CHUNK_BYTES - TAIL_BYTES
-                high = None if high is not None and low >= high else high  # The file has grown meanwhile.
-            elif response.data or offset <= low:
+            response = await self._read_output(job, stream, offset := search.offset, for_third_party)
+            if not search.advance(len(response.data)):
                 break
-            else:
-                high = offset
-            offset = (
-                low + stride - CHUNK_BYTES if high is None else low if high - low < CHUNK_BYTES else (low + high) // 2
-            )
-            stride *= 8
         else:
             raise NodeQueryError("The output file is growing faster than it can be read.")
         size = offset + len(response.data)
@@ -258,12 +242,3 @@ class NodeProbes:
         tail_lines = lines[size > TAIL_BYTES and len(lines) > 1 :][-MAX_LINES:]
         path = posixpath.join(job.script.work_dir or "", response.address or "")
         return OutputTail("\n".join(tail_lines), path, size, size <= TAIL_BYTES and len(tail_lines) == len(lines))
-
-
-def to_display_lines(text: str) -> list[str]:
-    """Split program output into lines and remove escape sequences.
-
-    For a line overwritten with carriage returns, such as a progress bar, keep only the last version.
-    """
-    lines = _ESCAPE_SEQUENCES.sub("", text).removesuffix("\n").split("\n") if text else []
-    return [line.rstrip("\r").rpartition("\r")[2] for line in lines]

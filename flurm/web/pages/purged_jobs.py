@@ -28,7 +28,7 @@ from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import DbJob, DbJobCond, SelectedStep, StepId
 
-__all__ = ["FinishedJob", "fetch_finished_job", "fetch_jobs_ended_since"]
+__all__ = ["FinishedJob", "fetch_finished_job", "fetch_jobs_ended_since", "query_jobs"]
 
 
 class FinishedJob(NamedTuple):
@@ -91,7 +91,12 @@ def _task_bitmap(db_job: DbJob) -> int:
 
 
 def _query_finished_jobs(user: HttpUser, flags: JobCondFlag, **conditions: Any) -> list[DbJob]:
-    """Fetch matching finished jobs as `user`, or none if accounting is disabled. Raises PageError."""
+    records = query_jobs(user, flags, **conditions)
+    return [record for record in records if JobState.SUSPENDED < record.state & JOB_STATE_BASE <= max(JobState)]
+
+
+def query_jobs(user: HttpUser, flags: JobCondFlag, **conditions: Any) -> list[DbJob]:
+    """Fetch matching job records as `user`, or none if accounting is disabled. Raises PageError."""
     env = user.system.env
     if accounting_backend(env.config) == "nobody":
         return []
@@ -109,7 +114,7 @@ def _query_finished_jobs(user: HttpUser, flags: JobCondFlag, **conditions: Any) 
         ) from None
     except PersistentRpcError as error:
         raise PageError(503, "Cannot read the job history from accounting storage", str(error)) from None
-    return [record for record in records if JobState.SUSPENDED < record.state & JOB_STATE_BASE <= max(JobState)]
+    return list(records)
 
 
 def _to_job(db_job: DbJob, cluster: Cluster) -> Job:

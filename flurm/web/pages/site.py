@@ -7,7 +7,7 @@ from collections import Counter
 from flurm.controller.environment import ControllerSystem
 from flurm.web.pages.forecast import ForecastCache
 from flurm.web.pages.job_groups import JobGroupCache
-from flurm.web.pages.probes import NodeProbes
+from flurm.web.pages.probes import NodeProbes, RefreshingCache
 from flurm.web.pages.render_queue import RenderQueue
 from flurm.web.pages.usage_sampler import UsageSampler
 
@@ -33,4 +33,5 @@ class Site:
         self.job_groups = JobGroupCache()
         self.probes = NodeProbes(system.env)
         self.usage_sampler = UsageSampler(system.env, self.probes)
+        self.histories = RefreshingCache()
         self.forecasts = ForecastCache(system.env)

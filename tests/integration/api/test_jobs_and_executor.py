@@ -389,7 +389,9 @@ def test_purged_job_is_read_from_history(tmp_path, monkeypatch):
         assert (array.wait(), [task.exit_code for task in array.tasks()]) == (2, [2, 1, 0])
         job.cancel()
         assert flurm_command("logs", str(job)).stdout == "kept\n"
-        assert flurm_command("why", str(job)).stdout == f"Job {job} is not pending: it is FAILED.\n"
+        state, _, run, _, output = flurm_command("why", str(job)).stdout.splitlines()
+        assert state == f"Job {job} is not pending: it is FAILED."
+        assert (run, output) == ("Run 1 on n1: exited with code 4", "  | kept")
 
 
 @thorough_only

@@ -33,3 +33,5 @@ def test_sstat_and_sacct_show_the_gpu_usage_of_the_jobs_own_processes(tmp_path, 
         (tmp_path / "done").touch()
         assert job.wait(60) == 0
         assert wait_until(lambda: gpu_usage("sacct"), 60) == ["gres/gpumem=200M", "gres/gpuutil=60"]
+        (run,) = job.history().runs
+        assert (run.gpu_mem_mib, 0 < run.gpu_percent <= 30) == (200, True)

@@ -133,6 +133,16 @@ def test_job_and_node_events_arrive_in_order(receiver, tmp_path, monkeypatch):
     assert len(set(receiver.attempts)) == 8
 
 
+@thorough_only
+def test_failed_health_check_sends_a_quarantine_event(receiver, tmp_path):
+    settings = "quarantine = true\nquarantine_check_interval = 1\nquarantine_max_fraction = 0.5\n"
+    settings += f'quarantine_check_mounts = ["{tmp_path}/missing"]'
+    with flurm.testing.cluster(nodes=2, toml=settings + receiver.table(events=["node.*"])):
+        drained, quarantined = receiver.wait_for(2)
+    assert (drained["type"], quarantined["type"]) == ("node.drained", "node.quarantined")
+    assert "missing" in quarantined["data"]["reason"]
+
+
 def test_outage_is_retried_with_one_id_and_a_bounded_queue(controller, receiver, monkeypatch):
     monkeypatch.setattr(delivery, "MAX_QUEUED", 2)
     receiver.status = 503

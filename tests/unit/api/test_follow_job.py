@@ -120,7 +120,7 @@ def test_unreadable_output_of_other_user_is_an_error(scripted_controller, monkey
     output, foreign_job = job_output.OutputReader(scripted_controller()), replace(RUNNING, user_id=os.getuid() + 1)
     with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{message}.*Permission denied"):
         patched.setattr(job_output.NodeClient, "request", lambda *_: RpcError(code))
-        patched.setattr(job_output, "_read_locally", raise_permission_error)
+        patched.setattr(job_output, "read_locally", raise_permission_error)
         list(output.read_new(foreign_job, "stdout", must_exist=False))
 
 

@@ -1,0 +1,93 @@
+"""The encodings of a job's run history, for which Slurm's messages have no fields.
+
+A client asks the controller with a REQUEST_FORWARD_DATA, which slurmctld and earlier releases reject, and gets JSON in
+a RESPONSE_BATCH_SCRIPT. Accounting has a record for each run, and keeps what that lacks in its SystemComment.
+"""
+
+import re
+
+import msgspec
+
+from flurm.core.records.enums import JobState
+from flurm.core.records.fault_tolerance import JobRun, RunCause
+
+ADDRESS_PREFIX = "/dev/null/flurm-runs/"
+_COMMENT_PREFIX = "flurm-run:"
+CAUSE_BY_STATE: dict[int, RunCause] = {
+    JobState.COMPLETED: RunCause.COMPLETED,
+    JobState.CANCELLED: RunCause.CANCELLED,
+    JobState.FAILED: RunCause.EXIT,
+    JobState.TIMEOUT: RunCause.TIMEOUT,
+    JobState.DEADLINE: RunCause.TIMEOUT,
+    JobState.NODE_FAIL: RunCause.NODE_FAILURE,
+    JobState.BOOT_FAIL: RunCause.LAUNCH_FAILURE,
+    JobState.PREEMPTED: RunCause.PREEMPTED,
+    JobState.OUT_OF_MEMORY: RunCause.OUT_OF_MEMORY,
+}
+"""The cause of a run for which only the job's final state is known."""
+
+
+class JobRuns(msgspec.Struct, kw_only=True):
+    """The ended runs of a job or array task, with the limits and paths that explain them. 0 means unknown or none."""
+
+    job_id: int
+    array_job_id: int = 0
+    task_id: int | None = None
+    user_id: int
+    group_id: int
+    name: str = ""
+    submit_s: int = 0
+    runs: tuple[JobRun, ...]
+    running_on: str | None = None
+    """The first node of the run that is in progress."""
+    is_batch: bool = True
+    work_dir: str | None = None
+    std_out: str | None = None
+    std_err: str | None = None
+    memory_per_node_mib: int = 0
+    time_limit_min: int = 0
+    retries: int = 0
+    stall_timeout_s: int = 0
+    gpu_usage: dict[int, tuple[int, int]] = {}
+    """The mean utilization in percent and the peak memory in MiB, by run number. Only accounting knows them."""
+
+    @property
+    def display_id(self) -> str:
+        """The job ID as squeue shows it."""
+        return str(self.job_id) if self.task_id is None else f"{self.array_job_id}_{self.task_id}"
+
+
+class RunComment(msgspec.Struct, omit_defaults=True):
+    """The facts about a run that its accounting record has no columns for."""
+
+    cause: RunCause
+    retries: int = 0
+    stall_timeout_s: int = 0
+    output_ends: dict[int, tuple[int | None, int | None]] = {}
+    """The `stdout_end` and `stderr_end` of earlier runs, by run number. They were unknown when those runs ended."""
+
+
+def encode_comment(comment: RunComment) -> str:
+    """Return the SystemComment of a run."""
+    return _COMMENT_PREFIX + msgspec.json.encode(comment).decode()
+
+
+def decode_comment(text: str | None) -> RunComment | None:
+    """Parse a SystemComment, or return None if it is not FLURM's."""
+    if not text or not text.startswith(_COMMENT_PREFIX):
+        return None
+    try:
+        return msgspec.json.decode(text.removeprefix(_COMMENT_PREFIX), type=RunComment)
+    except (msgspec.DecodeError, UnicodeError):  # An operator can change the comment.
+        return None
+
+
+def format_address(job_id: int, *, whole_array: bool) -> str:
+    """Return the REQUEST_FORWARD_DATA address that asks for the runs of a job or of an array's tasks."""
+    return f"{ADDRESS_PREFIX}{job_id}{'/array' if whole_array else ''}"
+
+
+def parse_address(address: str | None) -> tuple[int, bool] | None:
+    """Return the arguments of `format_address`, or None for any other address."""
+    match = re.fullmatch(ADDRESS_PREFIX + "([0-9]{1,10})(/array)?", address or "")
+    return (int(match[1]), bool(match[2])) if match else None

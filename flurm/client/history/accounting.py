@@ -1,0 +1,114 @@
+"""Reconstructs the runs of jobs from their accounting records."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from flurm.bridge.accounting.tres import parse_amounts
+from flurm.bridge.run_records import CAUSE_BY_STATE, JobRuns, decode_comment
+from flurm.bridge.sanitize import restore_record
+from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.core.records.registry import MEMORY
+from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, JobStateFlag
+from protocol.hostlist import expand
+from protocol.messages import DbJob
+
+MAX_REQUEUE_GAP_S = 600
+"""slurmctld starts the next record of a job only after its nodes have been cleaned up."""
+_CONTINUED_STATES = (JobStateFlag.REQUEUE, JobStateFlag.RESIZING, JobState.NODE_FAIL, JobState.PREEMPTED)
+
+
+def runs_by_job(records: list[DbJob], tres_ids: dict[str, int]) -> dict[int, JobRuns]:
+    """Return the runs of each job that has any, by job ID."""
+    by_id: dict[int, list[DbJob]] = defaultdict(list)
+    for record in sorted(records, key=lambda record: record.submit):
+        restore_record(record)
+        earlier = by_id[record.jobid]
+        if earlier and not _is_same_job(earlier[-1], record):
+            earlier.clear()
+        earlier.append(record)
+    return {job_id: _to_job_runs(rows, tres_ids) for job_id, rows in by_id.items() if any(map(_is_ended_run, rows))}
+
+
+def _is_same_job(earlier: DbJob, later: DbJob) -> bool:
+    """Tell a job's next record from a new job that reuses the ID. Old slurmdbd releases store no restart count."""
+    was_continued = earlier.state in _CONTINUED_STATES or decode_comment(earlier.system_comment) is not None
+    follows = was_continued and later.submit <= earlier.end + MAX_REQUEUE_GAP_S
+    return earlier.uid == later.uid and (later.restart_cnt > earlier.restart_cnt or follows)
+
+
+def _nodes(record: DbJob) -> tuple[str, ...]:
+    return tuple(expand(record.nodes)) if record.nodes and record.nodes != "None assigned" else ()
+
+
+def _is_ended_run(record: DbJob) -> bool:
+    return bool(record.end and record.state != JobStateFlag.RESIZING and _nodes(record))
+
+
+def _to_job_runs(records: list[DbJob], tres_ids: dict[str, int]) -> JobRuns:
+    runs: list[JobRun] = []
+    start_s, gpu_usage = 0, {}
+    for record in records:
+        start_s = start_s or record.start
+        if _is_ended_run(record):
+            runs.append(_to_run(record, max(record.restart_cnt, runs[-1].number + 1 if runs else 0), start_s))
+            if usage := _gpu_usage(record, tres_ids):
+                gpu_usage[runs[-1].number] = usage
+        if record.state != JobStateFlag.RESIZING:
+            start_s = 0
+    comments = [comment for record in records if (comment := decode_comment(record.system_comment))]
+    ends = {number: pair for comment in comments for number, pair in comment.output_ends.items()}
+    last = next(filter(_is_ended_run, reversed(records)))
+    return JobRuns(
+        job_id=last.jobid,
+        array_job_id=last.array_job_id,
+        task_id=None if last.array_task_id == NO_VAL else last.array_task_id,
+        user_id=last.uid,
+        group_id=last.gid,
+        name=last.jobname or "",
+        runs=tuple(
+            run.with_(stdout_end=pair[0], stderr_end=pair[1]) if (pair := ends.get(run.number)) else run for run in runs
+        ),
+        running_on=None if records[-1].end else next(iter(_nodes(records[-1])), None),
+        is_batch=bool(last.std_out) or any(step.stepname == "batch" for step in last.steps),
+        work_dir=last.work_dir,
+        std_out=last.std_out or None,
+        std_err=last.std_err or None,
+        memory_per_node_mib=parse_amounts(last.tres_alloc_str).get(MEMORY, 0) // len(runs[-1].nodes),
+        time_limit_min=last.timelimit if last.timelimit < NO_VAL else 0,
+        retries=comments[-1].retries if comments else 0,
+        stall_timeout_s=comments[-1].stall_timeout_s if comments else 0,
+        gpu_usage=gpu_usage,
+    )
+
+
+def _gpu_usage(record: DbJob, tres_ids: dict[str, int]) -> tuple[int, int] | None:
+    """Return a run's mean utilization per GPU and its peak GPU memory in MiB, or None if they are incomplete."""
+    gpu, memory, utilization = (tres_ids.get(name, 0) for name in ("gres/gpu", "gres/gpumem", "gres/gpuutil"))
+    steps = [
+        (step.elapsed, parse_amounts(step.stats.tres_usage_in_tot))
+        for step in record.steps
+        if step.stepname != "extern"
+    ]
+    measured = [(elapsed_s, used) for elapsed_s, used in steps if used.get(utilization, -1) >= 0]
+    gpus, run_s = parse_amounts(record.tres_alloc_str).get(gpu), max(1, record.elapsed)
+    # A long step that reported nothing may have done all the work.
+    if not gpus or not measured or sum(elapsed_s for elapsed_s, used in steps if not used) > run_s / 10:
+        return None
+    busy = sum(max(1, elapsed_s) * used[utilization] for elapsed_s, used in measured)
+    return min(100, round(busy / run_s / gpus)), max(0, *(used.get(memory, 0) for _, used in measured)) >> 20
+
+
+def _to_run(record: DbJob, number: int, start_s: int) -> JobRun:
+    comment = decode_comment(record.system_comment)
+    peaks = [parse_amounts(step.stats.tres_usage_in_max).get(MEMORY, 0) for step in record.steps]
+    return JobRun(
+        number,
+        comment.cause if comment else CAUSE_BY_STATE.get(record.state & JOB_STATE_BASE, RunCause.REQUEUED),
+        min(start_s, record.end),
+        record.end,
+        _nodes(record),
+        record.exitcode,
+        failed_nodes=(record.failed_node,) if record.failed_node else (),
+        peak_memory_bytes=max([0, *peaks]),
+    )

@@ -1,0 +1,83 @@
+"""Draws conclusions from the runs of a job or an array. These functions are pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import timedelta
+
+from flurm.bridge.run_records import JobRuns
+from flurm.client.formatting import format_duration
+from flurm.client.history.report import RunInfo
+from flurm.core.records.fault_tolerance import JobRun, RunCause
+from protocol.errno import Errno
+
+NEAR_LIMIT = 0.9
+IDLE_GPU_PERCENT, MIN_GPU_TIME = 10, timedelta(minutes=2)
+"""A shorter run may spend most of its time starting up."""
+_BY_EXIT_CODE = {
+    126: "Exit code 126 usually means that a command is not executable. Check its permissions and its #! line.",
+    127: "Exit code 127 usually means that a command or shared library was not found. Check PATH and loaded modules.",
+    132: "An illegal instruction usually means that the program was built for another CPU type.",
+    137: "SIGKILL often comes from the kernel when memory runs out. Try a larger --mem.",
+    139: "A segmentation fault is usually a bug in the program, or a stack limit that is too low.",
+}
+
+
+def advise_on_runs(job: JobRuns, runs: Sequence[RunInfo]) -> Iterator[str]:
+    """Yield advice on the latest run of each cause, and on the resource use of the last run."""
+    for run in {run.cause: run for run in runs}.values():
+        if text := _advise_on_cause(job, run):
+            yield text
+    last, limit_mib = runs[-1], job.memory_per_node_mib
+    if last.cause != RunCause.OUT_OF_MEMORY and limit_mib and (last.peak_mem_mib or 0) >= NEAR_LIMIT * limit_mib:
+        yield f"Peak memory was {last.peak_mem_mib:,} MiB, and the limit is {limit_mib:,} MiB per node. Raise --mem."
+    percent = last.gpu_percent
+    if percent is not None and percent < IDLE_GPU_PERCENT and last.ended - last.started >= MIN_GPU_TIME:
+        yield f"The GPUs were {percent}% busy. Check that the program uses them and is not waiting for data."
+
+
+def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
+    match run.cause:
+        case RunCause.OUT_OF_MEMORY:
+            limit = f" of {job.memory_per_node_mib:,} MiB per node" if job.memory_per_node_mib else ""
+            peak = f" The highest sample was {run.peak_mem_mib:,} MiB." if run.peak_mem_mib else ""
+            return f"The job exceeded its memory limit{limit}.{peak} Raise --mem."
+        case RunCause.TIMEOUT:
+            limit = f" of {format_duration(60 * job.time_limit_min)}" if job.time_limit_min else ""
+            return f"The time limit{limit} was too short. Raise --time, or save checkpoints and resume from them."
+        case RunCause.STALL:
+            period = f" for {format_duration(job.stall_timeout_s)}" if job.stall_timeout_s else ""
+            return f"The job showed no progress{period}. If it was working, flush its output or raise --stall-timeout."
+        case RunCause.NODE_FAILURE if not job.retries:
+            return "The job lost a node. With checkpoints and --retries, it can continue on other nodes."
+        case RunCause.LAUNCH_FAILURE:
+            return "The node could not start the job. Ask an administrator to check the node's log and its Prolog."
+        case RunCause.EXIT if job.runs[-1].exit_status == Errno.ESLURMD_IO_ERROR:
+            return "Check that the node can read --input and can write --output and --error."
+    return _BY_EXIT_CODE.get(run.exit_code or 0, "")
+
+
+def failures_by_node(runs: Sequence[JobRun]) -> Counter[str]:
+    """Count the failed runs on each node. A node failure counts only for the nodes that failed."""
+    return Counter(name for run in runs if run.cause.is_failure for name in run.failed_nodes or run.nodes)
+
+
+def advise_on_nodes(runs: Sequence[JobRun]) -> Iterator[str]:
+    """Yield advice on whether repeated failures follow a node or the job."""
+    failed = [run for run in runs if run.cause.is_failure]
+    if len(failed) <= 1:
+        return
+    good_nodes = {name for run in runs if run.cause is RunCause.COMPLETED for name in run.nodes}
+    common = [name for name, count in failures_by_node(runs).items() if count == len(failed)]
+    suspects = [name for name in common if name not in good_nodes]
+    results = {(run.cause, run.exit_status) for run in failed}
+    if len(suspects) == 1 and good_nodes:
+        yield (
+            f"All {len(failed)} failed runs used {suspects[0]}, and runs succeeded only elsewhere. "
+            f"Use --exclude={suspects[0]}, and tell an administrator."
+        )
+    elif len(suspects) == 1 and failed[-1].cause not in (RunCause.TIMEOUT, RunCause.OUT_OF_MEMORY):
+        yield f"All {len(failed)} failed runs used {suspects[0]}. To rule out that node, try --exclude={suspects[0]}."
+    elif not common and not good_nodes and results == {(RunCause.EXIT, failed[0].exit_status)}:
+        yield "The job failed in the same way on different nodes, so more retries are unlikely to help."

@@ -1,0 +1,133 @@
+"""The history query. The controller knows a job's latest runs at once, and accounting keeps all of them for longer."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Container, Sequence
+from datetime import UTC, datetime
+
+import msgspec
+
+from flurm.bridge.array_tasks import format_id_ranges
+from flurm.bridge.run_records import JobRuns, format_address
+from flurm.bridge.sanitize import restore_text
+from flurm.client import jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.history import accounting, advice
+from flurm.client.history.output import RunOutput, read_run_output
+from flurm.client.history.report import JobHistory, RunInfo, describe_cause, exit_code
+from flurm.client.history.source import ClientSource, HistorySource
+from flurm.core.records.fault_tolerance import JobRun
+from protocol import messages as wire
+from protocol.constants import NO_VAL
+from protocol.dbd_constants import JobCondFlag
+
+MAX_RUNS, MAX_EXAMPLES, MAX_LISTED = 20, 3, 10
+
+
+def history_of_records(records: Sequence[wire.JobInfo], controller: ControllerClient) -> JobHistory:
+    """Return the history of the job or array tasks that a client has looked up. Raises RpcError."""
+    has_run = [job for job in records if job.job_id and (job.restart_cnt or (jobs.is_finished(job) and job.nodes))]
+    if not has_run:
+        return JobHistory()
+    source, job = ClientSource(controller), min(has_run, key=lambda job: job.job_id)
+    if job.array_job_id and len(records) > 1:
+        return array_history(source, job.array_job_id, {record.job_id for record in records})
+    return job_history(source, job.job_id, job.array_task_id if job.job_id == job.array_job_id else None)
+
+
+def job_history(source: HistorySource, job_id: int, task_id: int | None = None, *, output: bool = True) -> JobHistory:
+    """Return the runs of one job. `task_id` narrows the query for the task that has its array's job ID."""
+    job = _fetch_runs(source, job_id, task_id).get(job_id)
+    if job is None or not job.runs:
+        return JobHistory()
+    runs = tuple(
+        _to_run_info(job, run, read_run_output(source, job, run) if output else RunOutput())
+        for run in job.runs[-MAX_RUNS:]
+    )
+    summary = (f"The runs before run {runs[0].number} are not shown.",) if runs[0].number > 1 else ()
+    return JobHistory(summary, runs, (*advice.advise_on_runs(job, runs), *advice.advise_on_nodes(job.runs)))
+
+
+def array_history(source: HistorySource, array_id: int, job_ids: Container[int]) -> JobHistory:
+    """Summarize the failed runs of an array's tasks with these job IDs, with examples of the common failures."""
+    tasks = [job for job in _fetch_runs(source, array_id, whole_array=True).values() if job.job_id in job_ids]
+    groups: dict[str, list[tuple[JobRuns, JobRun]]] = defaultdict(list)
+    for job in sorted(tasks, key=lambda job: job.task_id or 0):
+        for run in reversed(job.runs):
+            if run.cause.is_failure:
+                groups[describe_cause(run.cause, run.exit_status)].append((job, run))
+    if not groups:
+        return JobHistory()
+    runs = [run for job in tasks for run in job.runs]
+    ranked = sorted(groups, key=lambda text: -len(groups[text]))
+    summary = [f"Failed runs: {sum(map(len, groups.values()))} of {len(runs)}"]
+    for text in ranked[:MAX_LISTED]:
+        ids = sorted({job.task_id or 0 for job, _ in groups[text]})
+        listed = _join_first(",", format_id_ranges(ids).split(","))
+        summary.append(f"  {len(groups[text])} {text} (task{'s' * (len(ids) > 1)} {listed})")
+    nodes = [f"{count} on {name}" for name, count in advice.failures_by_node(runs).most_common()]
+    summary.append(f"  By node: {_join_first(', ', nodes)}")
+    examples, texts = [], list(advice.advise_on_nodes(runs))
+    for job, run in (groups[text][0] for text in ranked[:MAX_EXAMPLES]):
+        examples.append(_to_run_info(job, run, read_run_output(source, job, run)))
+        texts += advice.advise_on_runs(job, examples[-1:])
+    return JobHistory(tuple(summary), tuple(examples), tuple(dict.fromkeys(texts)))
+
+
+def _join_first(separator: str, items: list[str]) -> str:
+    return separator.join(items if len(items) <= MAX_LISTED else [*items[:MAX_LISTED], "..."])
+
+
+def _fetch_runs(
+    source: HistorySource, job_id: int, task_id: int | None = None, *, whole_array: bool = False
+) -> dict[int, JobRuns]:
+    """Return the runs by job ID, preferring the controller's account of a run to that of accounting."""
+    reply = source.ask_controller(wire.ForwardData(format_address(job_id, whole_array=whole_array)))
+    live = {job.job_id: job for job in msgspec.convert(json.loads(reply or "[]"), list[JobRuns])}
+    selector = wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL if task_id is None else task_id, NO_VAL)
+    flags = JobCondFlag.DUP | JobCondFlag.NO_TRUNC | (JobCondFlag.NO_STEP if whole_array else 0)
+    records = source.ask_accounting(selector, flags)
+    stored = accounting.runs_by_job(
+        [record for record in records if record.jobid not in live or record.submit >= live[record.jobid].submit_s],
+        source.tres_ids,
+    )
+    for job in live.values():
+        for name in ("name", "work_dir", "std_out", "std_err"):
+            setattr(job, name, restore_text(getattr(job, name)))
+        if job.job_id in stored:
+            _add_stored_runs(job, stored[job.job_id])
+    return stored | live
+
+
+def _add_stored_runs(job: JobRuns, stored: JobRuns) -> None:
+    """Complete the controller's record with older runs, and with measurements that it does not keep."""
+    runs = {run.number: run for run in stored.runs}
+    for run in job.runs:
+        other = runs.get(run.number, run)
+        runs[run.number] = run.with_(peak_memory_bytes=max(run.peak_memory_bytes, other.peak_memory_bytes))
+    job.runs = tuple(runs[number] for number in sorted(runs))
+    job.gpu_usage = stored.gpu_usage
+    job.memory_per_node_mib = job.memory_per_node_mib or stored.memory_per_node_mib
+    job.time_limit_min = stored.time_limit_min or job.time_limit_min
+
+
+def _to_run_info(job: JobRuns, run: JobRun, output: RunOutput) -> RunInfo:
+    gpu_percent, gpu_mem_mib = job.gpu_usage.get(run.number, (None, None))
+    return RunInfo(
+        job=job.display_id,
+        number=run.number + 1,
+        cause=run.cause.value,
+        description=describe_cause(run.cause, run.exit_status, run.failed_nodes),
+        exit_code=exit_code(run.cause, run.exit_status),
+        nodes=run.nodes,
+        failed_nodes=run.failed_nodes,
+        started=datetime.fromtimestamp(run.start_s, UTC),
+        ended=datetime.fromtimestamp(run.end_s, UTC),
+        peak_mem_mib=run.peak_memory_bytes >> 20 or None,
+        gpu_percent=gpu_percent,
+        gpu_mem_mib=gpu_mem_mib,
+        output=output.lines,
+        output_note=output.note,
+    )

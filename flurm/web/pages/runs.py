@@ -1,0 +1,104 @@
+"""The run history on the job page, which is the query of `flurm why` made as the logged-in user."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import NamedTuple
+
+import anyio.from_thread
+
+from flurm.bridge.run_records import JobRuns
+from flurm.client.history.query import job_history
+from flurm.client.history.report import JobHistory, RunInfo, describe_usage
+from flurm.core.records.fault_tolerance import RunCause
+from flurm.core.records.jobs import Job
+from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages import purged_jobs
+from flurm.web.pages.probes import NodeProbes, NodeQueryError
+from flurm.web.pages.request import PageError, PageRequest
+from protocol import messages as wire
+from protocol.constants import MessageType
+from protocol.dbd_constants import JobCondFlag
+from protocol.hostlist import fold
+from protocol.job_output import JobOutputRequest
+
+RECENT_TTL_S, TTL_S = 5.0, 60.0
+"""Accounting and the nodes may still add to the history of a job that has just changed."""
+
+
+class RunRow(NamedTuple):
+    """A run with the texts that the job page shows for it."""
+
+    run: RunInfo
+    nodes: str
+    usage: str
+    css_class: str
+
+
+def run_rows(history: JobHistory | None) -> list[RunRow]:
+    """Return the rows of the job page's list of runs."""
+    return [
+        RunRow(run, fold(run.nodes), describe_usage(run), _css_class(RunCause(run.cause)))
+        for run in (history.runs if history else ())
+    ]
+
+
+def _css_class(cause: RunCause) -> str:
+    return "bad" if cause.is_failure else "good" if cause is RunCause.COMPLETED else "waits"
+
+
+async def fetch_history(page: PageRequest, job: Job) -> JobHistory | None:
+    """Return the job's cached history, or None if it has none or the query is still in progress."""
+    if (user := page.user) is None or not (job.restarts or (job.state.is_finished and job.node_names)):
+        return None
+    source = _WebSource(user, page.site.probes, job)
+    task_id = job.array.task_id if job.array and job.array.job_id == job.id else None
+
+    async def fetch(previous: JobHistory | None) -> JobHistory | None:
+        try:  # The page already shows the output of a job's only run.
+            return await user.run_in_thread(lambda: job_history(source, job.id, task_id, output=job.restarts > 0))
+        except PersistentRpcError:  # The user has too many requests in progress.
+            return previous
+
+    changed_s = job.end_s if job.state.is_finished else max(job.queued_s, 0 if job.is_pending else job.start_s)
+    ttl_s = RECENT_TTL_S if page.context.now_s < changed_s + TTL_S else TTL_S
+    key = user.uid, job.id, job.submit_s, job.restarts, job.state
+    history: JobHistory | None = await page.site.histories.get(key, fetch, ttl_s)
+    return history
+
+
+class _WebSource:
+    """The `HistorySource` of a logged-in user, for use on a worker thread."""
+
+    def __init__(self, user: HttpUser, probes: NodeProbes, job: Job) -> None:
+        self.uid, self._user, self._probes, self._job = user.uid, user, probes, job
+        self.tres_ids = {name: row.id for name, row in user.system.env.published.cluster.registry.tres.items()}
+        self._failed: set[tuple[str, str]] = set()
+
+    def ask_controller(self, request: wire.ForwardData) -> str | None:
+        try:
+            return self._user.fetch(wire.BatchScript, MessageType.REQUEST_FORWARD_DATA, request).data
+        except PersistentRpcError:
+            return None
+
+    def ask_accounting(self, selector: wire.SelectedStep, flags: JobCondFlag) -> list[wire.DbJob]:
+        try:
+            return purged_jobs.query_jobs(self._user, flags, step_list=[selector])
+        except PageError:
+            return []
+
+    def read_from_node(self, name: str, request: JobOutputRequest) -> wire.ForwardData | None:
+        node = self._user.system.env.published.cluster.nodes.get(name)
+        is_allowed = self.uid in (0, self._job.spec.user_id)  # The request is signed as the job's owner.
+        if not is_allowed or node is None or not node.is_up or (name, request.stream) in self._failed:
+            return None
+        message = MessageType.REQUEST_FORWARD_DATA, wire.ForwardData(request.address)
+        try:
+            response = anyio.from_thread.run(self._probes.call_node, name, *message, self._job)
+        except NodeQueryError:
+            self._failed.add((name, request.stream))
+            return None
+        return response if isinstance(response, wire.ForwardData) else None
+
+    def read_locally(self, job: JobRuns, path: Path, offset: int) -> None:
+        """Read nothing, because the controller never opens a user's files."""
