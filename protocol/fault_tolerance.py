@@ -183,8 +183,8 @@ def parse_directives(script: str) -> OptionValues:
     values: OptionValues = {}
     if DIRECTIVE not in script:
         return values
-    command, size = re.search(r"(?m)^[^\S\n]*+[^#\n]", script), 0
-    for line in directive_lines(script[: command.start()] if command else script):
+    comments, size = re.match(r"\s*(?:#.*\s*)*+", script), 0
+    for line in directive_lines(comments[0] if comments else ""):
         try:
             if (size := size + len(line[0])) > MAX_TEXT_CHARS:
                 raise ValueError(f"the {DIRECTIVE} lines are longer than {MAX_TEXT_CHARS} characters")
@@ -196,7 +196,8 @@ def parse_directives(script: str) -> OptionValues:
 
 def directive_lines(text: str) -> Iterator[re.Match[str]]:
     """Find the `#FLURM` lines of a text. A comment such as `#FLURM_CONF=...` is not one."""
-    return re.finditer(rf"(?m)^{DIRECTIVE}\b(.*)", text)
+    # A pattern that starts with a literal is searched much faster than one that starts with ^.
+    return re.finditer(rf"(?m){DIRECTIVE}(?<=^{DIRECTIVE})\b(.*)", text)
 
 
 def line_number(match: re.Match[str]) -> int:

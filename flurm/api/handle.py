@@ -230,7 +230,7 @@ class Job:
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
         """Stream the job's output until the job ends, through all of its retries.
 
-        After a requeue of a job without `retries`, the output file is read again from its start.
+        If a new run truncates the output file, the file is read again from its start.
 
         Args:
             stream: `"stdout"` or `"stderr"`. Standard error is part of `"stdout"` unless the job has an `error` file.

@@ -16,7 +16,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import privileged_fields
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
-from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance, without_fault_tolerance
+from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, split_fields
 from flurm.bridge.jobs.job_desc import parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
@@ -31,6 +31,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.budget import RequestBudget
 from flurm.core.jobs.targets import ArrayRequest, parse_array
 from flurm.core.records.enums import Refusal
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import NO_VAL, NO_VAL64, JobFlag
 from protocol.hostlist import expand
@@ -128,13 +129,16 @@ def build_het_submit(
         command = (
             Rejected(Refusal.INVALID_ARRAY) if desc.array_inx else (follower if components else leader)(desc, context)
         )
-        command = without_fault_tolerance(command, desc, context, "a heterogeneous job")
         if isinstance(command, Rejected):
             return command
         if (refusal := budget.charge(command.spec, command.dependencies)) is not None:
             return refusal
         if components and command.spec.user_id != components[0].spec.user_id:
             return Rejected(Refusal.USER_ID_MISSING)
+        if components:  # The first component has the script, and its options govern the whole job.
+            command = command.with_(spec=command.spec.with_(fault_tolerance=NO_FAULT_TOLERANCE))
+        elif command.spec.fault_tolerance.fence:
+            return Rejected(Refusal.NOT_SUPPORTED, "a heterogeneous job cannot be fenced; use #FLURM --no-fence")
         if components and command.spec.buffer_bytes is not None:
             if desc.burst_buffer not in (None, record.job_req_list[0].burst_buffer):
                 return Rejected(

@@ -112,6 +112,15 @@ def test_older_controller_is_not_left_to_ignore_options(tmp_path):
         old.communicate("\n")
 
 
+def test_heterogeneous_job_is_retried_after_a_failure_and_a_stall():
+    script = (
+        "#!/bin/sh\n#FLURM --retries=3 --retry-delay=0 --stall-timeout=3s\n#SBATCH -n1\n#SBATCH hetjob\n#SBATCH -n1\n"
+    )
+    script += "case ${SLURM_RESTART_COUNT:-0} in 0) exit 1;; 1) sleep 600;; esac\n"
+    job = flurm.job(int(cli("sbatch", "--parsable", script=script).stdout))
+    assert job.wait(90) == 0 and job.info().restarts >= 2
+
+
 def test_run_follows_retries():
     result = cli("run", "--retries=2", "--retry-delay=0", FAILS_TWICE)
     assert (result.returncode, runs_in(result.stdout)) == (0, THREE_RUNS)

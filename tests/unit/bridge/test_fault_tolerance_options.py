@@ -113,14 +113,14 @@ def test_options_are_refused_until_version_5_is_active():
     assert dispatch("REQUEST_BATCH_SCRIPT", probe, state=state).text == NEEDS_UPGRADE
 
 
-def test_heterogeneous_job_refuses_options_and_gets_no_defaults():
+def test_heterogeneous_job_has_the_options_of_its_first_component_and_cannot_be_fenced():
     def submit_het(script):
         components = wire.JobDescriptionList([make_job_description(script=script) for _ in range(2)])
         return dispatch("REQUEST_SUBMIT_BATCH_HET_JOB", components, state=STATE, config=WITH_DEFAULTS)
 
     assert "a heterogeneous job cannot" in submit_het("#!/bin/sh\n#FLURM --retries=1").text
-    command = submit_het("#!/bin/sh").command
-    assert {item.spec.fault_tolerance for item in (command, *command.other_components)} == {NO_FAULT_TOLERANCE}
+    command = submit_het("#!/bin/sh\n#FLURM --no-fence").command
+    assert [item.spec.fault_tolerance.retries for item in (command, *command.other_components)] == [1, None]
 
 
 def test_crontab_refuses_options():
