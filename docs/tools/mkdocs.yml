@@ -48,6 +48,7 @@ nav:
       - user-guide/fault-tolerance.md
       - user-guide/stalled-jobs.md
       - user-guide/pending-jobs.md
+      - user-guide/retries.md
       - user-guide/failure-history.md
       - user-guide/web-ui.md
       - user-guide/python.md
@@ -145,6 +146,7 @@ nav:
           - decisions/029-election-backoff.md
           - decisions/030-restart-in-place.md
           - decisions/031-self-repair.md
+          - decisions/032-retries.md
           - decisions/034-node-quarantine.md
           - decisions/035-history-and-webhooks.md
   - Changelog: changelog.md

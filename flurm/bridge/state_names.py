@@ -44,6 +44,7 @@ _JOB_FLAGS = {
     _JF.REVOKED: ("REVOKED", "RV"),
     _JF.RESV_DEL_HOLD: ("RESV_DEL_HOLD", "RD"),
     _JF.SIGNALING: ("SIGNALING", "SI"),
+    _JF.EXPEDITING: ("EXPEDITING", "PD"),
 }
 """Flags that are displayed instead of the base state. The first one that is set wins."""
 JOB_STATE_NAMES = (

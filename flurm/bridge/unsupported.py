@@ -64,7 +64,6 @@ UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
         UnsupportedOption("mem_update_margin", "--mem-update"),
         UnsupportedOption("mem_update_delay", "--mem-update"),
         UnsupportedOption("reboot", "--reboot", is_requested=_is_set),
-        UnsupportedOption("bitflags", "--requeue=expedite", int(JobFlag.EXPEDITED_REQUEUE)),
         UnsupportedOption("resv_port_cnt", "--resv-ports", is_requested=_is_set),
         UnsupportedOption("segment_size", "--segment", is_requested=_is_set, applies=_has_block_topology),
         UnsupportedOption("bitflags", "--spread-segments", int(JobFlag.SPREAD_SEGMENTS), applies=_has_block_topology),

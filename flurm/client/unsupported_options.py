@@ -13,7 +13,7 @@ _JOB_OPTIONS = (
 UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
     "salloc": (*_JOB_OPTIONS, "get-user-env", "gid", "uid"),
     "sattach": ("debugger-test",),
-    "sbatch": (*_JOB_OPTIONS, "external", "requeue=expedite"),
+    "sbatch": (*_JOB_OPTIONS, "external"),
     "sbcast": ("exclude", "fanout", "no-allocation", "nodelist", "send-libs", "treewidth"),
     "scancel": ("admin-comment",),
     "sinfo": ("json=", "yaml="),

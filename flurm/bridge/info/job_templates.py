@@ -22,6 +22,7 @@ from flurm.bridge.info import jobs as info_jobs
 from flurm.bridge.info.jobs import SpecInfoCache, UserNameLookup
 from flurm.bridge.sanitize import restore_text
 from flurm.core.jobs.dependencies import format_dependencies
+from flurm.core.jobs.expedite import is_expediting
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.federation import origin_of
@@ -175,7 +176,7 @@ class JobEncoder:
                 job.spec.begin_s > job.submit_s,
                 array and (array.max_running, array.waiting, array.highest, array.task_id is None),
                 allocation and tuple(map(_HELD, allocation.shares + allocation.deleted_shares)),
-                job.queued_s and job.resized_s,
+                job.queued_s and (job.resized_s, is_expediting(job)),
                 job.completing and info_jobs.remaining_nodes(job).bit_count(),
                 job.het_components and job_id,
                 job.priorities and (job.priority, job.has_fixed_priority),

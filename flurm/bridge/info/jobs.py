@@ -22,6 +22,7 @@ from flurm.bridge.jobs.fields import spec_to_info
 from flurm.bridge.slurm_versions import default_output
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.dependencies import format_dependencies as describe_dependencies
+from flurm.core.jobs.expedite import is_expediting
 from flurm.core.policy import preempt_rules, tres
 from flurm.core.policy.priority import priority_in
 from flurm.core.records.burst_buffer import PLUGIN
@@ -288,6 +289,8 @@ def _fill_alternatives(info: JobInfo, job: Job) -> None:
 def _fill_state(info: JobInfo, job: Job, version: int) -> None:
     """Set the state, reason, exit code and burst buffer fields of a job's info record."""
     info.job_state = wire_job_state(job)
+    if job.restarts and version >= Version.V25_11 and is_expediting(job):
+        info.job_state |= int(JobStateFlag.EXPEDITING)
     info.state_reason = reason_code(job, version)
     info.state_desc = (
         None if job.reason is Reason.LIMIT and info.state_reason != REASON_CODES[job.reason] else job.reason_text

@@ -29,6 +29,7 @@ from flurm.core.commands import SubmitJob
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.budget import RequestBudget
+from flurm.core.jobs.expedite import EXPEDITED_REQUEUE
 from flurm.core.jobs.targets import ArrayRequest, parse_array
 from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
@@ -222,6 +223,8 @@ def _submission_fields(record: JobDescription, uid: int, context: Context) -> Ch
         return fields
     if record.partition == "" and slurm_versions.rejects_empty_partition(context.version):
         return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
+    if record.bitflags & EXPEDITED_REQUEUE and (refusal := _check_expedited_requeue(context)):
+        return refusal
     refusal = filter_allowed_partitions(fields, context, uid)
     refusal = refusal or check_reservation_groups(fields.get("reservation"), uid, context.cluster)
     if refusal is not None:
@@ -241,6 +244,17 @@ def _submission_fields(record: JobDescription, uid: int, context: Context) -> Ch
             return buffer
         fields |= buffer
     return fields
+
+
+def _check_expedited_requeue(context: Context) -> Rejected | None:
+    """Return a rejection unless the cluster allows --requeue=expedite."""
+    if not context.config.enable_expedited_requeue:
+        return Rejected(Refusal.NOT_SUPPORTED, "--requeue=expedite needs SlurmctldParameters=enable_expedited_requeue")
+    if not capabilities.supports_fault_tolerance(context.cluster):
+        return Rejected(
+            Refusal.NOT_SUPPORTED, "--requeue=expedite needs state machine version 5; upgrade all controllers first"
+        )
+    return None
 
 
 def _with_cpus_for_tasks_per_node(spec: JobSpec) -> JobSpec:

@@ -189,6 +189,8 @@ FIELDS = (
         show=new_line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
     JobField("bitflags", option=optional_arg("kill_on_invalid_dep", detached_values=("yes", "no"), never_empty=True),
         parse=_parse_kill_on_invalid_dep, show=new_line("KillOInInvalidDependent", _format_kill_on_invalid_dep)),
+    JobField("bitflags",
+        show=new_line("ExpeditedRequeue", lambda flags: "Yes" if flags & JobFlag.EXPEDITED_REQUEUE else None)),
     JobField("bitflags", option=flag("spread_job", env_var="SBATCH_SPREAD_JOB"), parse=always(JobFlag.SPREAD_JOB)),
     JobField("bitflags", option=flag("use_min_nodes", env_var="SBATCH_USE_MIN_NODES"),
         parse=always(JobFlag.USE_MIN_NODES)),

@@ -22,7 +22,7 @@ from flurm.client.job_fields.schema import (
     new_line,
     same_line,
 )
-from flurm.client.options import flag, with_arg
+from flurm.client.options import flag, optional_arg, with_arg
 from protocol.constants import INFINITE, NO_VAL, JobFlag
 from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription
@@ -31,6 +31,17 @@ __all__ = ["FIELDS"]
 
 _WARN_BATCH, _WARN_RESERVATION = 1, 0x100
 _WARN_TIME_S = 60
+
+
+def _apply_requeue(job: JobDescription, options: Options) -> None:
+    """Apply `--requeue[=expedite]` to the job."""
+    if "requeue" not in options:
+        return
+    job.requeue, value = 1, (options["requeue"] or "").lower()
+    if value == "expedite":
+        job.bitflags |= int(JobFlag.EXPEDITED_REQUEUE)
+    elif value:
+        raise ValueError(value)
 
 
 def _apply_signal(job: JobDescription, options: Options) -> None:
@@ -151,7 +162,7 @@ def _format_pending_time(job: JobInfo, view: FormatContext) -> str:
 
 
 FIELDS = (
-    JobField("requeue", option=flag("requeue", env_var="SBATCH_REQUEUE"), parse=always(1),
+    JobField("requeue", option=optional_arg("requeue", env_var="SBATCH_REQUEUE"), apply=_apply_requeue,
         update=Update("Requ[eue]", parse_int), squeue=Column("REQUEUE"), show=new_line("Requeue")),
     JobField("requeue", option=flag("no_requeue", env_var="SBATCH_NO_REQUEUE"), parse=always(0)),
     JobField("restart_cnt", squeue=Column("RESTART_COUNT", names="restartcnt"), show=same_line("Restarts")),

@@ -76,7 +76,9 @@ def options_from_env(environment: Mapping[str, str], options: Sequence[Option] =
         if option.dest == "switches" and (wait := environment.get(option.env_var.replace("REQ_", "WAIT4"))):
             parsed.append((SWITCH_WAIT, wait))
         env_var = next((name for name in option.env_var.split() if name in environment), None)
-        if env_var and _env_var_applies(env_var, environment[env_var], option.argument):
+        if env_var and option.dest == "requeue" and environment[env_var].lower() != "expedite":
+            parsed += [] if is_false_value(environment[env_var]) else [(option.dest, None)]  # It acts as a flag.
+        elif env_var and _env_var_applies(env_var, environment[env_var], option.argument):
             parsed.append((option.dest, environment[env_var] or None))
     return parsed
 

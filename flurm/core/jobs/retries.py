@@ -39,7 +39,9 @@ def covers(cluster: Cluster, job: Job, cause: RunCause) -> bool:
 
 def should_retry(cluster: Cluster, job: Job, cause: RunCause) -> bool:
     """Return whether the job runs again after its current run fails for this cause."""
-    return covers(cluster, job, cause) and job.retries_used < (options_of(cluster, job).retries or 0)
+    # Only the restart count travels with a job between the clusters of a federation.
+    used = job.retries_used if job.federation is None else job.restarts
+    return covers(cluster, job, cause) and used < (options_of(cluster, job).retries or 0)
 
 
 def delay_s(cluster: Cluster, job: Job, cause: RunCause, now_s: int) -> int:

@@ -78,7 +78,8 @@ def test_every_slurm_option_is_parsed_alike_or_reported_unsupported(release):
     [
         ("squeue -U bob", ([("users", "bob")], [])),
         ("sacct -U", "help"),
-        ("sbatch --requeue=expedite", UNSUPPORTED),
+        ("sinfo --json=list", UNSUPPORTED),
+        ("sbatch --requeue=expedite", ([("requeue", "expedite")], [])),
         ("sbatch --requeue", ([("requeue", None)], [])),
     ],
 )

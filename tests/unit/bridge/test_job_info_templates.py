@@ -23,6 +23,7 @@ from flurm.config.records import Config
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
 from flurm.core.records.gres import Grant
 from flurm.core.records.jobs import (
@@ -96,6 +97,9 @@ JOB_FIELD_VALUES = {
     "federation": (None, JobFederationState(1), JobFederationState(3, active=1), JobFederationState(3, active=2)),
     "ending_steps": ((),),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),
+    "retries_used": (0, 1),
+    "unconfirmed_cause": (None, RunCause.EXIT),
+    "runs": ((), (JobRun(0, RunCause.EXIT, 1, 2, ("n1",)),)),
     **dict.fromkeys(("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "kill_requested_s"), TIMES),
     **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "accrue_s", "preempted_s"), TIMES),
     **dict.fromkeys(("planned_nodes", "completing", "derived_exit_status", "restarts", "launch_failures"), SMALL_INTS),

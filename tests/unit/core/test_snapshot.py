@@ -46,7 +46,7 @@ def test_every_index_is_rebuilt_on_load():
     world.do(commands.RebootNodes(now_s=world.now_s, user_id=0, names="n1"))
     world.cluster = queue_program(world.cluster, MAIL, ("/bin/mail",), world.now_s, job=world.job(1))
     restored = load(dump(world.cluster))
-    transient = {"changed_targets", "touched", "changed_components", "changed_buffers"}
+    transient = {"changed_targets", "touched", "changed_components", "changed_buffers", "failed_arrays"}
     indexes = {field.name for field in msgspec.structs.fields(Cluster) if is_index(field.type)} - transient
     assert {name for name in indexes if getattr(restored, name)} == indexes
     assert restored == world.cluster
