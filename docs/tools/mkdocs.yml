@@ -38,6 +38,7 @@ nav:
       - getting-started/install.md
       - getting-started/first-jobs.md
       - getting-started/concepts.md
+      - getting-started/cluster.md
       - getting-started/three-controllers.md
       - getting-started/slurm-compatibility.md
       - getting-started/faq.md
@@ -57,6 +58,7 @@ nav:
       - Setup:
           - administration/configuration.md
           - administration/deployment.md
+      - administration/hosts.md
           - administration/migrating-from-slurm.md
           - administration/high-availability.md
       - Nodes:
@@ -149,4 +151,5 @@ nav:
           - decisions/032-retries.md
           - decisions/034-node-quarantine.md
           - decisions/035-history-and-webhooks.md
+          - decisions/036-joining-hosts.md
   - Changelog: changelog.md

@@ -27,6 +27,7 @@ from flurm.controller.ha.key_mismatch import KeyMismatchMonitor
 from flurm.controller.ha.membership import Membership
 from flurm.controller.ha.readiness import ReadinessGate
 from flurm.controller.ha.staleness import StalenessTracker
+from flurm.controller.join.certificates import keep_renewing
 from flurm.controller.names import CONSENSUS
 from flurm.controller.peers import Peers, Responder
 from flurm.controller.rpc import forwarding
@@ -87,6 +88,8 @@ class Peering:
         self.peers.knows_members = lambda: system.env.published.consensus is not None
         system.env.verifier = replica_verifier.ReplicaVerifier(system, self.peers, Membership(system).step_down)
         self.peers.start()
+        if self._config.host_role is not None:
+            ServiceThread("renews the TLS certificates", lambda: keep_renewing(self._config, self._closed)).start()
 
     def start_monitors(self) -> None:
         """Start the peer monitors, including the one that accepts clients only while this controller is ready."""

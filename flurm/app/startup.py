@@ -21,6 +21,7 @@ from flurm.config.munge_key import read_key
 from flurm.config.records import bracket_ipv6
 from flurm.controller import job_submit
 from flurm.controller.environment import ControllerEnvironment, ControllerSystem
+from flurm.controller.join.certificates import renew_certificates
 from flurm.controller.join.server import JoinServer, ensure_join_certificate
 from flurm.controller.peers.identity import TlsIdentity
 from flurm.controller.rpc.acceptor import Acceptor
@@ -176,6 +177,8 @@ def create_peering(config: Config, listener: Acceptor) -> Peering | None:
     """
     if len(config.controllers) > 1 and not IS_LINUX:
         raise StartupError("running several controllers requires Linux; on this system, list only one in `controllers`")
+    if config.host_role is not None:
+        renew_certificates(config)  # They may have expired while the controller was stopped.
     files = peer_tls_files(config)
     try:
         return Peering(config, files, listener) if files is not None else None

@@ -6,6 +6,8 @@ always comes from the credential, never from the record.
 
 from __future__ import annotations
 
+import re
+
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.jobs.job_desc import MAX_PATH_LEN
@@ -22,6 +24,8 @@ from protocol.field_constants import TriggerFlag
 __all__ = ["clear_triggers", "get_triggers", "pull_trigger", "set_trigger", "trigger_from_wire"]
 
 _OFFSET_BIAS = 0x8000
+TRIGGER_DIRECTORY = "/etc/flurm/triggers"
+"""The only programs that triggers may run on controllers that hold the CA key. Root on any host can set a trigger."""
 _MAX_NODE_LIST_LENGTH = 16 * 1024
 
 
@@ -37,6 +41,8 @@ def set_trigger(record: wire.TriggerMessage, context: Context) -> Action:
         or len(requested.trigger_array_res_id or "") > _MAX_NODE_LIST_LENGTH
     ):
         return Rejected(Refusal.PATHNAME_TOO_LONG)
+    if context.config.host_role is not None and not _is_installed(requested.trigger_array_program or ""):
+        return Rejected(Refusal.ACCESS_DENIED, f"trigger programs must be in {TRIGGER_DIRECTORY} on the controllers")
     # The list is expanded whenever triggers are checked, so it may not be much larger than the cluster.
     nodes = requested.trigger_array_res_id or ""
     if expansion_work(nodes) > len(nodes) + 4 * len(context.cluster.nodes):
@@ -44,6 +50,10 @@ def set_trigger(record: wire.TriggerMessage, context: Context) -> Action:
     return to_job_manager(
         SetTrigger(now_s=context.now_s, user_id=context.uid, trigger=trigger_from_wire(requested, context.uid))
     )
+
+
+def _is_installed(command: str) -> bool:
+    return re.match(rf"{TRIGGER_DIRECTORY}/\w[\w.-]*( |\Z)", command) is not None
 
 
 def trigger_from_wire(requested: wire.Trigger, user_id: int) -> Trigger:

@@ -100,7 +100,7 @@ def main(
     from flurm.cli.daemons import logs
     from flurm.cli.daemons.daemon import detach, noop_notifier, set_safe_umask
     from flurm.cli.daemons.serving import serve_login_host, serve_node
-    from flurm.cli.join import InvalidJoinTokenError, JoinError
+    from flurm.cli.hosts.token_input import InvalidJoinTokenError, JoinError
     from flurm.config import ConfigError, find_config_file
     from flurm.node.daemon_startup import LOG_FILE, SpoolLockedError
     from flurm.otp import OtpError
@@ -195,7 +195,7 @@ def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, obje
     The key's path is added to `overrides` unless one is set. Raises `InvalidJoinTokenError`, `JoinError`, ConfigError
     or OSError.
     """
-    from flurm.cli.join import ensure_key, hide_argument, load_token
+    from flurm.cli.hosts.token_input import ensure_key, hide_argument, load_token
     from flurm.config import load
     from flurm.config.roles import ConfigRole
     from flurm.upgrade import handover

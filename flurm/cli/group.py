@@ -32,6 +32,9 @@ COMMAND_GROUPS = {
     "Cluster": {
         "start": "Start the controller in the background.",
         "stop": "Stop the controller; running jobs continue.",
+        "init": "Start a cluster that other hosts can join.",
+        "join": "Add this host to a cluster with a token.",
+        "leave": "Drain this host and remove it from its cluster.",
         "status": "Show the health of the cluster.",
         "nodes": "List nodes, diagnose them and manage join tokens.",
         "doctor": "Check this host for problems and suggest fixes.",

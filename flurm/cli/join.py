@@ -1,78 +1,75 @@
-"""The first step of `flurmd --token`: fetch the cluster key unless this node already has it."""
+"""`flurm join`: add this host to a cluster as a node, a controller or a login host."""
 
 from __future__ import annotations
 
-import contextlib
 import os
-import signal
-from collections.abc import Callable
 from pathlib import Path
 
-from flurm.controller.join.client import JoinCancelledError, JoinError, fetch_key
-from flurm.controller.join.tokens import InvalidJoinTokenError, JoinClaims, decode_unverified
-from flurm.storage import trusted_paths
-from flurm.util.atomic_write import temp_path_for
-from flurm.util.deferred_signals import defer_signals
+import click
 
-_FIRST_AFTER_COMM, _ARG_START, _ARG_END = 3, 48, 49
-"""Field numbers in /proc/PID/stat, as listed in proc(5)."""
+from flurm.cli.common import SECONDS
+from flurm.cli.hosts import files, requests
+from flurm.cli.hosts.joining import Join, configured_name
+from flurm.cli.hosts.service import foreground_option
+from flurm.cli.hosts.token_input import hide_argument, load_token
+from flurm.config import Config
+from flurm.controller.join.tokens import CONTROLLER, NODE
 
-__all__ = ["InvalidJoinTokenError", "JoinError", "ensure_key", "hide_argument", "load_token"]
+TOKEN_VARIABLE = "FLURM_JOIN_TOKEN"  # noqa: S105
 
 
-def load_token(token: str) -> tuple[JoinClaims, str]:
-    """Return the claims and text of a join token, given literally or as a file path.
+@click.command(name="join")
+@files.host_config_option
+@click.argument("token", envvar=TOKEN_VARIABLE)
+@click.option("--name", help="Name of this host in the cluster (default: the host name).")
+@click.option(
+    "--advertise",
+    metavar="ADDRESS",
+    default="",
+    help="Address at which others reach a controller (default: the one from which it reaches the cluster).",
+)
+@click.option(
+    "--timeout", "timeout_s", type=SECONDS, default=30, show_default=True, help="How long to look for a controller."
+)
+@foreground_option
+def command(
+    config_path: Path | None, token: str, name: str | None, advertise: str, timeout_s: float, foreground: bool
+) -> None:
+    """Add this host to a cluster, and wait until it is ready.
 
-    Raises `InvalidJoinTokenError` or OSError.
+    TOKEN comes from `flurm init` or `flurm nodes token create`, and decides whether the host becomes a compute node, a
+    controller or a login host. Give the token itself or the path of a file that contains it, or set FLURM_JOIN_TOKEN.
+
+    Run this command as root. It fetches the keys and the configuration and starts the daemon, as an enabled unit if
+    the host runs systemd. If it fails, it undoes its changes. Running it again is harmless.
+
+    \b
+    Example:
+      flurm join token.txt
     """
-    text = token if token.count(".") == 2 and token.startswith("eyJ") else Path(token).read_text(errors="replace")
-    return decode_unverified(text), text
+    os.environ.pop(TOKEN_VARIABLE, None)  # The daemon must not inherit it.
+    with files.changing_host(config_path) as (path, current):
+        claims, text = load_token(token)
+        hide_argument(text)
+        if advertise and claims.role != CONTROLLER:
+            raise click.UsageError("--advertise is for controllers; other hosts are reached at their source address")
+        name = name or configured_name(current, claims.role)
+        join = Join(claims, text, name, advertise, timeout_s)
+        service = join.resume(current, foreground) if current.host_role else join.run(path, current, foreground)
+        files.link_slurm_conf(service.config)
+        role = {NODE: "compute node", CONTROLLER: "controller"}.get(claims.role, "login host")
+        click.echo(f"{name} is {'already' if current.host_role else 'now'} a {role} of cluster {claims.cluster}.")
+        if not current.host_role:
+            _print_details(service.config)
+    service.finish()
 
 
-def hide_argument(text: str) -> None:
-    """Overwrite `text` in this process's command line, which all users of the host can read."""
-    fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-    begin, end = (int(fields[number - _FIRST_AFTER_COMM]) for number in (_ARG_START, _ARG_END))
-    with contextlib.suppress(OSError), open("/proc/self/mem", "r+b", buffering=0) as memory:
-        memory.seek(begin)
-        offset = memory.read(end - begin).find(text.encode())
-        if offset >= 0:
-            memory.seek(begin + offset)
-            memory.write(b"x" * len(text.encode()))
-
-
-def ensure_key(
-    claims: JoinClaims, token: str, path: Path, node: str, notify: Callable[[str], None] | None = None
-) -> bool:
-    """Fetch the cluster key to `path` if it is missing, and return whether it was fetched.
-
-    An existing key is kept, so a node can restart after its token has expired. SIGINT and SIGTERM take effect after the
-    request in progress, before the next controller is tried. Raises `JoinError` or OSError.
-    """
-    if path.exists():
-        return False
-    with defer_signals() as received_signals, contextlib.suppress(JoinCancelledError):
-        stop_signals = {signal.SIGINT, signal.SIGTERM}
-        _fetch_and_store_key(
-            path,
-            lambda: fetch_key(
-                claims, token, node, on_wait=notify, is_wanted=lambda: stop_signals.isdisjoint(received_signals)
-            ),
-        )
-    return path.exists()
-
-
-def _fetch_and_store_key(path: Path, fetch: Callable[[], bytes]) -> None:
-    """Atomically write the result of `fetch` to `path` with mode 0600."""
-    os.close(trusted_paths.make_directory(path.parent))
-    with (
-        temp_path_for(path) as temp_path,
-        os.fdopen(os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file,
-    ):
-        file.write(b"\0")  # Fetching consumes the token, so first check that the disk has space.
-        file.flush()
-        file.seek(0)
-        file.write(fetch())
-        file.flush()
-        os.fsync(file.fileno())
-        temp_path.rename(path)
+def _print_details(config: Config) -> None:
+    if config.host_role == CONTROLLER:
+        voters = requests.list_voters(config)
+        click.echo(f"Controllers: {', '.join(sorted(voters))}")
+        requests.warn_about_two_controllers(len(voters))
+    elif config.host_role == NODE and (node := requests.find_node(config)) is not None:
+        click.echo(f"Hardware: {node.cpus} CPUs, {node.real_memory} MiB" + (f", {node.gres}" if node.gres else ""))
+        if node.reason:
+            click.echo(f"Warning: the node takes no jobs until you resume it: {node.reason}", err=True)

@@ -32,7 +32,8 @@ class DurationType(click.ParamType):  # type: ignore[type-arg]  # Not generic in
 def command() -> None:
     """Manage the tokens with which new nodes join the cluster.
 
-    Run these commands on the leader. A node uses its token with `flurmd --token`.
+    Run these commands on a controller. A host uses its token with `flurm join`, or with `flurmd --token` if the
+    cluster was not set up with `flurm init`.
 
     \b
     Example:
@@ -50,9 +51,12 @@ def command() -> None:
     help="How long the token is valid, e.g. 30m, 12h or 7d.",
 )
 @click.option(
-    "--uses", type=click.IntRange(1), default=1, show_default=True, help="Number of nodes that may join with the token."
+    "--uses", type=click.IntRange(1), default=1, show_default=True, help="Number of hosts that may join with the token."
 )
-def create(config_path: Path | None, ttl: int, uses: int) -> None:
+@click.option(
+    "--role", type=click.Choice(("node", "controller", "login")), help="Role of the joining hosts (default: node)."
+)
+def create(config_path: Path | None, ttl: int, uses: int, role: str | None) -> None:
     """Create a join token and print it.
 
     Treat the token like a password: anyone who has it can obtain the cluster's authentication key.
@@ -61,7 +65,8 @@ def create(config_path: Path | None, ttl: int, uses: int) -> None:
     Example:
       flurm nodes token create --ttl 12h --uses 10 > token.txt
     """
-    evaluate_and_print(read_config(config_path), f"join_tokens.create({ttl}, {uses})", False)
+    arguments = (ttl, uses) if role in (None, "node") else (ttl, uses, role)  # Earlier releases have no roles.
+    evaluate_and_print(read_config(config_path), f"join_tokens.create{arguments!r}", False)
 
 
 @command.command("list")

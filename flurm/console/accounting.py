@@ -13,8 +13,11 @@ from flurm.console.refused import CallRefusedError
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.controller.environment import ControllerSystem
 from flurm.storage.errors import StorageError
+from flurm.util.threads import run_in_thread
 
 __all__ = ["Accounting"]
+
+FLUSH_WAIT_S = 5.0
 
 
 class Accounting:
@@ -26,7 +29,7 @@ class Accounting:
 
     def __repr__(self) -> str:
         """List the available calls, for display in the admin console."""
-        return "<Accounting: audit, status, repair_history>"
+        return "<Accounting: audit, status, flush, repair_history>"
 
     def _embedded_backend(self) -> EmbeddedBackend:
         """Return the controllers' built-in accounting storage.
@@ -44,6 +47,18 @@ class Accounting:
         store = backend.store
         rebuilding, fault = store.is_rebuilding, store.fault
         return {"fault": None if fault == store.blocking_operation else fault, "rebuilding": rebuilding}
+
+    def flush(self) -> str | None:
+        """Write the queued records and copy missing ones from other controllers. Return why that is unfinished."""
+        if not isinstance(backend := self._system.env.accounts, EmbeddedBackend):
+            return None
+        try:  # The thread continues with a long copy, which the console's time limit would interrupt.
+            run_in_thread("writes the accounting history", backend.store.flushed_database).result(FLUSH_WAIT_S)
+        except TimeoutError:
+            return "the accounting history is being copied"
+        except (AccountingUnavailableError, StorageError) as error:
+            return str(error)
+        return None
 
     def repair_history(self) -> None:
         """Start replacing this controller's accounting history with a copy from another controller."""

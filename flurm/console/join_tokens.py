@@ -1,22 +1,19 @@
-"""Console calls that create, list and revoke node join tokens on the leader."""
+"""Console calls that create, list and revoke join tokens, on any controller."""
 
 from __future__ import annotations
 
 import os
-import secrets
 import time
 from pathlib import Path
 from typing import Any
 
+from flurm.bridge.cluster_config import current_cluster_config
 from flurm.config.addresses import advertised_host
+from flurm.console.base import ConsoleObject
 from flurm.console.refused import CallRefusedError
-from flurm.controller import messages as m
-from flurm.controller.environment import ControllerSystem
 from flurm.controller.join import tokens
 from flurm.controller.join.server import JoinServer
-from flurm.controller.names import JOB_MANAGER
 from flurm.core import commands as c
-from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 from flurm.tls.files import CertificateError, read_certificates
 
@@ -27,32 +24,32 @@ MAX_TTL_S = 366 * 86400
 MAX_USES = 10_000
 
 
-class JoinTokens:
+class JoinTokens(ConsoleObject):
     """The console's `join_tokens` object, which manages the tokens that give nodes the cluster key."""
 
-    def __init__(self, system: ControllerSystem) -> None:
-        """Bind the admin console's `join_tokens` calls to the running controller."""
-        self._system = system
-
-    def __repr__(self) -> str:
-        """List the available calls, for display in the admin console."""
-        return "<JoinTokens: create, list, revoke>"
-
-    def create(self, ttl_s: int = 3600, uses: int = 1) -> str:
-        """Create a join token with which `uses` nodes can obtain the cluster key within `ttl_s` seconds."""
+    def create(self, ttl_s: int = 3600, uses: int = 1, role: str = tokens.NODE) -> str:
+        """Create a join token with which `uses` hosts can join in a role within `ttl_s` seconds."""
+        if role not in tokens.ROLES:
+            raise CallRefusedError(f"join token: expected one of the roles {', '.join(tokens.ROLES)}, found {role!r}")
         if not 0 < ttl_s <= MAX_TTL_S or not 0 < uses <= MAX_USES:
             raise CallRefusedError(
                 f"join token: expected 1 to {MAX_TTL_S} seconds and 1 to {MAX_USES} uses, found {ttl_s} seconds and "
                 f"{uses} uses"
             )
         listener, config = self._join_listener(), self._system.env.config
+        try:
+            key = listener.signing_key(role)
+        except tokens.InvalidJoinTokenError as error:
+            raise CallRefusedError(str(error)) from error
+        controllers = config.all_controllers
+        if config.host_role is not None:  # This controller comes first, because it is known to be up.
+            members = current_cluster_config(config, self._cluster, self._system.env.published.members).controllers
+            controllers = tuple(sorted(members, key=lambda entry: entry.name != config.member_name))
         now_s = int(time.time())
         command = c.CreateJoinToken(
-            now_s=now_s, user_id=0, id=secrets.token_hex(8), expires_s=now_s + int(ttl_s), uses=int(uses)
+            now_s=now_s, user_id=0, id=tokens.new_id(role), expires_s=now_s + int(ttl_s), uses=int(uses)
         )
-        addresses = [
-            (advertised_host(controller.host, config), controller.port) for controller in config.all_controllers
-        ]
+        addresses = [(advertised_host(controller.host, config), controller.port) for controller in controllers]
         claims = tokens.JoinClaims(
             cluster=config.cluster_name,
             id=command.id,
@@ -63,7 +60,7 @@ class JoinTokens:
             controller_uid=os.geteuid(),
         )
         self._commit(command)
-        return tokens.sign_token(listener.key, claims, now_s)
+        return tokens.sign_token(key, claims, now_s)
 
     def list(self) -> list[dict[str, Any]]:
         """List unexpired join tokens with their remaining uses and the nodes that used them."""
@@ -72,6 +69,7 @@ class JoinTokens:
         return [
             {
                 "token": record.id,
+                "role": tokens.role_of(record.id),
                 "expires": time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(record.expires_s)),
                 "zone": time.strftime("%z", time.localtime(record.expires_s)),
                 "uses_left": record.uses,
@@ -92,19 +90,6 @@ class JoinTokens:
         if listener is None:
             raise CallRefusedError("join tokens are disabled: set join_port on every controller, and restart them")
         return listener
-
-    def _commit(self, command: c.AnyCommand) -> None:
-        """Commit a command through the job manager, rejecting the call on a follower or on failure."""
-        if not self._system.env.published.is_active_leader:
-            raise CallRefusedError(
-                "this controller is not the leader: run the command on "
-                f"{self._system.env.published.leader or 'the leader'}"
-            )
-        reply = self._system.call(JOB_MANAGER, m.Request(command), CALL_TIMEOUT_S)
-        if isinstance(reply, Rejected):
-            raise CallRefusedError(reply.text or reply.code.value)
-        if isinstance(reply, m.Unavailable):
-            raise CallRefusedError(reply.detail or reply.reason.value)
 
 
 def _load_authorities(path: str) -> tuple[bytes, ...]:

@@ -1,7 +1,7 @@
 """The certificates with which a cluster's controllers authenticate each other.
 
 Start with `issuing`, which creates the cluster's CA and its certificates. `names` defines the identity URIs in them,
-and `files` reads and writes them.
+`files` reads and writes them, and `renewal` replaces them before they expire.
 
 This package may import `flurm.config`, `flurm.storage`, `flurm.sched`, `flurm.otp` and the layers below them, but not
 `flurm.net`.

@@ -90,9 +90,10 @@ class CertificateInfo(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def new_authority(cluster: str, *, now_s: float, days: int) -> IssuedCertificate:
-    """Create a self-signed CA certificate and key for a cluster."""
-    key = ec.generate_private_key(ec.SECP256R1())
+def new_authority(cluster: str, *, now_s: float, days: int, key: PrivateKeyTypes | None = None) -> IssuedCertificate:
+    """Create a self-signed CA certificate for a cluster, with a new key or with the `key` of an earlier one."""
+    key = key or ec.generate_private_key(ec.SECP256R1())
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
     name = _subject(f"FLURM authority of {cluster}", cluster)
     builder = _certificate_builder(name, name, key.public_key(), now_s, days)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)

@@ -1,7 +1,7 @@
-"""Lets a new node obtain the cluster's MUNGE key using only a join token.
+"""Lets a new host obtain the cluster's keys and configuration using only a join token.
 
 Start with `tokens`, which defines and verifies tokens. `server` hands out the key over TLS on a controller, and
-`client` runs on the node.
+`client` runs on the host. `enrolment` has the further steps of `flurm join`, and `certificates` renews certificates.
 
 This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.
 """

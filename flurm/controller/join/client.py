@@ -1,4 +1,4 @@
-"""The node's side of a join: presents the token to each controller in it until one returns the key."""
+"""The host's side of a join: presents the token to each controller in it until the leader answers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -19,19 +19,31 @@ from flurm.tls.names import is_same_cluster, parse_uri
 TIMEOUT_S = 60.0
 """How long to wait for a controller, since all hosts of a site may boot at the same time."""
 CALL_TIMEOUT_S = 15.0
+CONNECT_TIMEOUT_S = 4.0
 RETRY_DELAY_S = 1.0
+MAX_ADDRESSES = 32
+_CERTIFICATE_DATE_ERRORS = (9, 10)
+"""OpenSSL's codes for a certificate that is not valid yet and for one that has expired."""
 
 
 class JoinError(Exception):
-    """No controller gave a joining node the MUNGE key. The message includes each controller's error."""
+    """No controller granted the request of a joining host. The message includes each controller's error."""
 
 
 class JoinCancelledError(Exception):
     """The caller cancelled a node's joining of the cluster before the MUNGE key was obtained."""
 
 
-class _JoinRejectedError(Exception):
+class JoinRejectedError(JoinError):
     """A permanent rejection of a node's join request, which every other controller would repeat."""
+
+
+class Answer(NamedTuple):
+    """A controller's response, with its "host:port" and the local Unix time at which the request was sent."""
+
+    response: JoinResponse
+    address: str
+    sent_s: float
 
 
 def fetch_key(
@@ -45,18 +57,32 @@ def fetch_key(
     or JoinCancelledError if `is_wanted` returns False.
     """
     request = JoinRequest(token.strip(), node, secrets.token_urlsafe(24))
+    return call(claims, request, timeout_s=timeout_s, on_wait=on_wait, is_wanted=is_wanted).response.munge_key
+
+
+def call(
+    claims: JoinClaims, request: JoinRequest, *, timeout_s: float, reply_timeout_s: float = CALL_TIMEOUT_S,
+    on_wait: Callable[[str], None] | None = None,
+    is_wanted: Callable[[], bool] = lambda: True,
+) -> Answer:  # fmt: skip
+    """Send a request to the controllers in turn until one grants it. The options and errors are as in `fetch_key`."""
     deadline_s = time.monotonic() + timeout_s
+    addresses = list(claims.join_addresses)
     while True:
         errors = []
-        for address in claims.join_addresses:
+        for address in addresses:
             if not is_wanted():
                 raise JoinCancelledError
             try:
-                return _request_key(address, claims, request)
-            except _JoinRejectedError as refusal:
-                raise JoinError(f"{address}: {refusal}") from refusal
+                answer = _exchange(address, claims, request, reply_timeout_s)
             except (OSError, MessageTooLongError, msgspec.DecodeError) as error:
-                errors.append(f"{address}: {error}")
+                errors.append(f"{address}: {_explain(error)}")
+                continue
+            if not answer.response.retry:
+                return answer
+            errors.append(f"{address}: {answer.response.error}")
+            if answer.response.leader not in ("", *addresses) and len(addresses) < MAX_ADDRESSES:
+                addresses.append(answer.response.leader)
         if time.monotonic() > deadline_s:
             raise JoinError("; ".join(errors) or "the join token contains no controller address")
         if on_wait is not None:
@@ -68,25 +94,36 @@ def fetch_key(
         time.sleep(RETRY_DELAY_S)
 
 
-def _request_key(address: str, claims: JoinClaims, request: JoinRequest) -> bytes:
-    """Present a join token over TLS to the controller at "host:port", and return the MUNGE key.
+def _explain(error: Exception) -> str:
+    """Describe a failed exchange with a controller, and name its likely cause."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        if error.verify_code in _CERTIFICATE_DATE_ERRORS:
+            return f"{error.verify_message}; check this host's clock, which shows {time.strftime('%F %T %Z')}"
+        return f"the server's certificate is not from the cluster that issued the token ({error.verify_message})"
+    if isinstance(error, OSError) and not isinstance(error, ssl.SSLError | socket.gaierror):
+        return f"{error} (the controller is down, or a firewall blocks its join_port)"
+    return str(error)
 
-    Raises OSError if another attempt may succeed, or _JoinRejectedError for a permanent rejection.
+
+def _exchange(address: str, claims: JoinClaims, request: JoinRequest, timeout_s: float) -> Answer:
+    """Present a join token over TLS to the controller at "host:port", and return its answer.
+
+    Raises OSError if another attempt may succeed, or JoinRejectedError for a permanent rejection.
     """
     host, _, port = address.rpartition(":")
-    deadline_s = time.monotonic() + CALL_TIMEOUT_S
-    sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CALL_TIMEOUT_S)
+    deadline_s = time.monotonic() + timeout_s
+    sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CONNECT_TIMEOUT_S)
+    sock.settimeout(CALL_TIMEOUT_S)
     with sock, _tls_context(claims).wrap_socket(sock) as connection:
         _verify_controller(connection, claims.cluster)
+        sent_s = time.time()
         messages.send(connection, request)
         response = msgspec.json.decode(
             messages.receive(connection, deadline_s, messages.MAX_RESPONSE_BYTES), type=JoinResponse
         )
-    if response.retry:
-        raise OSError(response.error)
-    if not response.munge_key:
-        raise _JoinRejectedError(response.error)
-    return response.munge_key
+    if response.error and not response.retry:
+        raise JoinRejectedError(f"{address}: {response.error}")
+    return Answer(response, address, sent_s)
 
 
 def _tls_context(claims: JoinClaims) -> ssl.SSLContext:

@@ -1,22 +1,56 @@
-"""The join protocol: one JSON line from the node, then one from the controller, over TLS."""
+"""The join protocol: one JSON line from the joining host, then one from the controller, over TLS.
+
+`flurmd --token` sends one request, without a `step`, and receives the MUNGE key. `flurm join` sends one request for
+each `Step`.
+"""
 
 from __future__ import annotations
 
+import enum
 import ssl
 import time
 
 import msgspec
 
+from flurm.config.managed.cache import ClusterConfig
+
 MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES = 64 << 10, 32 << 20
 """Line length limits. Requests are unauthenticated, whereas a response carries the whole key."""
 
 
-class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A node's request for the MUNGE key. Retries with the same `attempt` ID count as one use of the token."""
+class Step(enum.Enum):
+    """The steps of `flurm join`."""
+
+    INSPECT = "inspect"
+    """Check the token and the name, and return the leader's time and the cluster's ports. Nothing changes."""
+    ENROL = "enrol"
+    """Check that the host is reachable, consume one use of the token, and return the keys of its role."""
+    ADMIT = "admit"
+    """Complete the join of a host whose daemon is running. A controller becomes a Raft member."""
+    WITHDRAW = "withdraw"
+    """Undo the enrolment of a host whose join has failed."""
+
+
+class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A joining host's request. Retries with the same `attempt` ID count as one use of the token."""
 
     token: str
     node: str
     attempt: str
+    step: Step | None = None
+    address: str = ""
+    """The address that a controller advertises. The default is the source address of the connection."""
+
+
+class Inspection(msgspec.Struct, frozen=True):
+    """What a host must check before it uses its token. Ports are listed by the name of their setting."""
+
+    now_s: float
+    address: str
+    """The address at which the cluster will contact the host."""
+    host_ports: dict[str, int]
+    leader_host: str
+    leader_ports: dict[str, int]
 
 
 class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -28,6 +62,12 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     munge_key: bytes = b""
     error: str = ""
     retry: bool = msgspec.field(default=False, name="again")
+    leader: str = ""
+    """With `retry`, the leader's "host:port". It may have joined after the token was issued."""
+    inspection: Inspection | None = None
+    configuration: ClusterConfig | None = None
+    authority: dict[str, bytes] = {}
+    """The CA certificate and key by file name. Only a controller receives them."""
 
 
 class MessageTooLongError(Exception):

@@ -26,6 +26,7 @@ from flurm.config import Config, TlsFiles
 from flurm.config.addresses import uses_ipv6
 from flurm.controller import messages as m
 from flurm.controller.join import messages, tokens
+from flurm.controller.join.enrolment import Enrolment
 from flurm.controller.join.messages import JoinRequest, JoinResponse, MessageTooLongError
 from flurm.controller.join.slots import ConnectionSlots
 from flurm.controller.join.tokens import InvalidJoinTokenError
@@ -39,6 +40,7 @@ from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError
 from flurm.tls.issuing import DAY_S
 from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import background_thread
+from protocol.auth.tokens import TokenKey
 
 MAX_CONNECTIONS = 64
 """Connections served concurrently. Further ones wait in the backlog."""
@@ -93,12 +95,25 @@ class JoinServer:
         self._cluster = config.cluster_name
         self._tls_context = self._load_context()
         self._system = system
+        self._is_managed = config.host_role is not None
+        self._enrolment = Enrolment(system, self._redeem_token)
         self._slots = ConnectionSlots(MAX_CONNECTIONS)
         self._closed = False
         self._sockets = listen_on_families(config.slurmctld_host, config.join_port, in_each_family=uses_ipv6(config))
         self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
         for sock in self._sockets:
             ServiceThread("accepts connections from joining nodes", partial(self._accept, sock)).start()
+
+    def signing_key(self, role: str) -> TokenKey:
+        """Return the key that signs the tokens of a role. Raises InvalidJoinTokenError if there is none."""
+        if role != tokens.NODE and not self._is_managed:
+            raise InvalidJoinTokenError(f"{role} tokens require a cluster that was set up with `flurm init`")
+        if role != tokens.CONTROLLER:
+            return self.key
+        try:
+            return tokens.derive_controller_key(tls.read_authority(Path(self.files.certificate).parent))
+        except CertificateError as error:
+            raise InvalidJoinTokenError(str(error)) from error
 
     def close(self) -> None:
         """Stop accepting connections."""
@@ -167,15 +182,23 @@ class JoinServer:
                 raise InvalidJoinTokenError(
                     "invalid join request: expected a node name and an attempt ID of 16 to 64 letters and digits"
                 )
-            claims = tokens.verify_token(self.key, request.token, self._cluster, time.time())
+            role = tokens.decode_unverified(request.token).role
+            if role != tokens.NODE and request.step is None:
+                raise InvalidJoinTokenError(f"this is a {role} token; use it with `flurm join`")
+            claims = tokens.verify_token(self.signing_key(role), request.token, self._cluster, time.time())
+            if claims.role != role:  # The key was chosen before the claims were verified.
+                raise InvalidJoinTokenError("invalid join token: its role is ambiguous")
         except (InvalidJoinTokenError, msgspec.DecodeError) as error:
             log.warning("node join request failed", peer=peer, reason=str(error))
             return JoinResponse(error=str(error))
         self._slots.mark_authenticated(sock)
-        response = self._redeem_token(claims.id, request)
+        if request.step is None:
+            response = self._redeem_token(claims.id, request)
+        else:
+            response = self._enrolment.handle(claims, request, peer)
         if response.munge_key:
             log.info("sent the MUNGE key to a joining node", node=request.node, peer=peer, token=claims.id)
-        else:
+        elif response.error:
             log.warning(
                 "node join request failed", node=request.node, peer=peer, token=claims.id, reason=response.error
             )

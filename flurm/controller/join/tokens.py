@@ -1,24 +1,30 @@
-"""Join tokens: one line of text with everything that a node needs to fetch the cluster's key.
+"""Join tokens: one line of text with everything that a host needs to join a cluster.
 
 A token is a JWT (RFC 7519, HS256) signed with a key derived from the MUNGE key, so every controller can verify it and
 no outsider can forge it. The node cannot verify it. It trusts the token's source and takes the controllers' CA from it,
 so the token must reach the node over a confidential, tamper-proof channel.
+
+Every host holds the MUNGE key, so a controller token is signed with a key derived from the CA key instead. The role is
+a prefix of the token's ID, which binds it to the token's record in the cluster state as well as to the signature.
 """
 
 from __future__ import annotations
 
 import base64
+import secrets
 import ssl
 from typing import Any
 
 import msgspec
-from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from flurm.tls.issuing import CertificateAuthority
 from protocol.auth import CredentialError
 from protocol.auth.tokens import MAX_TOKEN_LENGTH, TokenKey, sign_jwt, verify_jwt
 
 PURPOSE = "flurm join token"
+ROLES = NODE, CONTROLLER, LOGIN = "node", "controller", "login"
 
 
 class InvalidJoinTokenError(Exception):
@@ -40,6 +46,11 @@ class JoinClaims(msgspec.Struct, frozen=True):
     controller_uid: int = 0
     """The UID with which controllers send RPCs to nodes."""
 
+    @property
+    def role(self) -> str:
+        """The role of the hosts that join with this token."""
+        return role_of(self.id)
+
 
 class _JwtClaims(msgspec.Struct):
     """The claims of a join token under their JWT names."""
@@ -52,6 +63,23 @@ class _JwtClaims(msgspec.Struct):
     doors: list[str]
     ctl: list[str]
     uid: int = 0
+
+
+def new_id(role: str) -> str:
+    """Return a random ID for a token of this role."""
+    return ("" if role == NODE else f"{role}-") + secrets.token_hex(8)
+
+
+def role_of(token_id: str) -> str:
+    """Return the role that a token's ID names. An ID without a prefix belongs to a node token."""
+    prefix = token_id.partition("-")[0]
+    return prefix if prefix in ROLES else NODE
+
+
+def derive_controller_key(authority: CertificateAuthority) -> TokenKey:
+    """Derive the signing key for controller tokens, which reveals nothing about the CA key."""
+    encoding = serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    return derive_signing_key(authority.key.private_bytes(*encoding))
 
 
 def derive_signing_key(munge_key: bytes) -> TokenKey:
@@ -82,7 +110,7 @@ def verify_token(key: TokenKey, text: str, cluster: str, now_s: float) -> JoinCl
     try:
         claims = _parse_claims(verify_jwt(key, text, now_s))
     except CredentialError as error:
-        raise InvalidJoinTokenError(str(error)) from error
+        raise InvalidJoinTokenError(f"{error}; create a new join token with `flurm nodes token create`") from error
     if claims.cluster != cluster:
         raise InvalidJoinTokenError(f"the join token is for cluster {claims.cluster}, but this is cluster {cluster}")
     return claims
@@ -99,7 +127,7 @@ def decode_unverified(text: str) -> JoinClaims:
         return _parse_claims(msgspec.json.decode(base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4))))
     except (ValueError, msgspec.DecodeError) as error:
         raise InvalidJoinTokenError(
-            "invalid join token: expected a token printed by `flurm nodes token create`"
+            "invalid join token: expected a token printed by `flurm nodes token create` or `flurm init`"
         ) from error
 
 

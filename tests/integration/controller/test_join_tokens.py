@@ -22,7 +22,7 @@ from flurm import tls
 from flurm.app import startup
 from flurm.app.application import Application, StartupError
 from flurm.cli.flurmd import _make_config_loader
-from flurm.cli.join import ensure_key
+from flurm.cli.hosts.token_input import ensure_key
 from flurm.config import load, munge_key_path
 from flurm.console.join_tokens import JoinTokens
 from flurm.console.refused import CallRefusedError
@@ -222,9 +222,7 @@ def test_token_is_sent_only_to_controller_of_this_cluster(controller, tmp_path, 
 def test_token_survives_leader_change_and_its_uses_are_counted(tmp_path):
     (port,) = free_ports(1)
     with ThreeControllers(tmp_path, join_port=port) as cluster:
-        with pytest.raises(CallRefusedError, match="this controller is not the leader: run the command on c1"):
-            JoinTokens(cluster.controllers["c2"].system).create()
-        token = JoinTokens(cluster.controllers["c1"].system).create(uses=2)
+        token = JoinTokens(cluster.controllers["c2"].system).create(uses=2)  # c2 is a follower.
         claims = decode_unverified(token)
         assert len(claims.join_addresses) == 3 and fetch_key(claims, token, "n1") == SHARED_KEY
         states = [cluster.controllers[name].system.env.published for name in NAMES]

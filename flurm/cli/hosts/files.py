@@ -1,0 +1,158 @@
+"""The files that make a host part of a cluster, and their removal after a failed command or `flurm leave`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+
+from flurm.cli.daemons.daemon import set_safe_umask
+from flurm.client.errors import RpcError
+from flurm.config import Config, ConfigError, load
+from flurm.config.discovery import CLIENT_CONF
+from flurm.config.drop_in import SYSTEM_SLURM_CONF
+from flurm.config.load import SYSTEM_CONFIG_FILES
+from flurm.config.managed.cache import CACHE_FILE
+from flurm.config.munge_key import KEY_FILE_NAME
+from flurm.controller.join.client import JoinError
+from flurm.controller.join.tokens import InvalidJoinTokenError
+from flurm.portable import IS_LINUX
+from flurm.storage import owner_lock, trusted_paths
+from flurm.storage.errors import StorageError
+from flurm.storage.files import write_atomically
+from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, CertificateError
+from flurm.util.os_errors import format_os_error
+
+host_config_option = click.option(
+    "--config",
+    "config_path",
+    type=click.Path(dir_okay=False, path_type=Path),
+    envvar="FLURM_CONF",
+    help="This host's flurm.toml (default: $FLURM_CONF, then /etc/flurm/flurm.toml).",
+)
+
+
+@contextlib.contextmanager
+def changing_host(config_path: Path | None) -> Iterator[tuple[Path, Config]]:
+    """Yield the path of the host's flurm.toml and its present configuration, to one command at a time.
+
+    Expected errors in the block become ClickException. SIGTERM and SIGHUP act like Ctrl-C, so that changes are undone.
+    """
+    if not IS_LINUX:
+        raise click.ClickException("a cluster of several hosts requires Linux; on this system, use `flurm start`")
+    if config_path is None and os.geteuid() != 0:
+        raise click.ClickException(
+            "run this command as root. For a cluster that serves only you, set FLURM_CONF to a file that it may create"
+        )
+    set_safe_umask()
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
+    path = Path(config_path or SYSTEM_CONFIG_FILES[0]).absolute()
+    try:
+        with _locked(path.with_name(f".{path.name}.lock")):
+            yield path, load(path if path.exists() else None)
+    except (ConfigError, StorageError, CertificateError, InvalidJoinTokenError, JoinError, RpcError) as error:
+        raise click.ClickException(str(error)) from error
+    except OSError as error:
+        raise click.ClickException(format_os_error(error)) from error
+
+
+@contextlib.contextmanager
+def _locked(path: Path) -> Iterator[None]:
+    os.close(trusted_paths.make_directory(path.parent))
+    try:
+        fd = owner_lock.acquire(path)
+    except BlockingIOError:
+        raise click.ClickException("another `flurm init`, `join` or `leave` is running on this host") from None
+    try:
+        yield
+    finally:
+        os.close(fd)
+
+
+def tls_directory(config: Config) -> Path:
+    """Return the directory of a controller's certificates and CA key. Raises ClickException for other file names."""
+    directory = Path(config.raft_certificate).parent
+    configured = [config.raft_ca, config.raft_certificate, config.raft_key]
+    if configured != [str(directory / name) for name in (CA, CERTIFICATE, KEY)]:
+        raise click.ClickException(
+            f"FLURM manages this controller's certificates; remove raft_ca, raft_certificate and raft_key from "
+            f"{config.source}"
+        )
+    return directory
+
+
+def _membership_files(path: Path, config: Config) -> list[Path]:
+    """Return the files that `init` and `join` write, starting with the one that marks the host as joined."""
+    certificates = (Path(config.raft_certificate).with_name(name) for name in (CA, CA_KEY, CERTIFICATE, KEY))
+    return [path, *(Path(config.state_dir, name) for name in (CACHE_FILE, CLIENT_CONF, KEY_FILE_NAME)), *certificates]
+
+
+def has_controller_state(config: Config) -> bool:
+    """Return whether a controller has run in the state directory."""
+    return Path(config.state_dir, "raft").exists()
+
+
+class SavedFiles:
+    """The host's files as they were before a command changed them."""
+
+    def __init__(self, path: Path, config: Config) -> None:
+        """Remember the flurm.toml at `path`, the keys and the entries of the state directory, creating the latter."""
+        self._config, self._had_state = config, has_controller_state(config)
+        os.close(trusted_paths.make_directory(Path(config.state_dir)))
+        self._entries = {*Path(config.state_dir).iterdir(), Path(config.log_dir)}
+        self._files = {
+            file: (file.read_bytes(), file.stat().st_mode & 0o777) if file.exists() else None
+            for file in _membership_files(path, config)
+        }
+
+    def restore(self) -> None:
+        """Put the files back, and delete the state of a controller that had none before. Logs are kept."""
+        for file, saved in self._files.items():
+            if saved is None:
+                file.unlink(missing_ok=True)
+            else:
+                write_atomically(file, [saved[0]], saved[1])
+        for entry in () if self._had_state else set(Path(self._config.state_dir).iterdir()) - self._entries:
+            if entry.is_dir() and not entry.is_symlink():
+                shutil.rmtree(entry)
+            else:
+                entry.unlink()
+
+
+def link_slurm_conf(config: Config) -> None:
+    """Make this cluster the default of Slurm's commands, or print how users can select it."""
+    link, target = Path(SYSTEM_SLURM_CONF), Path(config.state_dir, CLIENT_CONF)
+    if link.resolve() == target.resolve():
+        return
+    advice = f"Slurm's own commands need SLURM_CONF={target}"
+    if os.geteuid() != 0:
+        click.echo(advice)
+        return
+    try:
+        link.parent.mkdir(exist_ok=True)
+        link.symlink_to(target)
+    except OSError as error:
+        click.echo(f"Warning: cannot create {link}: {error.strerror}. {advice}", err=True)
+
+
+def remove_membership(path: Path, config: Config) -> Path | None:
+    """Delete the host's keys and configuration. Return the directory to which a controller's state was moved."""
+    state_dir, link, archive = Path(config.state_dir), Path(SYSTEM_SLURM_CONF), None
+    if link.is_symlink() and link.readlink() == state_dir / CLIENT_CONF:
+        link.unlink()
+    for file in reversed(_membership_files(path, config)):
+        file.unlink(missing_ok=True)
+    if has_controller_state(config):
+        entries = [entry for entry in state_dir.iterdir() if not (entry.name.startswith("left-") or entry.is_mount())]
+        archive = Path(tempfile.mkdtemp(prefix="left-", dir=state_dir))
+        for entry in entries:
+            entry.rename(archive / entry.name)
+    return archive

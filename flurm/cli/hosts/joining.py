@@ -1,0 +1,211 @@
+"""The host's side of `flurm join`.
+
+Everything that can be checked is checked before the token is used or a file is written. A later failure is undone,
+first in the cluster and then on the host. flurm.toml is written last, so after a crash the host either starts over or
+has all that it needs to continue.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from flurm import tls
+from flurm.app.managed_host import install_host
+from flurm.cli.hosts import files, network, requests
+from flurm.cli.hosts.service import Service
+from flurm.client.errors import RpcError
+from flurm.config import Config
+from flurm.config.managed.rules import HOST_KEYS, find_secrets
+from flurm.config.munge_key import KEY_FILE_NAME, load_or_create_munge_key
+from flurm.config.toml_source import TomlSource
+from flurm.controller.ha.membership import ADD_TIMEOUT_S
+from flurm.controller.join import client, tokens
+from flurm.controller.join.client import Answer, JoinError
+from flurm.controller.join.enrolment import find_closed_port
+from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
+from flurm.controller.join.tokens import CONTROLLER, NODE, JoinClaims
+from flurm.node.daemon_startup import is_flurmd_running
+from flurm.storage.files import write_atomically
+from flurm.tls.files import CA, CA_KEY
+from flurm.tls.renewal import renew_if_due
+from flurm.util.deferred_signals import defer_signals
+
+MAX_CLOCK_SKEW_S = 30.0
+REPLY_TIMEOUT_S = 40.0
+
+
+def configured_name(config: Config, role: str) -> str:
+    """Return the name that a host of this role has in the cluster."""
+    return config.controller_name if role == CONTROLLER else config.slurmd.node_name
+
+
+def check_clock(leader_s: float, sent_s: float, received_s: float) -> None:
+    """Raise JoinError if the leader read its clock too long before a request was sent or after it was answered."""
+    if (skew_s := max(sent_s - leader_s, leader_s - received_s)) > MAX_CLOCK_SKEW_S:
+        raise JoinError(
+            f"this host's clock is {skew_s:.0f} s {'ahead of' if sent_s > leader_s else 'behind'} the controller's; "
+            "synchronize both with NTP, because credentials expire"
+        )
+
+
+class Join:
+    """One attempt to add this host to a cluster. Methods raise JoinError or ClickException."""
+
+    def __init__(self, claims: JoinClaims, token: str, name: str, address: str, timeout_s: float) -> None:
+        """Prepare to join as `name`. `address` may be empty, and `timeout_s` limits each search for the leader."""
+        self._claims, self._timeout_s = claims, timeout_s
+        self._request = JoinRequest(token.strip(), name, secrets.token_urlsafe(24), address=address)
+
+    def run(self, path: Path, current: Config, foreground: bool) -> Service:
+        """Join a host whose configuration so far is `current`, and return its daemon once it is ready."""
+        self._check_host(current)
+        inspection = self._inspect()
+        saved = files.SavedFiles(path, current)
+        any_address = "::" if ":" in inspection.address else ""
+        with network.listening(self._request.address or any_address, inspection.host_ports):
+            response = self._call(Step.ENROL).response
+        service, may_be_member = None, False
+        try:
+            config = self._install(path, current, response)
+            service = Service(config, foreground)
+            service.start()
+            if self._claims.role == CONTROLLER:
+                service.wait_until_ready(lambda: requests.find_controller_obstacle(config, must_serve=False))
+                may_be_member = True
+                self._call(Step.ADMIT)
+            service.wait_until_ready(lambda: requests.find_obstacle(config))
+        except BaseException as error:
+            with defer_signals():
+                self._withdraw(service, may_be_member, error)
+                saved.restore()
+            raise
+        if self._claims.role == NODE:
+            with contextlib.suppress(JoinError):  # This only ends the reservation of the name, which also expires.
+                self._call(Step.ADMIT)
+        return service
+
+    def resume(self, config: Config, foreground: bool) -> Service:
+        """Start the daemon of a host that has already joined, and complete an interrupted join."""
+        role, name = self._claims.role, configured_name(config, config.host_role or "")
+        if (config.host_role, name) != (role, self._request.node) or not self._is_own_token(config):
+            raise JoinError(
+                f"this host has already joined cluster {config.cluster_name} as {config.host_role} {name}; run "
+                "`flurm leave` before you join another cluster, or with another role or name"
+            )
+        if self._request.address not in ("", config.slurmctld_host):
+            raise JoinError(f"this controller advertises {config.slurmctld_host}; run `flurm leave` to change that")
+        service = Service(config, foreground)
+        service.start()
+        if role == CONTROLLER:
+            service.wait_until_ready(lambda: requests.find_controller_obstacle(config, must_serve=False))
+            if not requests.is_member(config):
+                self._request = msgspec.structs.replace(self._request, address=config.slurmctld_host)
+                try:
+                    self._call(Step.ADMIT)
+                except JoinError as error:
+                    raise JoinError(
+                        f"{name} is not a member of the cluster ({error}); run `flurm leave --force` and join again"
+                    ) from error
+        if not foreground:  # A restarted container must keep running while it waits for the others.
+            service.wait_until_ready(lambda: requests.find_obstacle(config))
+        return service
+
+    def _is_own_token(self, config: Config) -> bool:
+        if self._claims.role == CONTROLLER:
+            key = tokens.derive_controller_key(tls.read_authority(files.tls_directory(config)))
+        else:
+            key = tokens.derive_signing_key(load_or_create_munge_key(config))
+        try:
+            tokens.verify_token(key, self._request.token, config.cluster_name, self._claims.expires_s - 1)
+        except tokens.InvalidJoinTokenError:
+            return False
+        return True
+
+    def _check_host(self, current: Config) -> None:
+        written = TomlSource.read(current.source).table
+        allowed = (HOST_KEYS - {"munge_key", "embedded_node"}) | {secret[0] for secret in find_secrets(written)}
+        if extra := sorted(written.keys() - allowed):
+            raise JoinError(f"{current.source} sets {', '.join(extra)}, which the cluster provides; move the file away")
+        if files.has_controller_state(current):
+            raise JoinError(
+                f"this host has its own cluster in {current.state_dir}. Run `flurm init` to let others join that "
+                "cluster, or run `flurm stop` and move the directory away"
+            )
+        if is_flurmd_running(current):
+            raise JoinError("a flurmd is already running on this host; stop it first")
+        uid = self._claims.controller_uid
+        if os.geteuid() != uid and (self._claims.role == CONTROLLER or os.geteuid() != 0):
+            raise JoinError(f"the cluster's controllers run as uid {uid}; run this command as that user")
+
+    def _inspect(self) -> Inspection:
+        answer = self._call(Step.INSPECT)
+        inspection = answer.response.inspection
+        assert inspection is not None
+        check_clock(inspection.now_s, answer.sent_s, time.time())
+        if closed := find_closed_port(inspection.leader_host, inspection.leader_ports):
+            raise JoinError(f"this host cannot connect to the controller at {closed}; open the port in the firewall")
+        if self._claims.role == CONTROLLER:
+            network.check_advertised(inspection.address)
+            self._request = msgspec.structs.replace(self._request, address=inspection.address)
+        return inspection
+
+    def _install(self, path: Path, current: Config, response: JoinResponse) -> Config:
+        assert response.configuration is not None
+        name, key_path = self._request.node, Path(current.state_dir, KEY_FILE_NAME)
+        host: dict[str, Any] = TomlSource.read(current.source).table
+        host |= {"host_role": self._claims.role, "munge_key": str(key_path)}
+        host |= {key: getattr(current, key) for key in ("state_dir", "log_dir", "spool_dir")}
+        write_atomically(key_path, [response.munge_key], 0o600)
+        if self._claims.role == CONTROLLER:
+            host |= {"controller_name": name, "slurmctld_host": self._request.address, "raft_bootstrap": False}
+            authority = tls.CertificateBundle({file: response.authority[file] for file in (CA, CA_KEY)})
+            tls.write_bundle(files.tls_directory(current), authority, force=True)
+            Path(current.raft_certificate).unlink(missing_ok=True)
+            renew_if_due(files.tls_directory(current), name, time.time())
+        else:
+            host["slurmd"] = host.get("slurmd", {}) | {"node_name": name}
+        return install_host(path, host, response.configuration)
+
+    def _withdraw(self, service: Service | None, may_be_member: bool, cause: BaseException) -> None:
+        try:
+            self._call(Step.WITHDRAW)
+        except JoinError as error:
+            if may_be_member:  # Stopping a voter could cost the cluster its majority.
+                raise JoinError(
+                    f"{str(cause) or 'interrupted'}. This controller keeps running, because it may already be a member "
+                    f"({error}). Repeat the command, or run `flurm leave`"
+                ) from error
+        if service is None:
+            return
+        service.remove()
+        if self._claims.role == NODE and service.config.node(self._request.node) is None:
+            try:
+                requests.delete_node(service.config)
+            except RpcError as error:
+                click.echo(f"Warning: cannot check that node {self._request.node} was deleted: {error}", err=True)
+
+    def _call(self, step: Step) -> Answer:
+        changes_members = self._claims.role == CONTROLLER and step in (Step.ADMIT, Step.WITHDRAW)
+        try:
+            answer = client.call(
+                self._claims,
+                msgspec.structs.replace(self._request, step=step),
+                timeout_s=self._timeout_s,
+                reply_timeout_s=REPLY_TIMEOUT_S + (ADD_TIMEOUT_S if changes_members else 0),
+                on_wait=lambda text: click.echo(text, err=True),
+            )
+        except client.JoinRejectedError as error:
+            if "unknown field `step`" in str(error):
+                raise JoinError("the controllers run an earlier release; add the node with `flurmd --token`") from error
+            raise
+        leader_first = tuple(dict.fromkeys((answer.address, *self._claims.join_addresses)))
+        self._claims = msgspec.structs.replace(self._claims, join_addresses=leader_first)
+        return answer

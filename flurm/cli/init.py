@@ -1,0 +1,133 @@
+"""`flurm init`: start a cluster that other hosts can join, or convert the single-machine cluster of this host."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import click
+
+from flurm import tls
+from flurm.app.managed_host import seed_cluster
+from flurm.cli.hosts import files, network, requests
+from flurm.cli.hosts.service import Service, foreground_option
+from flurm.config import Config, munge_key_path
+from flurm.config.discovery import find_shadowed_site, find_slurmctld_config
+from flurm.config.munge_key import load_or_create_munge_key
+from flurm.controller.join.enrolment import listening_ports
+from flurm.controller.join.tokens import CONTROLLER, NODE
+from flurm.tls.renewal import AUTHORITY_DAYS, renew_if_due
+from flurm.util.deferred_signals import defer_signals
+
+JOIN_PORT = 6815
+TOKEN_TTL_S = 3600
+TOKEN_USES = {NODE: 1000, CONTROLLER: 6}
+
+
+@click.command(name="init")
+@files.host_config_option
+@click.option(
+    "--advertise",
+    metavar="ADDRESS",
+    help="Address at which other hosts reach this one (default: that of the default route's interface).",
+)
+@click.option("--cluster-name", metavar="NAME", help="Name of a new cluster (default: cluster).")
+@foreground_option
+def command(config_path: Path | None, advertise: str | None, cluster_name: str | None, foreground: bool) -> None:
+    """Start a cluster that other hosts can join, with this host as its first controller.
+
+    If this host has a single-machine cluster, it is converted with its jobs, history and settings. The command prints
+    one `flurm join` command for compute nodes and one for controllers, each valid for several hosts for an hour. Run it
+    again on any controller to get new ones.
+
+    Run this command as root. If the host runs systemd, the controller is installed as an enabled unit.
+
+    \b
+    Example:
+      flurm init --advertise 10.0.0.1
+    """
+    with files.changing_host(config_path) as (path, current):
+        _check_request(current, advertise, cluster_name)
+        if current.host_role is None:
+            service = _create_cluster(path, current, advertise or network.detect_address(), cluster_name, foreground)
+        else:
+            service = Service(current, foreground)
+            service.start()
+        files.link_slurm_conf(service.config)
+        # A restarted container must wait for the other controllers indefinitely, and must not log new tokens.
+        if not (foreground and current.host_role):
+            service.wait_until_ready(lambda: requests.find_controller_obstacle(service.config))
+            _print_join_commands(service.config)
+    service.finish()
+
+
+def _check_request(current: Config, advertise: str | None, cluster_name: str | None) -> None:
+    name, has_state = current.cluster_name, files.has_controller_state(current)
+    if current.host_role not in (None, CONTROLLER):
+        problem = f"this host has joined cluster {name}, but not as a controller; run this command on a controller"
+    elif current.host_role and advertise not in (None, current.slurmctld_host):
+        problem = f"this controller already advertises {current.slurmctld_host}, and cannot change its address"
+    elif has_state and cluster_name not in (None, name):
+        problem = f"this host already has the cluster {name}, which cannot be renamed; omit --cluster-name"
+    elif has_state and (owner := Path(current.state_dir, "raft").stat().st_uid) != os.geteuid():
+        problem = f"the cluster in {current.state_dir} runs as uid {owner}, and only that user can convert it"
+    elif current.auth_type != "munge":
+        problem = f"joining hosts receive the MUNGE key, but auth_type is {current.auth_type}; set it to munge"
+    elif current.host_role is None and (
+        current.slurm_conf
+        or len(current.controllers) > 1
+        or find_slurmctld_config(current)
+        or (os.geteuid() == 0 and find_shadowed_site(current))
+    ):
+        problem = "a cluster with a slurm.conf or several controllers cannot be converted; keep managing its files"
+    else:
+        return
+    raise click.ClickException(problem)
+
+
+def _create_cluster(path: Path, current: Config, address: str, cluster_name: str | None, foreground: bool) -> Service:
+    """Write the host's files and start the controller. On failure, return to the previous files and controller."""
+    network.check_advertised(address)
+    directory, previous = files.tls_directory(current), Service(current)
+    was_running = previous.pid is not None
+    # A new controller runs no jobs, because any holder of the MUNGE key can run a job as root.
+    host = {"slurmctld_host": address, "embedded_node": current.embedded_node and files.has_controller_state(current)}
+    name = cluster_name or current.cluster_name
+    shared = {"join_port": current.join_port or JOIN_PORT, "cluster_name": name}
+    saved, service = files.SavedFiles(path, current), previous
+    try:
+        previous.remove()
+        load_or_create_munge_key(current)
+        authority = tls.new_authority(name, now_s=time.time(), days=AUTHORITY_DAYS)
+        tls.write_bundle(directory, tls.CertificateBundle.for_authority(authority), force=True)
+        renew_if_due(directory, current.controller_name, time.time())
+        config = seed_cluster(path, current, host | {"munge_key": munge_key_path(current)}, shared)
+        with network.listening(address, listening_ports(config, CONTROLLER)):
+            service = Service(config, foreground)
+        service.start()
+        # From here on the controller may commit the new configuration, so the old files no longer fit.
+        service.wait_until_ready(lambda: requests.find_controller_obstacle(config, must_serve=False))
+    except BaseException:
+        with defer_signals():
+            service.remove()
+            saved.restore()
+            if was_running:
+                previous.start()
+                previous.wait_until_ready(lambda: requests.find_controller_obstacle(current))
+        raise
+    return service
+
+
+def _print_join_commands(config: Config) -> None:
+    click.echo(f"{config.member_name} is a controller of cluster {config.cluster_name}, at {config.slurmctld_host}.")
+    for role, hosts in ((NODE, "compute node"), (CONTROLLER, "further controller (three in all tolerate one failure)")):
+        token = requests.call_console(config, f"join_tokens.create({TOKEN_TTL_S}, {TOKEN_USES[role]}, {role!r})")
+        click.echo(f"\nRun this on each {hosts}:\n\n  flurm join {token}")
+    click.echo("\nKeep both commands secret. They are valid for one hour; `flurm init` prints new ones.")
+    if config.embedded_node:
+        click.echo(
+            "Warning: this controller also runs jobs, so root on any host that joins can read its keys. To prevent "
+            "that, run `flurm leave --node-only` here.",
+            err=True,
+        )

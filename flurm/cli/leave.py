@@ -1,0 +1,108 @@
+"""`flurm leave`: drain this host, remove it from its cluster and delete its keys."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from pathlib import Path
+
+import click
+import tomlkit
+
+from flurm.cli.hosts import files, requests
+from flurm.cli.hosts.service import Service
+from flurm.client.errors import RpcError
+from flurm.config import Config, ConfigError, load
+from flurm.config.managed.editing import unset_key
+from flurm.controller.join.tokens import CONTROLLER, NODE
+from flurm.storage.files import write_atomically
+from flurm.util.deferred_signals import defer_signals
+
+POLL_S = 1.0
+
+
+@click.command(name="leave")
+@files.host_config_option
+@click.option("--node-only", is_flag=True, help="On a controller that also runs jobs, remove only its compute node.")
+@click.option("--force", is_flag=True, help="Only stop the daemon and delete the keys, without contacting the cluster.")
+def command(config_path: Path | None, node_only: bool, force: bool) -> None:
+    """Drain this host and remove it from its cluster.
+
+    A compute node first waits for its jobs to end, and a controller gives up its Raft membership. The command then
+    stops the daemon, removes its systemd unit and deletes the keys and the configuration. Run it as root.
+
+    \b
+    Example:
+      flurm leave
+    """
+    with files.changing_host(config_path) as (path, config):
+        if config.host_role is None:
+            click.echo("This host was not set up with `flurm init` or `flurm join`, so there is nothing to remove.")
+            return
+        if node_only:
+            if force or not config.embedded_node:
+                raise click.UsageError("--node-only needs a controller that also runs jobs, and excludes --force")
+            _remove_embedded_node(path, config)
+            return
+        if not force:
+            _leave_cluster(config)
+        with defer_signals():
+            Service(config).remove()
+            archive = files.remove_membership(path, config)
+    click.echo(f"This host has left cluster {config.cluster_name}.")
+    if archive is not None:
+        click.echo(f"Its copy of the cluster state is in {archive}, which you can delete.")
+    if force and config.host_role == CONTROLLER:
+        click.echo(f"If other controllers remain, run `flurm cluster remove {config.member_name}` on one of them.")
+    elif force and config.host_role == NODE:
+        click.echo(f"Run `flurm scontrol delete nodename={config.slurmd.node_name}` on a host of the cluster.")
+
+
+def _leave_cluster(config: Config) -> None:
+    try:
+        voters = requests.list_voters(config) if config.host_role == CONTROLLER else []
+        if voters == [config.member_name]:
+            raise click.ClickException("this is the only controller, so the cluster would end with it")
+        if config.host_role == NODE or config.embedded_node:
+            _remove_node(config)
+        if voters and requests.is_member(config):
+            requests.call_console(config, f"consensus.remove_member({config.member_name!r})")
+            requests.warn_about_two_controllers(len(voters) - 1)
+        if config.host_role == NODE or config.embedded_node:
+            Service(config).remove()
+            requests.delete_node(config)  # A reconfiguration may have made its daemon register again.
+    except (RpcError, click.ClickException) as error:
+        raise click.ClickException(f"{error}. To clean up only this host, use --force") from error
+
+
+def _remove_node(config: Config) -> None:
+    name = config.slurmd.node_name
+    if requests.find_node(config) is not None:
+        requests.drain_node(config)
+    if not requests.delete_node(config):
+        click.echo(f"{name} is draining; waiting for its jobs to end. `flurm scancel --nodelist={name}` cancels them.")
+        while not requests.delete_node(config):
+            time.sleep(POLL_S)
+    if config.node(name) is None:
+        return
+    if config.host_role == CONTROLLER:
+        with contextlib.suppress(ConfigError, click.ClickException):  # For example, a partition still names the node.
+            current = requests.call_console(config, "cluster_config.show()")
+            arguments = unset_key(current["text"], f"nodes.{name}"), current["revision"], f"{name} left"
+            requests.call_console(config, f"cluster_config.change{arguments!r}")
+            return
+    click.echo(f"Warning: the configuration still declares {name}; remove it with `flurm config edit`.", err=True)
+
+
+def _remove_embedded_node(path: Path, config: Config) -> None:
+    _remove_node(config)
+    document = tomlkit.parse(path.read_text())
+    document.setdefault("flurm", {})["embedded_node"] = False
+    with defer_signals():
+        write_atomically(path, [tomlkit.dumps(document).encode()], path.stat().st_mode & 0o777)
+        service = Service(load(path))
+        service.remove()
+        service.start()
+    service.wait_until_ready(lambda: requests.find_obstacle(service.config))
+    requests.delete_node(service.config)  # A reconfiguration may have made its daemon register again.
+    click.echo(f"{config.member_name} is still a controller, but no longer runs jobs.")

@@ -1,0 +1,179 @@
+"""The leader's side of `flurm join`. `messages.Step` describes the steps."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import socket
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from flurm.bridge.cluster_config import current_cluster_config
+from flurm.config import Config
+from flurm.config.records import bracket_ipv6
+from flurm.controller.base_environment import BaseEnvironment
+from flurm.controller.ha.membership import Membership, MembershipChangeError
+from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
+from flurm.controller.join.tokens import CONTROLLER, LOGIN, NODE, JoinClaims
+from flurm.core.commands import UseJoinToken
+from flurm.core.effects import Rejected
+from flurm.core.nodes import dynamic, join_tokens
+from flurm.core.records.cluster import Cluster
+from flurm.otp import OtpError, SystemPort
+from flurm.raft.records import Configuration
+from flurm.tls.files import CA, CA_KEY
+
+PROBE_TIMEOUT_S = 4.0
+RESERVATION_S = 600.0
+"""How long a name is reserved for a host that has enrolled but is not yet a node or a Raft member."""
+_ADDRESS = re.compile(r"[A-Za-z0-9.:_-]{1,253}")
+
+
+class _RefusedError(Exception):
+    """The host may not join. The message gives the cause and the remedy."""
+
+
+def listening_ports(config: Config, role: str) -> dict[str, int]:
+    """Return the ports on which a host of this role must be reachable, by the name of their setting."""
+    keys = {CONTROLLER: ("slurmctld_port", "raft_port", "join_port"), NODE: ("slurmd_port",), LOGIN: ()}[role]
+    return {key: getattr(config, key) for key in keys}
+
+
+def find_closed_port(host: str, ports: dict[str, int]) -> str | None:
+    """Describe the first port of `host` that accepts no connection, or return None if all do."""
+    for key, port in ports.items():
+        try:
+            socket.create_connection((host, port), PROBE_TIMEOUT_S).close()
+        except (OSError, UnicodeError) as error:
+            return f"{bracket_ipv6(host)}:{port} ({key}): {getattr(error, 'strerror', None) or error}"
+    return None
+
+
+def find_conflict(cluster: Cluster, members: Configuration, role: str, name: str, address: str) -> str | None:
+    """Return why the cluster cannot take a host with this name and address, or None if it can."""
+    if role == CONTROLLER:
+        for member in members.members:
+            known = members.addresses.get(member, "")
+            if member == name or known.rpartition(":")[0].strip("[]") == address:
+                return (
+                    f"duplicate {'name' if member == name else 'address'}: the cluster already has a controller "
+                    f"{member} at {known}. If this host replaces it, first run `flurm cluster remove {member}` on a "
+                    "controller; otherwise use --name or --advertise"
+                )
+    elif role == NODE:
+        node = cluster.nodes.get(name)
+        if node is None and not dynamic.can_add_nodes(cluster):
+            return f"the cluster already has {len(cluster.nodes)} nodes; raise MaxNodeCount"
+        # A node that was only declared is waiting for its host, and one at the same address has been reinstalled.
+        if node is not None and node.facts is not None and node.address != address:
+            return (
+                f"duplicate name: the cluster already has a node {name} at {node.address}. If this host replaces it, "
+                f"first run `flurm scontrol delete nodename={name}`; otherwise choose another name with --name"
+            )
+    return None
+
+
+class Enrolment:
+    """Answers the requests of `flurm join`, whose tokens have been verified. Thread-safe."""
+
+    def __init__(self, system: SystemPort[BaseEnvironment], redeem: Callable[[str, JoinRequest], JoinResponse]) -> None:
+        """Serve the controller `system`. `redeem` commits one use of the token with a given ID."""
+        self._system, self._redeem = system, redeem
+        self._reserved: dict[tuple[str, str], tuple[str, float]] = {}
+        """The address and expiry time of each host that is joining, by role and name."""
+        self._lock, self._membership_lock = threading.Lock(), threading.Lock()
+
+    def handle(self, claims: JoinClaims, request: JoinRequest, peer: str) -> JoinResponse:
+        """Execute one step for the host that connects from the address `peer`."""
+        env = self._system.env
+        if env.config.host_role is None:
+            return JoinResponse(
+                error="this cluster was not set up with `flurm init`; add the node with `flurmd --token` instead"
+            )
+        if not env.published.is_active_leader:
+            leader = env.published.members.addresses.get(env.published.leader or "", "").rpartition(":")[0]
+            error = "this controller is not the leader" if leader else "the controllers have no leader"
+            return JoinResponse(error=error, retry=True, leader=leader and f"{leader}:{env.config.join_port}")
+        # A node registers under its source address. Its token must not make the leader connect to any other host.
+        source = ipaddress.ip_address(peer)
+        address = (claims.role == CONTROLLER and request.address) or str(getattr(source, "ipv4_mapped", None) or source)
+        try:
+            if not _ADDRESS.fullmatch(address):
+                raise _RefusedError(f"{address!r} is neither an IP address nor a host name")
+            if request.step in (Step.ADMIT, Step.WITHDRAW):
+                return self._finish(claims, request, address)
+            inspection = self._inspect(claims, request, address)
+            if request.step is Step.INSPECT:
+                return JoinResponse(inspection=inspection)
+            return self._enrol(claims, request, inspection)
+        except (_RefusedError, MembershipChangeError) as error:
+            return JoinResponse(error=str(error))
+        except OtpError as error:
+            return JoinResponse(error=str(error), retry=True)
+
+    def _has_used(self, claims: JoinClaims, name: str) -> bool:
+        record = self._system.env.published.cluster.join_tokens.get(claims.id)
+        return record is not None and name in record.joined
+
+    def _inspect(self, claims: JoinClaims, request: JoinRequest, address: str) -> Inspection:
+        config, published = self._system.env.config, self._system.env.published
+        use = UseJoinToken(now_s=int(time.time()), id=claims.id, node=request.node)
+        reply = join_tokens.use(published.cluster, use).reply
+        # If the reply to the token's last use was lost, `redeem` recognizes the repeated request.
+        if isinstance(reply, Rejected) and not self._has_used(claims, request.node):
+            raise _RefusedError(f"{reply.text}; create a new one with `flurm nodes token create --role {claims.role}`")
+        if conflict := find_conflict(published.cluster, published.members, claims.role, request.node, address):
+            raise _RefusedError(conflict)
+        own_ports = {"slurmctld_port": config.slurmctld_port}
+        own_ports |= {"raft_port": config.raft_port} if claims.role == CONTROLLER else {}
+        return Inspection(time.time(), address, listening_ports(config, claims.role), config.slurmctld_host, own_ports)
+
+    def _enrol(self, claims: JoinClaims, request: JoinRequest, inspection: Inspection) -> JoinResponse:
+        config, published = self._system.env.config, self._system.env.published
+        if closed := find_closed_port(inspection.address, inspection.host_ports):
+            raise _RefusedError(
+                f"the controller cannot connect to this host at {closed}; open the port in the firewall"
+            )
+        directory = Path(config.raft_certificate).parent
+        authority = {name: (directory / name).read_bytes() for name in (CA, CA_KEY) if claims.role == CONTROLLER}
+        if claims.role != LOGIN:
+            self._reserve(claims.role, request.node, inspection.address)
+        response = self._redeem(claims.id, request)
+        if not response.munge_key:
+            self._release(claims.role, request.node)
+            return response
+        cluster = current_cluster_config(config, published.cluster, published.members)
+        return msgspec.structs.replace(response, configuration=cluster, authority=authority)
+
+    def _reserve(self, role: str, name: str, address: str) -> None:
+        """Keep two hosts with one name, such as clones of a virtual machine, from joining at the same time."""
+        now_s = time.monotonic()
+        with self._lock:
+            self._reserved = {key: entry for key, entry in self._reserved.items() if entry[1] > now_s}
+            holder, _ = self._reserved.setdefault((role, name), (address, now_s + RESERVATION_S))
+        if holder != address:
+            raise _RefusedError(f"duplicate name: {holder} is also joining as {name}; choose another name with --name")
+
+    def _release(self, role: str, name: str) -> None:
+        with self._lock:
+            self._reserved.pop((role, name), None)
+
+    def _finish(self, claims: JoinClaims, request: JoinRequest, address: str) -> JoinResponse:
+        env, name = self._system.env, request.node
+        if not self._has_used(claims, name):
+            raise _RefusedError(f"this token was revoked, or {name} did not enrol with it")
+        if claims.role == CONTROLLER:
+            raft_address = f"{bracket_ipv6(address)}:{env.config.raft_port}"
+            with self._membership_lock:  # A withdrawal must not overtake the admission that it undoes.
+                members = env.published.members
+                is_this_host = members.addresses.get(name) == raft_address
+                if request.step is Step.ADMIT and not (is_this_host and name in members.voters):
+                    Membership(self._system).add(name, raft_address)
+                elif request.step is Step.WITHDRAW and is_this_host and name in members.members:
+                    Membership(self._system).remove(name)
+        self._release(claims.role, name)
+        return JoinResponse()

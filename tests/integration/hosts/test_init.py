@@ -1,0 +1,71 @@
+"""`flurm init` on a host that already has a cluster, and the configurations and tokens of an earlier release."""
+
+from __future__ import annotations
+
+import shlex
+
+from tests.support.hosts.network import JoinCommands, Network, needs_hosts
+from tests.support.upgrade.releases import SECOND_RELEASE, pythonpath_prefix, unpack_release
+from tests.thorough import thorough_only
+
+pytestmark = [thorough_only, needs_hosts]
+OLD_CONFIG = '[flurm]\ncluster_name = "lab"\nslurmctld_host = "10.0.0.1"\njoin_port = 7815\nmax_array_size = 77\n'
+
+
+def test_single_machine_is_converted_with_its_jobs_and_history():
+    with Network() as network:
+        first, node, second = network.add("first"), network.add("node1"), network.add("second")
+        first.check("flurm start")
+        script = "touch runs; until [ -e go ]; do sleep 0.1; done; srun true"
+        first.check(f"srun true; sbatch --wrap '{script}'; sbatch -H --wrap true", "alice")
+        first.check("until [ -e runs ]; do sleep 0.1; done", "alice")
+        assert "other hosts cannot connect to first" in first.run("flurm init --advertise first").stderr
+
+        occupy = "import os, socket; s = socket.create_server(('10.0.0.1', 6816)); os.system('flurm init')"
+        assert "cannot listen on port 6816" in first.run(f'python -c "{occupy}"').stderr
+        assert not first.path("/etc/flurm/flurm.toml").exists()
+        assert first.check("squeue -ho %T -S i").split() == ["RUNNING", "PENDING"]
+
+        output = first.check("flurm init 2>&1")
+        assert "this controller also runs jobs" in output
+        node.check(JoinCommands.parse(output).node)
+        second.check(JoinCommands.parse(output).controller)
+        second.check("flurm cluster transfer-leadership second")
+        assert node.check("squeue -ho %T -S i").split() == ["RUNNING", "PENDING"]
+        node.check("touch go; scontrol release 3; flurm wait 2 3; srun -N2 true", "alice")
+
+        first.check("flurm leave --node-only")
+        assert node.check("scontrol reconfigure; sinfo -ho %N") == "node1\n"
+        assert ":6818" not in first.check("ss -ltn")
+        first.check("flurm leave")
+        assert second.check("sacct -nXPo state", "alice").split() == ["COMPLETED"] * 4
+
+
+def test_ordinary_user_builds_a_personal_cluster():
+    with Network() as network:
+        first, node = network.add("first"), network.add("node1")
+        setup = "export XDG_STATE_HOME=~/$HOSTNAME FLURM_CONF=~/$HOSTNAME.toml"
+        first.check("XDG_STATE_HOME=~/first flurm start", "alice")
+        commands = JoinCommands.parse(first.check(f"{setup}; flurm init", "alice"))
+        node.check(f"{setup}; {commands.node}", "alice")
+        assert node.check(f"{setup}; flurm srun -N2 id -un", "alice").split() == ["alice"] * 2
+
+
+def test_configuration_and_tokens_of_an_earlier_release_keep_working(tmp_path):
+    old = f"{shlex.join(pythonpath_prefix(unpack_release(tmp_path, SECOND_RELEASE)))} python -m"
+    with Network(tmp_path) as network:
+        head, *nodes = (network.add(name) for name in ("head", "n1", "n2", "n3", "n4"))
+        head.check(f"mkdir /etc/flurm; echo '{OLD_CONFIG}' > /etc/flurm/flurm.toml; {old} flurm.cli.main start")
+        token = head.check("flurm nodes token create --uses 3").strip()
+        assert "flurmd --token" in nodes[0].run(f"flurm join {token}").stderr
+        nodes[0].check(f"flurmd --token {token}")
+
+        head.check("flurm stop; flurm start")
+        assert "flurmd --token" in nodes[1].run(f"flurm join {token}").stderr
+        nodes[1].check(f"flurmd --token {token}")
+        nodes[2].check(f"{old} flurm.cli.flurmd --token {token}")
+
+        nodes[3].check(f"{old} flurm.cli.flurmd --token {head.init().node.split()[-1]}")
+        head.check("until [ $(sinfo -hN -t idle | wc -l) = 5 ]; do sleep 0.2; done")
+        assert sorted(head.check("srun -N5 hostname").split()) == ["head", "n1", "n2", "n3", "n4"]
+        assert "max_array_size = 77" in head.check("flurm config show")

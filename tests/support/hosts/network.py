@@ -1,0 +1,150 @@
+"""Freshly installed hosts on one private network, for tests of `flurm init` and `flurm join`.
+
+Each host has its own network, mount, PID and UTS namespaces inside a `Sandbox`, and its own /etc, /run, /var/lib,
+/var/log and /var/spool. FLURM and Slurm's clients are installed, but there is no munged, no configuration and no DNS.
+The home directories of alice and bob are shared, as they would be over NFS.
+
+    with Network() as network:
+        ctl1, node1 = network.add("ctl1"), network.add("node1")
+        commands = ctl1.init()
+        node1.check(commands.node)
+        assert node1.check("srun hostname", "alice") == "node1\\n"
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.slurm.hosts import add_bridge
+from tests.support.slurm.prerequisites import skip_reason
+from tests.support.slurm.sandbox import CLUSTER_DIR, PATH, USERS, CommandResult, Sandbox
+from tests.support.transcripts import ROOT
+from tests.support.waiting import wait_until
+
+TIMEOUT_S = 240
+needs_hosts = pytest.mark.skipif(skip_reason("22.05") is not None, reason=skip_reason("22.05") or "")
+
+_BOOT = r"""
+set -e
+name=$1 disk=$2
+hostname $name
+if [ ! -d $disk ]; then
+    mkdir -p $disk/{etc,work,var/{lib,log,spool}}
+    cp /etc/passwd /etc/group $disk/etc
+    printf '127.0.0.1 localhost\n127.0.1.1 %s\n' $name > $disk/etc/hosts
+    printf '%s: files\n' passwd group hosts > $disk/etc/nsswitch.conf
+    for hidden in flurm slurm munge; do mknod $disk/etc/$hidden c 0 0; done  # These are overlayfs whiteouts.
+fi
+mount -t overlay -o lowerdir=/etc,upperdir=$disk/etc,workdir=$disk/work overlay /etc
+for directory in /var/{lib,log,spool}; do mount --bind $disk$directory $directory; done
+mount -t tmpfs -o mode=755 tmpfs /run
+mount -t tmpfs tmpfs /dev/shm
+mount -t tmpfs -o ro tmpfs /sys/fs/cgroup
+read -r pid _ < /proc/self/stat  # This is still the sandbox's /proc.
+mount -t proc proc /proc
+echo $pid > $disk.pid
+while :; do sleep infinity & wait $!; done
+"""
+
+
+class JoinCommands(NamedTuple):
+    """The two commands that `flurm init` prints."""
+
+    node: str
+    controller: str
+
+    @classmethod
+    def parse(cls, output: str) -> JoinCommands:
+        """Extract the commands from the output of `flurm init`."""
+        return cls(*re.findall(r"flurm join eyJ\S+", output))
+
+
+class Host:
+    """One host. Its files survive `power_off` and `boot`."""
+
+    def __init__(self, sandbox: Sandbox, name: str, number: int) -> None:
+        self.name, self.address = name, f"10.0.0.{number}"
+        self._sandbox, self._number, self._disk = sandbox, number, f"{CLUSTER_DIR}/host{number}"
+        self.boot()
+
+    def boot(self) -> None:
+        """Start the host and connect it to the network. It has no init system, so no daemon starts."""
+        unshare = ["unshare", "--uts", "--mount", "--net", "--pid", "--fork"]
+        holder = self._sandbox.spawn(
+            [*unshare, "bash", "-c", _BOOT, "boot", self.name, self._disk], f"{self._disk}.log"
+        )
+        wait_until(lambda: self._sandbox.read(f"{self._disk}.pid") or holder.poll() is not None, TIMEOUT_S)
+        assert holder.poll() is None, self._sandbox.read(f"{self._disk}.log")
+        self._holder, self._pid = holder, self._sandbox.read(f"{self._disk}.pid").strip()
+        peer = f"peer name eth0 address 02:00:00:00:01:{self._number:02x} netns {self._pid}"
+        self._sandbox.run(f"ip link add host{self._number} up master bridge type veth {peer}")
+        self.check(f"ip address add {self.address}/24 dev eth0 && ip link set eth0 up && ip link set lo up")
+
+    def power_off(self) -> None:
+        """Disconnect the host and kill all its processes, so that its peers get no reply at all."""
+        self._sandbox.run(f"ip link delete host{self._number}; kill -KILL {self._pid}; rm {self._disk}.pid")
+        self._holder.wait(TIMEOUT_S)
+
+    def run(self, command: str, user: str = "root") -> CommandResult:
+        """Run a shell command in the user's home directory."""
+        return self._sandbox.run(self._argv(command, user), timeout_s=TIMEOUT_S)
+
+    def check(self, command: str, user: str = "root") -> str:
+        """Run a shell command that must succeed, and return its standard output."""
+        result = self.run(command, user)
+        assert result.exit == 0, f"{self.name}: {command[:100]}: exit {result.exit}\n{result.stdout}{result.stderr}"
+        return result.stdout
+
+    def spawn(self, command: str, log: str) -> subprocess.Popen[bytes]:
+        """Start a command as root, with its output in the host's file `log`."""
+        return self._sandbox.spawn(self._argv(f"exec >{log} 2>&1; {command}", "root"), f"{self._disk}.log")
+
+    def init(self, options: str = "") -> JoinCommands:
+        """Run `flurm init` and return the commands that it prints."""
+        return JoinCommands.parse(self.check(f"flurm init {options}"))
+
+    def path(self, path: str) -> Path:
+        """Return the path through which the test reaches a file of the running host."""
+        return self._sandbox.host_path(f"/proc/{self._pid}/root{path}")
+
+    def log_tails(self) -> str:
+        """Return the end of each daemon's log."""
+        return self._sandbox.run(f"tail -v -n 12 {self._disk}/var/log/flurm/*.log").stdout
+
+    def _argv(self, command: str, user: str) -> list[str]:
+        uid, home = USERS[user], f"/mnt/{user}"
+        return [
+            "nsenter", "--target", self._pid, "--uts", "--mount", "--net", "--pid", f"--setuid={uid}",
+            f"--setgid={uid}", "env", "-C", home, f"HOME={home}", f"USER={user}", f"LOGNAME={user}",
+            f"PATH={Path(sys.executable).parent}:{PATH}", "bash", "-ec", command,
+        ]  # fmt: skip
+
+
+class Network:
+    """A context manager for hosts on the network 10.0.0.0/24. It prints their logs when it ends."""
+
+    def __init__(self, *visible: Path) -> None:
+        """Create the network. All users can reach the paths in `visible`, as well as FLURM itself."""
+        self.hosts: list[Host] = []
+        self.sandbox = Sandbox(munged=False)
+        self.sandbox.expose_paths(ROOT, Path(sys.prefix), Path(sys.base_prefix), *visible)
+        add_bridge(self.sandbox, "10.0.0.254")
+
+    def __enter__(self) -> Network:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self.sandbox:
+            for host in self.hosts:
+                print(host.name, host.log_tails())
+
+    def add(self, name: str) -> Host:
+        """Boot a new host with the next address, starting at 10.0.0.1."""
+        self.hosts.append(Host(self.sandbox, name, len(self.hosts) + 1))
+        return self.hosts[-1]
