@@ -1,7 +1,8 @@
 """The job manager actor, which validates job commands and runs the periodic job checks.
 
 Calls: Request with a job command (submit, update, kill, requeue, reserve ...) -> Reply or Unavailable. Node commands
-are forwarded to the node manager and ConfirmLeadership to consensus, which reply directly.
+are forwarded to the node manager and ConfirmLeadership to consensus, which reply directly. RenewLeases ->
+LeaseReply or None.
 Casts: ExecuteEffects and BecameActiveLeader from the state manager; Request for an epilog completion, which needs no
 reply.
 Infos: its own timers; the exit of a hook program or of the script runner.
@@ -26,12 +27,13 @@ from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.ha.config_sync import is_config_stale
+from flurm.controller.leases import LeaseService
 from flurm.controller.mailbox_depth import is_keeping_up
 from flurm.controller.names import CONSENSUS, NODE_MANAGER
 from flurm.controller.scripts import backup_controllers
 from flurm.controller.scripts.runner import ProgramResult, ProgramRunner, ScriptdExited
 from flurm.core import commands as c
-from flurm.core.effects import JobEnded, ProgramsChanged, Rejected
+from flurm.core.effects import JobEnded, ProgramsChanged, PromptRenewal, Rejected
 from flurm.core.jobs import budget, validation
 from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.cluster import Cluster
@@ -64,6 +66,7 @@ class State(msgspec.Struct):
     """The backup controllers that are unreachable, tracked only while a trigger watches for that."""
     configured_version: int = 0
     """The machine version that was active when this controller last proposed or checked its configuration."""
+    leases: LeaseService = msgspec.field(default_factory=LeaseService)
 
 
 class JobManager(GenServer[ControllerEnvironment]):
@@ -88,7 +91,7 @@ class JobManager(GenServer[ControllerEnvironment]):
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
         """Validate and submit a client's command, or ask Raft to confirm this controller's leadership.
 
-        Only a rejection is answered here. Other actors send the remaining replies.
+        Only rejections and lease requests are answered here. Other actors send the remaining replies.
         """
         match request:
             case m.Request(command):
@@ -97,6 +100,11 @@ class JobManager(GenServer[ControllerEnvironment]):
                     return Reply(refusal, state)
             case m.ConfirmLeadership():
                 self.cast(CONSENSUS, Read(m.CallerToken(sender)))
+            case m.RenewLeases():
+                reply = None
+                with self._failures.guard("renewing the leases of fenced jobs"):
+                    reply = state.leases.renew(request, self.system.env.published, self.monotonic_s())
+                return Reply(reply, state)
             case _:
                 raise NotImplementedError(repr(request))
         return NoReply(state)
@@ -311,10 +319,24 @@ class JobManager(GenServer[ControllerEnvironment]):
         """Propose the commands for job time limits, deadlines and purges that are due."""
         published = self.system.env.published
         ahead_s = published.clocks.current_ahead_s(self.now_s() - self.monotonic_s())
+        maybe_frozen: set[int] = set()
+        with self._failures.guard("checking the leases of fenced jobs"):
+            maybe_frozen = self._check_leases(now_s, state)
         expired = find_due_work(self._cluster(), now_s, state.purged_s, published.active_since_s, ahead_s)
         state.purged_s = expired.last_purge_scan_s
-        for command in expired.commands(now_s):
+        for command in expired.without_limits_of(maybe_frozen).commands(now_s):
             self._propose(command)
+
+    def _check_leases(self, now_s: int, state: State) -> set[int]:
+        """Do the work that is due for the leases of fenced runs, and return the jobs that may be frozen."""
+        work = state.leases.check(self.system.env.published, self.monotonic_s(), now_s)
+        for command in work.commands:
+            if isinstance(command, c.LeaseExpired):
+                log.warning("nodes did not renew a fenced job's lease", lease=command.lease_id, nodes=command.nodes)
+            self._propose(command)
+        if work.prompts:
+            self.cast(NODE_MANAGER, m.ExecuteEffects((PromptRenewal(tuple(sorted(work.prompts))),)))
+        return work.maybe_frozen
 
     def _collect_blobs(self, state: State) -> None:
         """Delete the scripts and environments that no job uses, at most once per BLOB_GC_INTERVAL_S."""

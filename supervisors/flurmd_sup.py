@@ -10,6 +10,7 @@ SPEC = Supervisor(
     intensity=10,
     period_s=60,
     children=(
+        Child("flurmd_leases", "actors.flurmd.leases:LeaseRenewer"),  # It starts first and stops last.
         Child("flurmd_steps", "actors.flurmd.steps:StepTracker", shutdown_ms=10_000),
         Child("flurmd_reporter", "actors.flurmd.reporter:Reporter"),
         Child("flurmd_sruns", "actors.flurmd.srun_notifier:SrunNotifier"),

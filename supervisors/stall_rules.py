@@ -36,6 +36,7 @@ FLURMD = {
     # A late write to the spool or the launcher could start a job that its successor does not know.
     "flurmd_steps": StallRule(30, 300, can_restart=False, is_essential=True),
     "flurmd_reporter": _MANAGER,
+    "flurmd_leases": _AUXILIARY,
     "flurmd_sruns": _SLOW_MANAGER,
     # It waits for HealthCheckProgram, and for each controller in turn.
     "flurmd_registrar": StallRule(300, 600),

@@ -110,6 +110,7 @@ def _build_settings(config: Config) -> Settings:
         max_node_count=config.max_node_count,
         min_job_age_s=config.min_job_age,
         kill_wait_s=config.kill_wait,
+        fence_lease_s=config.fence_lease,
         over_time_limit_min=UNLIMITED if config.over_time_limit is None else config.over_time_limit,
         nodes_enforce_time_limits=config.slurm_conf is None,
         enforce_part_limits=config.enforce_part_limits,

@@ -237,6 +237,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     quarantine_check_gpus: bool = True
     node_down_threshold: int = 3
     probe_nodes_on_failure: bool = True
+    fence_lease: int = 10
 
     auth_type: str = "munge"
     cred_type: str | None = None

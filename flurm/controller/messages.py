@@ -19,6 +19,7 @@ from flurm.raft.effects import RejectReason
 from flurm.raft.records import Configuration, Entry
 from flurm.sched.queue import PackedOrder
 from flurm.storage.errors import BlobsLostError
+from protocol.leases import LeaseRequest
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -69,6 +70,14 @@ class Propose(msgspec.Struct, frozen=True):
 def propose(command: AnyCommand, reply_to: Sender | None = None) -> Propose:
     """Build the message that proposes a command to Raft. `reply_to` gets the reply after the commit."""
     return Propose(encode(command), Proposal(command, reply_to))
+
+
+class RenewLeases(msgspec.Struct, frozen=True):
+    """A call to the job manager with a node's lease request. The reply is a LeaseReply, or None for "ask again"."""
+
+    request: LeaseRequest
+    read_index: int
+    """The commit index at which leadership was confirmed after the request had arrived."""
 
 
 class ConfirmLeadership(msgspec.Struct, frozen=True):

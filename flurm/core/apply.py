@@ -19,6 +19,7 @@ from flurm.core.burst_buffer import stages as buffer_stages
 # Load the old rules now. An import that failed inside a rule would reject the command on this controller alone.
 from flurm.core.compat import old_rules  # noqa: F401
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
+from flurm.core.fencing import rules as fencing
 from flurm.core.jobs import (
     accounts,
     cancel,
@@ -90,6 +91,10 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.SuspendJob: suspend_gang.handle_suspend_request,
     c.GangTick: suspend_gang.gang_tick,
     c.SuspendAcked: suspend_gang.handle_ack,
+    c.LeaseExpired: fencing.handle_expired,
+    c.CloseLease: fencing.close,
+    c.CreditFrozenTime: fencing.credit_frozen_time,
+    c.EndLeaseHold: fencing.end_hold,
     c.SetReservation: reservations.set_reservation,
     c.DeleteReservation: reservations.delete_reservation,
     c.ReservationTick: maintenance.tick,

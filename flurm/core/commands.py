@@ -550,6 +550,30 @@ class NodesMissing(Command, frozen=True):
     reason: str = "Not responding"
 
 
+class LeaseExpired(Command, frozen=True):
+    """Take a fenced run off the nodes that did not renew its lease. Reply: Done."""
+
+    lease_id: str
+    nodes: tuple[str, ...]
+
+
+class CloseLease(Command, frozen=True):
+    """Record that no node can execute a fenced run any more. Reply: Done."""
+
+    lease_id: str
+
+
+class CreditFrozenTime(Command, frozen=True):
+    """Extend the limits of a fenced run that has been frozen for `frozen_s` in total. Reply: Done."""
+
+    lease_id: str
+    frozen_s: int
+
+
+class EndLeaseHold(Command, frozen=True):
+    """Allow leases again after the restore of a backup. Reply: Done."""
+
+
 class UpdateNode(Command, frozen=True):
     """Change the state or fields of nodes (`scontrol update`). Reply: Done or Rejected."""
 
@@ -860,6 +884,7 @@ AnyCommand = (
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SuspendJob | GangTick | SuspendAcked
+    | LeaseExpired | CloseLease | CreditFrozenTime | EndLeaseHold
     | SetReservation | DeleteReservation | ReservationTick
     | BurstBufferTick | BufferCallDone
     | ClaimFutureNode | SetCrontab | ScheduleCronJobs | ReceiveSiblingMessages | SiblingAcked | FederationTick

@@ -128,6 +128,12 @@ class ProbeJobNodes(msgspec.Struct, frozen=True):
     job_id: int
 
 
+class PromptRenewal(msgspec.Struct, frozen=True):
+    """Ask these nodes to renew the leases of their fenced runs now."""
+
+    nodes: tuple[str, ...]
+
+
 class WakeMoreSruns(msgspec.Struct, frozen=True):
     """Wake more of a job's waiting sruns after a delay, in case those already woken exited or do not fit."""
 
@@ -180,6 +186,7 @@ Effect = (
     | ScheduleSoon
     | PingNodes
     | ProbeJobNodes
+    | PromptRenewal
     | RequestRegistrationLater
     | RebootNode
     | ProgramsChanged

@@ -8,6 +8,7 @@ jobs, associations, QOS and reservations by id, so ids assigned since the backup
 from collections.abc import Iterator
 
 from flurm.core.burst_buffer.stages import buffer_of, with_buffer
+from flurm.core.fencing.leases import hold_after_restore
 from flurm.core.records.burst_buffer import BufferFunction, BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Reason
@@ -32,6 +33,7 @@ def prepare_restored_state(cluster: Cluster, replaced: Cluster | None = None) ->
             cluster = put_node(cluster, node.with_(state=NodeState.UNKNOWN))
     if cluster.settings.power is not None:
         cluster = _power_down_again(cluster, cluster.settings.power)
+    cluster = hold_after_restore(cluster, replaced)
     if replaced is None:
         return cluster
     # A join token grants the cluster key, so tokens revoked or used up since the backup must stay invalid.

@@ -132,6 +132,10 @@ class ControllerClient:
 
         return self._try_controllers(send_to)
 
+    def call_one(self, address: Address, msg_type: int, record: Record) -> rpc.RpcResponse:
+        """Send a request to one controller, without failing over. Raises like `call`."""
+        return self._send(address, make_request(msg_type, record, self.version, self._signer, time.time()))
+
     def register(self, build_registration: Callable[[int], Record]) -> rpc.RpcResponse:
         """Register this node with a controller, finding a protocol version that it accepts. Raises like `call`."""
 
@@ -161,14 +165,14 @@ class ControllerClient:
                 response = send(address)
             except rpc.UnreachableError as error:
                 if isinstance(error, rpc.NoResponseError):
-                    self._prefer(address)
+                    self.prefer(address)
                     raise
                 failures.append(error)
                 continue
             if return_code(response) in STANDBY_ERRORS:
                 failures.append(rpc.UnreachableError(f"controller {address[0]}:{address[1]} is in standby mode"))
                 continue
-            self._prefer(address)
+            self.prefer(address)
             self.record_contact()
             return response
         raise rpc.UnreachableError("; ".join(map(str, failures)) or "no controller is configured")
@@ -220,7 +224,7 @@ class ControllerClient:
         """Send an encoded request to one controller and return its response, without failing over."""
         return rpc.send(address, request, timeout_s=self.timeout_s, connect_s=self._connect_s)
 
-    def _prefer(self, address: Address) -> None:
+    def prefer(self, address: Address) -> None:
         """Move a controller to the front of the failover order."""
         with self._lock:
             if address in self._order[1:]:

@@ -13,6 +13,7 @@ from flurm.node.launch.srun_spec import SrunSpec
 from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
+LEASES = "flurmd_leases"
 
 REGISTER = "register"
 """A cast that makes the registrar register the node again."""
@@ -23,6 +24,10 @@ LAUNCH_REPLY_TIMEOUT_S = 2.0
 
 srun would give up on a later reply, so it then gets a success and learns of any failure as a task event.
 """
+
+
+class RenewLeases(msgspec.Struct, frozen=True):
+    """A cast that makes the node renew the leases of its fenced runs now."""
 
 
 class ReplyFallback(msgspec.Struct, frozen=True):

@@ -44,6 +44,7 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.job_output import JobOutputRequest
+from protocol.leases import LEASE_ADDRESS
 from protocol.messages import Allocation, AllocationInfoRequest
 from protocol.messages.common import StepId
 from protocol.messages.launch import ForwardData
@@ -123,7 +124,10 @@ def _acknowledge(exchange: RpcExchange, system: NodeSystem) -> Response:
 
 
 def _forward_data(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
-    """Dispatch REQUEST_FORWARD_DATA, which carries PMI data or a request for job output."""
+    """Dispatch REQUEST_FORWARD_DATA: PMI data or a request for job output or a lease renewal."""
+    if exchange.record.address == LEASE_ADDRESS:
+        system.cast(m.LEASES, m.RenewLeases())
+        return rc_response(0)
     output_request = JobOutputRequest.from_address(exchange.record.address)
     return (
         mpi.forward_pmi_data(exchange, system)

@@ -37,6 +37,8 @@ log = structlog.get_logger(__name__)
 
 def terminate(steps: StepsActor, request: m.Terminate, state: State) -> m.TerminateResult:
     """Handle a job termination request: stop the job's steps and revoke all earlier launches."""
+    if _is_for_earlier_fenced_run(request, state):
+        return m.TerminateResult.ENDING
     put_bounded(state.revoked, request.job_id, (request.decided_s, request.next_run))
     request = _resolve_epilog(request, state)
     state.scripts.discard_prolog_record(request.job_id)
@@ -57,6 +59,18 @@ def terminate(steps: StepsActor, request: m.Terminate, state: State) -> m.Termin
     else:
         finish_termination(steps, request.job_id, state)
     return m.TerminateResult.ENDING
+
+
+def _is_for_earlier_fenced_run(request: m.Terminate, state: State) -> bool:
+    """Return whether a termination request was delayed until a later run of a fenced job had started here.
+
+    After the restore of a backup, the later run is the one to go, and the revocation of its lease kills it.
+    """
+    if request.next_run is None or (job := state.jobs.get(request.job_id)) is None:
+        return False
+    later = (key for key in job.running if key.restart_count >= request.next_run > 0)
+    plans = (spool.read_plan(Path(state.settings.spool_dir) / key.name) for key in later)
+    return any(plan and "lease" in plan.get("run", ()) for plan in plans)
 
 
 def disown(keys: tuple[StepKey, ...], state: State) -> None:

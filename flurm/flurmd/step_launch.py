@@ -19,6 +19,7 @@ from flurm.flurmd.settings import FlurmdSettings
 from flurm.node import spool
 from flurm.node.launch.plan import LaunchRefusedError, StepdSettings
 from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP, PROLOG_STAGE, StepKey
+from flurm.node.lease_files import LeaseFile
 from flurm.node.private_dirs import PrivateDirsError
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import background_thread
@@ -52,6 +53,8 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
     settings = current_settings(steps)
     prolog = request.prolog if _has_prolog(steps, spec.job_id, state) else None
     try:
+        if "lease" in spec.run:
+            _request_lease(steps, spec.run["lease"], state)
         is_new = state.launcher.launch(
             spec, _stepd_settings(settings), prolog=prolog, propagation=settings.programs.propagation
         )
@@ -79,6 +82,14 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
         state.scripts.skip_prolog((spec.job_id, spec.restart_count), request.prolog, persist=spec.key.is_srun_step)
     log.info("job launched", job=spec.job_id, uid=spec.uid, restarts=spec.restart_count)
     return 0
+
+
+def _request_lease(steps: StepsActor, lease_id: str, state: State) -> None:
+    """Have the lease of a fenced run requested, unless the node already renews it. Raises OSError."""
+    with LeaseFile(state.settings.spool_dir, lease_id, create=True) as file:
+        file.reserve()
+        if not file.read().until_s:
+            steps.cast(m.LEASES, m.RenewLeases())
 
 
 def _handle_launch_error(steps: StepsActor, key: StepKey, error: OSError, state: State) -> int:

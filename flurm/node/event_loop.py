@@ -18,6 +18,8 @@ class EventLoop:
         """Create a poll(2) loop that watches no file descriptors yet."""
         self._poll = select.poll()
         self._handlers: dict[int, Handler] = {}
+        self.after_poll: Callable[[], None] | None = None
+        """A function that runs after each poll, before any handler."""
 
     def watch(self, fd: int, events: int, handler: Handler) -> None:
         """Set the events and handler for a descriptor, replacing earlier ones. `events=0` stops watching it."""
@@ -34,7 +36,10 @@ class EventLoop:
 
     def run_once(self, timeout_ms: int | None) -> None:
         """Poll once, for at most `timeout_ms`, and call the handlers of the ready descriptors."""
-        for fd, events in self._poll.poll(timeout_ms):
+        ready = self._poll.poll(timeout_ms)
+        if self.after_poll:
+            self.after_poll()
+        for fd, events in ready:
             handler = self._handlers.get(fd)
             if handler is not None:
                 handler(events)

@@ -13,6 +13,7 @@
     n1_42.4294967291      the socket on which Slurm's programs query a running step (see `step_socket`)
     outputs/              output paths of recent jobs (see `output_records`)
     prologs/              jobs whose prolog has run (see `prolog_state`)
+    leases/               the leases of fenced runs (see `lease_files`)
     pauses/               suspended jobs (see `suspend_state`)
 
 A step directory is renamed into place once it is complete, so its presence means that the step was accepted. Without

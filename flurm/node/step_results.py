@@ -15,6 +15,7 @@ from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.launch.plan_types import StepPlan
 from flurm.node.launch.spec import MeasuredUsage, StepEnded, StepFailedToStart, StepKey, TaskEvent
 from flurm.node.stepd.extern_step import kill_logins
+from flurm.node.stepd.freezer import kill_unguarded
 from flurm.node.stepd.jobacct_gather import UsageSample
 from flurm.node.stepd.step_socket import remove_stale_socket
 from flurm.portable.machine import boot_id
@@ -113,4 +114,6 @@ def _kill_orphans(plan: StepPlan | None, started: dict[str, Any], job_id: int) -
     killed = processes.signal_all(processes.find_orphans(started, job_id), signal.SIGKILL)
     if plan and started.get("adopted"):
         killed += kill_logins(plan, started)
+    if plan and "lease" in plan.get("run", ()):
+        killed += kill_unguarded(plan)
     log.warning("killed the orphaned processes of a step whose step daemon exited", processes=killed)

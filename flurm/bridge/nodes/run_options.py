@@ -16,8 +16,8 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
     """Return the options for a job's launch credentials, or none if a node's daemon would not understand them."""
     requested = job.spec.fault_tolerance
     options: RunOptions = {}
-    if requested.fence:
-        options["fence"] = True
+    if lease := cluster.leases.get(job.id):
+        options["lease"] = lease.id
     if requested.stall_timeout_s:
         options["stall_timeout_s"] = requested.stall_timeout_s
         if requested.heartbeat_file:
@@ -28,7 +28,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["reports_output"] = True
     if _has_gpus(job) and (tres_ids := gpu_usage_tres(cluster)):
         options["gpu_tres"] = tres_ids
-    if not options or not is_supervised(job, cluster):
+    if not options or not (lease or is_supervised(job, cluster)):  # No step of a fenced run may lack its lease.
         return {}
     options["number"] = job.restarts
     return options

@@ -46,7 +46,7 @@ from flurm.net import rpc
 from flurm.storage.blobs import BlobMissingError
 from flurm.storage.errors import CorruptBlobError, StorageError
 from flurm.util.threads import create_thread_pool
-from protocol import node_health
+from protocol import leases, node_health
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -623,6 +623,15 @@ def _request_health_check(
     return TaskResult(task, attempt, reached=True, done=True)
 
 
+def _prompt_renewal(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
+    """Ask a node to renew its leases. The next check of the leases is the retry."""
+    try:
+        yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, leases.to_message(None), env)
+    except rpc.UnreachableError as error:
+        return TaskResult(task, attempt, reached=False, done=True, error=str(error))
+    return TaskResult(task, attempt, reached=True, done=True)
+
+
 def shut_down_node_daemons(cluster: Cluster, env: BaseEnvironment) -> None:
     """Ask all node daemons to shut down, skipping unreachable ones."""
 
@@ -661,6 +670,7 @@ _NODE_HANDLERS = {
     TaskKind.PROBE: _probe,
     TaskKind.REGISTER: _request_registration,
     TaskKind.RECONFIGURE: _reconfigure,
+    TaskKind.PROMPT_RENEWAL: _prompt_renewal,
     TaskKind.REBOOT: _reboot,
     TaskKind.HEALTH: _request_health_check,
     TaskKind.BUILTIN_CHECKS: _request_health_check,

@@ -37,7 +37,7 @@ AGENT_THREADS, ROUTINE_THREADS = 16, 2
 """Thread pool sizes. The main pool also checks users' files and reads scripts from disk, which can be slow."""
 ROUTINE_KINDS = frozenset({
     TaskKind.PING, TaskKind.REGISTER, TaskKind.RECONFIGURE, TaskKind.HEALTH, TaskKind.CHECK_INACTIVE,
-    TaskKind.BUILTIN_CHECKS, TaskKind.PING_CLIENT,
+    TaskKind.BUILTIN_CHECKS, TaskKind.PING_CLIENT, TaskKind.PROMPT_RENEWAL,
     TaskKind.PING_CLIENT_AFTER_OUTAGE, TaskKind.PROBE,
 })  # fmt: skip
 """Tasks sent to all nodes at once. They have their own pool so that they do not delay launches and terminations."""

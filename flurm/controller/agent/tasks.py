@@ -24,6 +24,7 @@ from flurm.core.effects import (
     NotifyJob,
     NotifySruns,
     PingNodes,
+    PromptRenewal,
     RebootNode,
     SignalJob,
     SrunEvent,
@@ -62,6 +63,7 @@ class TaskKind(enum.Enum):
     REBOOT = "reboot"
     HEALTH = "health"
     BUILTIN_CHECKS = "built-in health checks"
+    PROMPT_RENEWAL = "prompt lease renewal"
     NOTIFY_SRUN = "call srun"
     CHECK_INACTIVE = "look for submitter"
     PING_CLIENT = "roll call"
@@ -176,6 +178,8 @@ def tasks_for_effect(effect: Effect, cluster: Cluster, *, prologs: bool = False)
             return [AgentTask(TaskKind.NOTIFY, job.batch_host, job_id, text=text)] if job and job.batch_host else []
         case PingNodes(nodes):
             return [AgentTask(TaskKind.PING, name) for name in nodes]
+        case PromptRenewal(nodes):
+            return [AgentTask(TaskKind.PROMPT_RENEWAL, name) for name in nodes]
         case RebootNode(name):
             return [AgentTask(TaskKind.REBOOT, name)]
     return []

@@ -17,6 +17,7 @@ import structlog
 from flurm.accounting.events.audit import ACTIONS
 from flurm.bridge import handler_results, replies
 from flurm.bridge.admin_requests import AdminRequest, Notify, ReadAccounts
+from flurm.bridge.authorization import DAEMONS, check_permission
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
 from flurm.bridge.handler_results import ManagerCall
@@ -66,12 +67,13 @@ from flurm.otp import Overloaded, SystemPort
 from flurm.raft.effects import Reject, RejectReason
 from flurm.storage.errors import StorageError, StorageFullError
 from flurm.util.threads import hand_off_dispatcher
+from protocol import leases
 from protocol.auth import CredentialError, Identity, credential_id
 from protocol.auth.authenticator import AccessDenied, get_forwarded_identity
 from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame
-from protocol.messages import NodeRegistration, ReturnCodeText, WillRunResponse
+from protocol.messages import ForwardData, NodeRegistration, ReturnCodeText, WillRunResponse
 from protocol.versions import Version, is_supported
 
 CALL_TIMEOUT_S = 30.0
@@ -297,8 +299,11 @@ class RpcService:
 
         Raises LeadershipLostError, `Overloaded` or OtpError.
         """
-        if self._forwarder is None or self._route(rpc_request) is not ServedBy.CONFIRMED_LEADER:
-            return
+        if self._forwarder is not None and self._route(rpc_request) is ServedBy.CONFIRMED_LEADER:
+            yield from self._confirm_leadership(system)
+
+    def _confirm_leadership(self, system: SystemPort[object]) -> ManagerCoroutine[int]:
+        """Confirm leadership, wait a limited time for the commit index to be applied, and return that index."""
         with self.pool.blocking(system):
             confirmation = yield from call_manager(CONFIRMING_MANAGER, m.ConfirmLeadership(), system, self._clock)
             if isinstance(confirmation, Reject) and confirmation.reason is RejectReason.BUSY:
@@ -308,6 +313,24 @@ class RpcService:
             deadline_s = self._clock.monotonic() + CALL_TIMEOUT_S
             while self.published.cluster_index < confirmation.index and self._clock.monotonic() < deadline_s:
                 cooperative_sleep(self._clock, APPLIED_POLL_S)
+        return int(confirmation.index)
+
+    def _renew_leases(
+        self, rpc_request: RpcRequest, data: bytes, context: Context, system: SystemPort[object]
+    ) -> ManagerCoroutine[ReplyFrame]:
+        """Serve a node's request for the leases of its fenced runs, which needs no log entry."""
+        if (rejection := check_permission(DAEMONS, context)) is not None:
+            return self._encode_reply(rejection, rpc_request, context)
+        try:
+            request = msgspec.json.decode(data, type=leases.LeaseRequest)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return self._framer.return_code(rpc_request.frame, errno.EBADMSG)
+        index = 0 if self._forwarder is None else (yield from self._confirm_leadership(system))
+        with self.pool.blocking(system):
+            reply = yield from call_manager(JOB_MANAGER, m.RenewLeases(request, index), system, self._clock)
+        if reply is None:
+            return self._framer.return_code(rpc_request.frame, errno.EAGAIN)
+        return self._framer.reply(rpc_request.frame, MessageType.REQUEST_FORWARD_DATA, leases.to_message(reply))
 
     def _handle_locally(
         self, rpc_request: RpcRequest, system: SystemPort[object]
@@ -318,6 +341,8 @@ class RpcService:
         if not spec.is_fast:
             hand_off_dispatcher()
         context = self._request_context(rpc_request)
+        if isinstance(record, ForwardData) and record.address == leases.LEASE_ADDRESS:
+            return (yield from self._renew_leases(rpc_request, record.data, context, system))
         if isinstance(
             previous_reply := get_cached_reply(context.cluster, rpc_request.request_id), Submitted | StepCreated
         ):

@@ -25,7 +25,7 @@ class ManagerCall(NamedTuple):
     """A call to a manager actor that a generator asks its connection handler to make."""
 
     manager: str
-    request: m.Request | m.ConfirmLeadership
+    request: m.Request | m.ConfirmLeadership | m.RenewLeases
 
 
 T = TypeVar("T")
@@ -34,7 +34,7 @@ ManagerCoroutine: TypeAlias = Generator[ManagerCall, Any, T]
 
 
 def call_manager(
-    manager: str, request: m.Request | m.ConfirmLeadership, system: SystemPort[object], clock: Clock
+    manager: str, request: m.Request | m.ConfirmLeadership | m.RenewLeases, system: SystemPort[object], clock: Clock
 ) -> ManagerCoroutine[Any]:
     """Call the actor named `manager` from a request generator, retrying while that actor restarts.
 

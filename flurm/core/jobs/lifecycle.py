@@ -559,8 +559,8 @@ def drain_for_late_epilog(cluster: Cluster, node: Node, now_s: int) -> tuple[Clu
 
 
 def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
-    """Return the job without COMPLETING if all its nodes and EpilogSlurmctld have finished."""
-    if job.completing or job.epilog_run:
+    """Return the job without COMPLETING if all its nodes and EpilogSlurmctld have finished and no lease is open."""
+    if job.completing or job.epilog_run or job.id in cluster.leases:
         return job
     job = job.with_(flags=job.flags & ~JobFlag.COMPLETING, ending_steps=())
     if job.state is JobState.PENDING:

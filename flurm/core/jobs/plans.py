@@ -6,6 +6,7 @@ from flurm.core.burst_buffer import stages
 from flurm.core.commands import ApplyPlan, PendingUpdate, Preemption, StartDecision
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, Effect, LaunchBatch, PlanChunkApplied, ScheduleSoon, SignalJob
+from flurm.core.fencing.leases import open_lease
 from flurm.core.jobs import arrays, batch_host, suspend_gang, warning_signal
 from flurm.core.jobs.defaults import misses_deadline, spec_at_start, time_limit_at
 from flurm.core.jobs.lifecycle import evict, next_state
@@ -227,6 +228,7 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
     cluster, started = await_nodes(cluster, started, component_allocations)
     cluster, started = prolog_epilog.start_prolog(cluster, started, now_s)
     cluster = occupy_nodes(put_job(cluster, started), started, now_s)
+    cluster = open_lease(cluster, started) if started.spec.fault_tolerance.fence else cluster
     return mail.notify_begin(cluster, started, now_s), started
 
 

@@ -56,16 +56,20 @@ def suspend(cluster: Cluster, job: Job, now_s: int, *, keeps_cores: bool = False
 
 def _resume(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     """Resume a job, extending its and its steps' end times by the time spent suspended."""
-    suspended_s = max(0, now_s - job.suspension.since_s)
-    if (job_steps := cluster.steps.get(job.id)) is not None:
-        running = tuple(step.with_(suspended_s=step.suspended_s + suspended_s) for step in job_steps.running)
-        cluster = cluster.with_(steps=cluster.steps.set(job.id, job_steps.with_(running=running)))
-    extended = job.with_(end_s=job.end_s + suspended_s, warned_s=job.warned_s and job.warned_s + suspended_s)
+    cluster, extended = extend_limits(cluster, job, max(0, now_s - job.suspension.since_s))
     cluster, _, effects = _store_suspend_state(
         cluster, _with_transition(extended, "resume", now_s, job.suspension.ran_s), now_s, is_idle=False
     )
     outcome = lifecycle.on_job_resumed(cluster, job.id, now_s)
     return outcome._replace(effects=(*effects, *outcome.effects))
+
+
+def extend_limits(cluster: Cluster, job: Job, suspended_s: int) -> tuple[Cluster, Job]:
+    """Postpone the end times of a job and its steps. The caller stores the job."""
+    if (job_steps := cluster.steps.get(job.id)) is not None:
+        running = tuple(step.with_(suspended_s=step.suspended_s + suspended_s) for step in job_steps.running)
+        cluster = cluster.with_(steps=cluster.steps.set(job.id, job_steps.with_(running=running)))
+    return cluster, job.with_(end_s=job.end_s + suspended_s, warned_s=job.warned_s and job.warned_s + suspended_s)
 
 
 def _with_transition(job: Job, event: str, now_s: int, ran_s: int) -> Job:

@@ -50,6 +50,14 @@ class DueWork(NamedTuple):
     """Job completions that srun could not report."""
     drains: tuple[c.QuarantineNode, ...] = ()
 
+    def without_limits_of(self, job_ids: Container[int]) -> "DueWork":
+        """Return the work without the time limits, and their warnings, of the given jobs."""
+        return self._replace(
+            timed_out=tuple(job_id for job_id in self.timed_out if job_id not in job_ids),
+            reminders=tuple(job_id for job_id in self.reminders if job_id not in job_ids),
+            steps=tuple(step for step in self.steps if step[0] not in job_ids),
+        )
+
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """Yield the commands that perform the due work."""
         yield from self.srun_completions

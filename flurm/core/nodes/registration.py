@@ -11,6 +11,7 @@ from flurm.core.effects import (
     SrunEvent,
     TerminateJob,
 )
+from flurm.core.fencing import leases
 from flurm.core.jobs import expedite, interactive, lifecycle, resize, retries
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import gres_validation, reboots
@@ -296,6 +297,7 @@ def requeue_or_fail(
     cluster: Cluster, job: Job, names: tuple[str, ...], now_s: int, *, may_requeue: bool = True
 ) -> Outcome:
     """Retry or requeue a job that lost the named nodes if allowed, or else end it as NODE_FAIL."""
+    cluster = leases.revoke(cluster, job.id)
     if may_requeue and retries.should_retry(cluster, job, RunCause.NODE_FAILURE):
         return lifecycle.retry(cluster, job, RunCause.NODE_FAILURE, now_s, names)
     power_saving = cluster.settings.power
@@ -375,18 +377,21 @@ def set_down(
     cluster = put_node(cluster, node)
     effects: list[Effect] = []
     for job_id in node.jobs:
-        job = cluster.jobs[job_id]
-        if not job.completing:
-            survives = resize.survives_node_failure(cluster, job, node.name)
-            cluster, _, new_effects = _handle_node_failure(cluster, job, node, now_s, may_requeue=may_requeue)
-            effects.extend(new_effects)
-            if survives:
-                continue
-            job = cluster.jobs[job_id]
-        outcome = release_dead_node(cluster, job, cluster.nodes[node.name], now_s)
-        cluster = outcome.cluster
-        effects.extend(outcome.effects)
+        cluster, _, job_effects = lose_node(cluster, job_id, node, now_s, may_requeue=may_requeue)
+        effects += job_effects
     return cluster, tuple(effects)
+
+
+def lose_node(cluster: Cluster, job_id: int, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
+    """Take a job off a failed node without waiting for its cleanup. The job shrinks, is requeued or fails."""
+    job, outcome = cluster.jobs[job_id], Outcome(cluster)
+    if not job.completing:
+        outcome = _handle_node_failure(cluster, job, node, now_s, may_requeue=may_requeue)
+        if resize.survives_node_failure(cluster, job, node.name):
+            return outcome
+        cluster = outcome.cluster
+    released = release_dead_node(cluster, cluster.jobs[job_id], cluster.nodes[node.name], now_s)
+    return released._replace(effects=(*outcome.effects, *released.effects))
 
 
 def release_dead_node(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:

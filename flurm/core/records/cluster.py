@@ -20,6 +20,7 @@ from flurm.core.records.bits import bit_indexes
 from flurm.core.records.burst_buffer import BufferPools, BurstBufferSettings
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.dependency_index import DependencyTarget
+from flurm.core.records.fault_tolerance import RunLease
 from flurm.core.records.federation import Membership
 from flurm.core.records.federation_messages import LockRequest, OutboxEntry, RemoteDependencies, SiblingChannel
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
@@ -117,6 +118,7 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """None without an MCSPlugin, and before machine version 3."""
     quarantine: QuarantineSettings | None = None
     """None if quarantine is off, and before machine version 5."""
+    fence_lease_s: int = 10
 
 
 class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
@@ -287,6 +289,10 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """Increases when an earlier scheduling plan could violate a reservation or a limit."""
     crontabs: Map[int, Crontab] = Map()
     """Crontabs by uid."""
+    leases: Map[int, RunLease] = Map()
+    """The leases of fenced runs by job ID. A job stays COMPLETING for as long as its ended run is listed."""
+    lease_hold_s: int = 0
+    """After the restore of a backup, the duration of the leases that must expire before any is granted."""
     federation: Membership | None = None
     """Derived from the registry (`flurm.core.federation`). If None, the next five fields are empty."""
     sibling_channels: Map[int, SiblingChannel] = msgspec.field(default=Map(), name="lines")

@@ -46,6 +46,21 @@ class FaultTolerance(Record, frozen=True):
 NO_FAULT_TOLERANCE = FaultTolerance()
 
 
+class RunLease(Record, frozen=True):
+    """A fenced run for which nodes may hold a lease (`flurm.core.fencing`)."""
+
+    id: str
+    job_id: int
+    duration_s: int
+    """The setting at the start of the run, so that a later change cannot shorten the wait for the lease's expiry."""
+    nodes: tuple[str, ...]
+    """The nodes on which the run started, including any that it has lost or that were deleted."""
+    frozen_s: int = 0
+    """The frozen time by which the run's limits have been extended."""
+    is_revoked: bool = False
+    """Whether the nodes must kill the run without waiting for KillWait."""
+
+
 class JobRun(Record, frozen=True):
     """A run of a job that has ended."""
 

@@ -43,7 +43,8 @@ class RunOptions(TypedDict, total=False):
 
     number: int
     """The job's restart count. Unlike the one in Slurm's messages, it is not limited to 16 bits."""
-    fence: bool
+    lease: str
+    """The ID of the lease without which a fenced run must not execute."""
     stall_timeout_s: int
     heartbeat_file: str
     """The filename pattern of --heartbeat-file."""

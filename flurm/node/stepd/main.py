@@ -19,12 +19,14 @@ import json
 import os
 import resource
 import socket
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flurm.node import process_setup, spool
 from flurm.node.event_loop import wait_readable
 from flurm.node.stepd.extern_step import ExternStepd
+from flurm.node.stepd.lease_guard import LeaseGate, run_guarded
 from flurm.node.stepd.manager import Stepd
 from flurm.node.stepd.srun_step import SrunStepd
 from flurm.portable import files, kernel
@@ -80,12 +82,26 @@ def _run_step(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
         raise RuntimeError(
             f"step directory {directory} contains no launch plan (the file that tells the step daemon what to run)"
         )
+    if "lease" in plan.get("run", ()):
+        run_guarded(plan, directory.parent, daemon, partial(_run_fenced_step, plan, directory, daemon))
+        return False, False
     stepd = _create_stepd(plan, directory, daemon)
     stepd.run()
     is_clean = stepd.close()
     os.close(lock)
     os.chdir("/")
     return is_clean, stepd.needs_durable_status
+
+
+def _run_fenced_step(plan: StepPlan, directory: Path, daemon: socket.socket, gate: LeaseGate) -> None:
+    """Run a step as the child of its lease guard. Such a stepd is not reused."""
+    stepd = _create_stepd(plan, directory, daemon)
+    stepd.obey_lease(gate)
+    stepd.run()
+    stepd.close()
+    if stepd.needs_durable_status:
+        with contextlib.suppress(FileNotFoundError):  # A controller already has the result.
+            spool.make_durable(directory, spool.STATUS)
 
 
 def _create_stepd(plan: StepPlan, directory: Path, daemon: socket.socket) -> Stepd:

@@ -16,6 +16,7 @@ Single-threaded; standard library only.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import select
 import signal
@@ -32,6 +33,7 @@ from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.stepd import helper_processes, task
 from flurm.node.stepd.control_socket import ControlServer
 from flurm.node.stepd.jobacct_gather import UsageMeter, UsageSample
+from flurm.node.stepd.lease_guard import REVOKED_FAILURE, LeaseGate
 from flurm.node.stepd.probe import Probe
 from flurm.node.stepd.run_clock import RunClock
 from flurm.node.stepd.run_monitor import RunMonitor
@@ -94,6 +96,8 @@ class Stepd:
         self.usage_history = UsageHistory(directory.parent, plan["job_id"])
         self.cancel_notice_written = self.unkillable = False
         self.use_starter = True
+        self._gate: LeaseGate | None = None
+        self._is_revoked = False
         self.started_s = time.time()
         self._channel = channel
         if channel is not None:
@@ -127,6 +131,19 @@ class Stepd:
             if child.stderr >= 0:
                 os.close(child.stderr)
         return self.control.close(self._channel) and not (self.unkillable or self._reap_children())
+
+    def obey_lease(self, gate: LeaseGate) -> None:
+        """Make the stepd of a fenced step stand still while its guard has frozen the step."""
+        self._gate, self.loop.after_poll = gate, self._await_lease
+        self.loop.watch(gate.channel.fileno(), select.POLLIN, lambda events: None)
+
+    def _await_lease(self) -> None:
+        """Block while a fenced step is frozen, and end the step if its lease is revoked."""
+        if self._gate is not None and not self._is_revoked and not self._gate.wait(self.clock):
+            self.loop.unwatch(self._gate.channel.fileno())
+            self._is_revoked = self.cancel_notice_written = True
+            self.mute_until_s = math.inf  # The output may belong to the next run by now.
+            self._terminate(0)
 
     def _listen(self) -> None:
         """Open the stepd's sockets for flurmd and for Slurm's programs, and install its signal handlers."""
@@ -188,6 +205,12 @@ class Stepd:
 
     def _spawn(self, child: TaskProcess, streams: task.StdioFds = task.NO_STREAMS) -> None:
         """Start a task's process and watch its setup socket, or record the failure."""
+        self._await_lease()
+        if self._is_revoked:
+            child.failure = dict(REVOKED_FAILURE)
+            for fd in {*streams} - {-1}:
+                os.close(fd)
+            return
         try:
             started = self.use_starter and starter.spawn(self.plan, child.plan, self.cgroup)
             child.attach(*(started or task.spawn(self.plan, child.plan, self.cgroup, streams)))
@@ -344,7 +367,8 @@ class Stepd:
     def _run_epilog(self, child: TaskProcess) -> None:
         """Run a task's epilogs as the user and wait for them, before its leftover processes are killed."""
         self._read_task_messages(child)
-        if not (
+        self._await_lease()
+        if self._is_revoked or not (
             child.has_started and helper_processes.task_epilog_paths(self.plan) and self.terminator.can_spare_epilog
         ):
             return

@@ -28,7 +28,9 @@ def get_process_info(pid: int) -> ProcessInfo | None:
         fields = _read_stat_fields(pid)
     except OSError:
         return None
-    return ProcessInfo(int(fields[1]), int(fields[2]), int(fields[3]), int(fields[19]), fields[0] in b"ZX")
+    return ProcessInfo(
+        int(fields[1]), int(fields[2]), int(fields[3]), int(fields[19]), fields[0] in b"ZX", fields[0] == b"T"
+    )
 
 
 def children_of(pid: int) -> list[int]:

@@ -30,8 +30,9 @@ def get_process_info(pid: int) -> ProcessInfo | None:
     """
     try:
         process = psutil.Process(pid)
-        start, has_ended = round(process.create_time() * 1000), process.status() == psutil.STATUS_ZOMBIE
-        return ProcessInfo(process.ppid(), os.getpgid(pid), os.getsid(pid), start, has_ended)
+        start, status = round(process.create_time() * 1000), process.status()
+        has_ended, is_stopped = status == psutil.STATUS_ZOMBIE, status == psutil.STATUS_STOPPED
+        return ProcessInfo(process.ppid(), os.getpgid(pid), os.getsid(pid), start, has_ended, is_stopped)
     except _LOOKUP_ERRORS:
         return None
 

@@ -18,6 +18,7 @@ class ProcessInfo(NamedTuple):
     session: int
     start: int
     has_ended: bool
+    is_stopped: bool = False
 
 
 class ProcessUsage(NamedTuple):

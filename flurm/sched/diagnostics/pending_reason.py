@@ -136,6 +136,8 @@ def _describe_not_pending(cluster: Cluster, job: Job) -> str | None:
             f"is suspended until {'an operator resumes it' if job.suspension.is_manual else 'its CPUs are free again'}"
         )
     if job.state is JobState.PENDING and job.is_completing:
+        if job.id in cluster.leases and not job.completing:
+            return "was requeued and is waiting for the lease of its previous run to be released or to expire (--fence)"
         where = f" on {compress(cluster.names_in(job.completing))}" if job.completing else " by EpilogSlurmctld"
         return f"was requeued and is waiting for its previous run to be cleaned up{where}"
     if job.flags & JobFlag.CONFIGURING:

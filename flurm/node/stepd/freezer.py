@@ -1,0 +1,84 @@
+"""Freezing, thawing and killing all processes of a fenced step. Standard library only."""
+
+from __future__ import annotations
+
+import os
+import signal
+from typing import TYPE_CHECKING
+
+from flurm.node import cgroups, processes, spool
+from flurm.node.stepd.adopted_logins import AdoptedLogins
+from flurm.portable import processes as table
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
+
+STEP_VARIABLE = "FLURM_FENCED_STEP"
+"""The environment variable by which flurmd finds a step's processes if both its stepd and its guard were killed."""
+_MAX_PASSES = 100
+
+
+class Freezer:
+    """Control over the descendants of this process, and over the logins that its step has adopted.
+
+    Processes are stopped with SIGSTOP, parents first, and continued or killed children first. A shell with job control
+    then does not see its children stop, and the kernel finds no orphaned process group to send SIGCONT to. A step's
+    cgroup, if it has one, is frozen as well, which no signal can undo.
+    """
+
+    def __init__(self, plan: StepPlan, stepd_pid: int) -> None:
+        """Control the step whose spool directory is the current directory, leaving its stepd alone."""
+        self._plan, self._stepd_pid = plan, stepd_pid
+        self._stopped: dict[int, int] = {}
+        """The processes that were running until they were frozen. Suspended ones must stay stopped."""
+
+    def freeze(self) -> None:
+        """Stop every process that is running, including those that are forked meanwhile."""
+        self._write_cgroup("cgroup.freeze", "1")
+        seen: set[int] = set()
+        for _ in range(_MAX_PASSES):
+            if not (found := [pid for pid in self._pids() if pid not in seen]):
+                return
+            seen.update(found)
+            running = [pid for pid in found if (info := table.get_process_info(pid)) and not info.is_stopped]
+            processes.signal_all(running, signal.SIGSTOP)
+            self._stopped.update((pid, pid) for pid in running)
+
+    def thaw(self) -> None:
+        """Continue the processes that `freeze` has stopped."""
+        processes.signal_all(reversed(self._stopped.values()), signal.SIGCONT)
+        self._stopped.clear()
+        self._write_cgroup("cgroup.freeze", "0")
+
+    def kill(self) -> None:
+        """Send SIGKILL to every process, without letting any of them react to the death of another."""
+        self.freeze()
+        self._write_cgroup("cgroup.kill", "1")
+        processes.signal_all([*reversed(self._pids()), *self._stopped.values()], signal.SIGKILL)
+        self._stopped.clear()
+        self._write_cgroup("cgroup.freeze", "0")
+
+    def _pids(self) -> list[int]:
+        """Return the step's processes, parents before children."""
+        pids = [pid for pid in processes.descendants(os.getpid()) if pid != self._stepd_pid]
+        if self._plan["step"] == "extern":
+            adopted = (spool.read_record(os.curdir, spool.STARTED) or {}).get("adopted", ())
+            pids += AdoptedLogins(self._plan, cgroups.find_step_cgroup(self._plan), adopted).scan()
+        return pids
+
+    def _write_cgroup(self, name: str, value: str) -> None:
+        if group := cgroups.find_step_cgroup(self._plan):
+            group.write(name, value)
+
+
+def kill_unguarded(plan: StepPlan) -> int:
+    """Kill what is left of a fenced step that has lost its stepd and its guard. Return the number of signals sent."""
+    if group := cgroups.find_step_cgroup(plan):
+        group.kill()
+    marked = [pid for pid in table.list_pids() if table.has_variable(pid, STEP_VARIABLE, step_marker(plan))]
+    return processes.signal_all((pid for pid in marked if table.user_of(pid) == plan["uid"]), signal.SIGKILL)
+
+
+def step_marker(plan: StepPlan) -> str:
+    """Return the value of `STEP_VARIABLE` for a fenced step."""
+    return f"{plan['node']}/{plan['run']['lease']}/{plan['name']}"
