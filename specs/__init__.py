@@ -1,6 +1,6 @@
 """TLA+ specifications of the design, and tools that check them with the TLC model checker.
 
-The specifications are `Raft`, `JobLifeCycle`, `JobSteps`, `Scheduling` and `Failover`. Start with
+The specifications are `Raft`, `JobLifeCycle`, `JobSteps`, `Scheduling`, `Failover` and `Fencing`. Start with
 docs/internals/tla-specs.md. `python -m specs` checks them and prints a table.
 
 - `models`: the constants, invariants and properties for each check, and the deliberate bugs.

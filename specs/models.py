@@ -167,6 +167,9 @@ _FAILOVER_SAFETY = (
 )
 _FAILOVER_LIVENESS = ("EveryLaunchHappens", "EveryCleanupCompletes", "EverySubmissionIsAnswered")
 
+_FENCING = {"Lease": "2", "Drift": "1", "MaxTerm": "2", "MaxRequests": "1"}
+_FENCING_MODEL = Model("Fencing", "two requests in flight", {**_FENCING, "MaxRequests": "2"}, ("NeverTwoRuns",))
+
 _DEFAULT_MODELS = (
     _raft_model("three terms", MaxTerm="3"),
     _raft_model("a crash loses unsynced writes", Lossy="{m1}", MaxCrashes="1"),
@@ -192,6 +195,8 @@ _DEFAULT_MODELS = (
         {**_JOBS, "MaxRestarts": "1", "MaxFaults": "1"},
         liveness=("StartedJobsEnd", "NodesEventuallyReleased"),
     ),
+    _FENCING_MODEL,
+    Model("Fencing", "a lost node does not block the rerun", _FENCING, liveness=("RerunIsAllowed",)),
     Model("JobSteps", "two steps on two nodes", {**_STEPS, "Nodes": "{n1, n2}", "Wide": "{j1}"}, _STEP_SAFETY),
     Model("JobSteps", "every step ends", _STEPS, liveness=("EveryStepEnds",)),
     Model("Scheduling", "two concurrent plans", _SCHEDULING, _SCHEDULING_SAFETY, ("NoStartOnDrainedNode",)),
@@ -324,4 +329,11 @@ MUTANTS = (
     _mutant(_FAILOVER_MODEL, "node launches a job already killed", "NoOrphanedRuns"),
     _mutant(_FAILOVER_MODEL, "reports omit the restart count", "ReportsMatchTheirRun"),
     _mutant(_FAILOVER_LIVENESS_MODEL, "new leader drops outstanding work", "EveryLaunchHappens"),
+    _mutant(_FENCING_MODEL, "no margin for clock drift", "NeverTwoRuns", MaxRequests="1"),
+    _mutant(_FENCING_MODEL, "release before the processes are gone", "NeverTwoRuns", MaxRequests="1"),
+    _mutant(_FENCING_MODEL, "grant without confirmed leadership", "NeverTwoRuns", MaxRequests="1"),
+    _mutant(_FENCING_MODEL, "lease counted from the reply", "NeverTwoRuns", MaxRequests="1"),
+    _mutant(_FENCING_MODEL, "launch without a lease", "NeverTwoRuns", MaxRequests="1"),
+    _mutant(_FENCING_MODEL, "termination thaws the run", "NeverTwoRuns", MaxRequests="1"),
+    _mutant(_FENCING_MODEL, "a new leader does not wait", "NeverTwoRuns", MaxRequests="1"),
 )

@@ -56,6 +56,8 @@ class SimClient:
     """A simulated user who sends one request at a time."""
 
     uid = USER_UID
+    directives = ""
+    """Further comment lines for each batch script."""
 
     def __init__(self, name: str, world: Any) -> None:
         """Create a simulated user with no jobs in the simulated cluster `world`. `run` sends its requests."""
@@ -92,8 +94,8 @@ class SimClient:
     def submit(self, name: str, held: bool = False, **fields: Any) -> int:
         """Submit a batch job with the given `JobDescription` fields. Return its ID, or 0 if none was received."""
         record = JobDescription(
-            user_id=self.uid, group_id=self.uid, name=name, script=f"#!/bin/sh\n# {name}\n", environment=["A=b"],
-            work_dir="/tmp", time_limit=10, **fields,
+            user_id=self.uid, group_id=self.uid, name=name, script=f"#!/bin/sh\n# {name}\n{self.directives}",
+            environment=["A=b"], work_dir="/tmp", time_limit=10, **fields,
         )  # fmt: skip
         if held:
             record.priority = 0

@@ -62,6 +62,8 @@ class Plan(msgspec.Struct, frozen=True):
     """Whether accounting and the other features of `flurm.simulation.tree.site` are in use."""
     shared_database: bool = False
     """Whether the site's controllers share one accounting database instead of keeping a copy each."""
+    fenced: bool = False
+    """Whether all jobs use --fence (`flurm.simulation.tree.fencing`)."""
 
     def encode(self) -> str:
         """Return the cluster simulation's settings and faults as formatted JSON, for a later replay."""

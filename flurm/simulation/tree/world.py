@@ -22,6 +22,7 @@ import structlog
 
 from flurm.simulation.tree.clients import Operation
 from flurm.simulation.tree.cluster import ClusterWorld
+from flurm.simulation.tree.fencing import FencedWorld
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.recording import JobTraceRecorder
 
@@ -91,6 +92,8 @@ def run(plan: Plan, recorder: JobTraceRecorder | None = None) -> SimulationRepor
 
 def _create_world(plan: Plan, directory: Path, recorder: JobTraceRecorder | None) -> ClusterWorld:
     """Build the basic cluster or the site. The site is imported late so that basic runs need not load it."""
+    if plan.fenced:
+        return FencedWorld(plan, directory)
     if not plan.site:
         return ClusterWorld(plan, directory, recorder)
     from flurm.simulation.tree.site.world import SiteWorld

@@ -26,6 +26,7 @@ def shared_cluster():
 def cluster(shared_cluster):
     yield shared_cluster
     shared_cluster.command("scancel -u root")
+    shared_cluster.command("srun -N2 true")  # An idle node gets no job until it has confirmed its cleanup.
     shared_cluster.wait_for_nodes()
 
 

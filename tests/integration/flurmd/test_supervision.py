@@ -27,7 +27,9 @@ def cluster():
     cluster.close()
 
 
-@pytest.mark.parametrize("name", ["flurmd_steps", "flurmd_reporter", "flurmd_sruns", "flurmd_registrar"])
+@pytest.mark.parametrize(
+    "name", ["flurmd_steps", "flurmd_reporter", "flurmd_sruns", "flurmd_registrar", "flurmd_leases"]
+)
 def test_job_is_reported_after_crash_of_any_actor(cluster, name):
     ready, gate = cluster.fifo("up"), cluster.fifo("go")
     cluster.launch(7, "echo ready > up; cat go; exit 9")

@@ -44,6 +44,7 @@ from flurm.simulation.tree.invariants import InvariantChecker
 from flurm.simulation.tree.plan import Fault, Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
 from protocol.constants import MessageType
+from protocol.leases import LeaseRequest
 from protocol.versions import Version
 from tests.support.exception_injection import InjectedError, InjectionPoint, MessageKind, inject_exceptions
 from tests.support.faults import supervision_tree
@@ -90,6 +91,7 @@ EXTRA_MESSAGES = (
     ("info", "flurm_state_manager", "snapshot retry"),
     ("info", "flurm_state_manager", "checkpoint"),
     ("info", "flurm_job_manager", m.NodeRequest(c.UpdateNode(now_s=0, user_id=ROOT, names="n1"), None)),
+    ("call", "flurm_job_manager", m.RenewLeases(LeaseRequest("n1", "boot"), 0)),
     ("info", "flurm_job_manager", ScriptdExited(0)),
     ("call", "flurm_node_manager", "status"),
     ("cast", "flurm_node_manager", m.Reconfigured()),

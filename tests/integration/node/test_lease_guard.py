@@ -1,0 +1,98 @@
+"""The guard of a fenced step, with real processes and a lease file that the test writes."""
+
+import os
+import signal
+import time
+
+import pytest
+
+from flurm.node import processes, spool
+from flurm.node.launch.spec import StepEnded, StepFailedToStart, StepKey
+from flurm.node.lease_files import LeaseFile, lease_clock_s
+from flurm.node.lease_state import REVOKED, LeaseState, Verdict
+from flurm.portable.processes import get_process_info
+from tests.support.node.harness import TIMEOUT_S, batch_spec
+from tests.thorough import thorough_only
+
+LEASE = "1.0.1"
+EXPIRED = LeaseState(until_s=1.0)
+SCRIPT = """
+setsid -f sh -c 'trap "echo handled >> handled" TERM CONT HUP; sleep 1000 & echo $$ > pid; while :; do wait; done'
+sleep 1000
+"""
+
+
+def wait_until(condition):
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.01)
+
+
+def valid(**fields):
+    return LeaseState(lease_clock_s() + 1000, **fields)
+
+
+@pytest.fixture
+def lease(node):
+    with LeaseFile(node.spool, LEASE, create=True) as file:
+        node.launcher.launch(batch_spec(1, SCRIPT, node.work, run={"lease": LEASE, "number": 0}))
+        yield file
+        file.write(REVOKED)
+        wait_until(lambda: not node.launcher.running_steps())
+
+
+@pytest.fixture
+def frozen_pid(node, lease):
+    """The PID of a frozen process that has left the step's session."""
+    lease.write(valid())
+    path = node.work / "pid"
+    wait_until(lambda: path.exists() and path.read_text())
+    lease.write(EXPIRED)
+    pid = int(path.read_text())
+    wait_until(lambda: get_process_info(pid).is_stopped)
+    return pid
+
+
+def assert_killed_without_running(node, lease, pid):
+    node.wait_for(StepEnded, 1)
+    wait_until(lambda: processes.start_time(pid) is None and not lease.is_held())
+    assert not (node.work / "handled").exists()
+    assert node.output(1) == ""
+
+
+def test_step_does_not_even_open_its_output_without_a_lease(node, lease):
+    wait_until(lease.is_held)
+    lease.write(REVOKED)
+    assert node.wait_for(StepFailedToStart, 1).stage == "lease"
+    assert not list(node.work.iterdir())
+
+
+def test_renewal_thaws_the_step(lease, frozen_pid):
+    lease.write(valid())
+    wait_until(lambda: not get_process_info(frozen_pid).is_stopped)
+
+
+def test_commands_do_not_thaw_a_step_whose_run_has_ended(node, lease, frozen_pid):
+    node.launcher.signal(1, signal.SIGCONT)
+    node.launcher.suspend(1)
+    node.launcher.resume(1)
+    node.launcher.terminate(1)
+    lease.write(valid(is_ending=True))
+    assert_killed_without_running(node, lease, frozen_pid)
+
+
+@thorough_only
+@pytest.mark.parametrize("victim", ["manager_pid", "session"], ids=["stepd", "guard"])
+def test_step_is_killed_if_its_stepd_or_its_guard_dies_while_flurmd_is_down(node, lease, frozen_pid, victim):
+    node.launcher.stop()
+    os.kill(spool.read_record(node.spool / StepKey(1).name, spool.STARTED)[victim], signal.SIGKILL)
+    wait_until(lambda: processes.start_time(frozen_pid) is None and not lease.is_held())
+    node.restart()
+    assert not (node.work / "handled").exists()
+
+
+def test_lease_is_counted_from_the_request():
+    lease = LeaseState().renewed(sent_s=100, duration_s=10, is_ending=False, now_s=109)
+    assert [lease.verdict(now_s, is_running=True) for now_s in (109, 110)] == [Verdict.RUN, Verdict.FREEZE]
+    assert lease.renewed(sent_s=140, duration_s=10, is_ending=False, now_s=141).frozen_s == 31

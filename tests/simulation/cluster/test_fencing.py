@@ -1,0 +1,42 @@
+"""Fenced jobs under random faults: two runs never execute at once."""
+
+import pytest
+from msgspec.structs import replace
+
+from flurm.core.fencing import grants
+from flurm.simulation.tree.plan import Fault, Plan, generate_plan
+from flurm.simulation.tree.world import run
+from tests.thorough import thorough_only
+
+KINDS = ("node_cut", "node_daemon", "node_power", "isolate", "split", "transfer", "process", "late", "blackout")
+CUT_AND_FAILOVER = Plan(
+    1,
+    seconds=45,
+    faults=(
+        Fault(20, "node_cut", "n1", for_s=25),
+        Fault(20, "node_daemon", "n2", for_s=25),
+        Fault(23, "campaign", "c2"),
+    ),
+    fenced=True,
+)
+
+
+def test_runs_on_lost_nodes_are_frozen_before_they_are_rerun():
+    report = run(CUT_AND_FAILOVER)
+    assert report.violations == []
+    assert report.occurrences["fenced run frozen"] and report.occurrences["nodes did not renew a fenced job's lease"]
+
+
+@thorough_only
+def test_invariant_fails_if_the_leader_does_not_wait_for_the_whole_lease(monkeypatch):
+    monkeypatch.setattr(grants, "expiry_wait_s", lambda duration_s: duration_s / 3)
+    faults = CUT_AND_FAILOVER.faults[:1]
+    reports = (run(replace(CUT_AND_FAILOVER, seed=seed, faults=faults)) for seed in range(10))
+    assert any("two runs" in violation for report in reports for violation in report.violations)
+
+
+@thorough_only
+@pytest.mark.parametrize("seed", range(10))
+def test_two_runs_never_execute_at_once(seed):
+    plan = replace(generate_plan(seed, seconds=120, kinds=KINDS), fenced=True, programs=False)
+    assert run(plan).violations == []
