@@ -47,6 +47,7 @@ nav:
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
       - user-guide/fault-tolerance.md
+      - user-guide/fencing.md
       - user-guide/stalled-jobs.md
       - user-guide/pending-jobs.md
       - user-guide/retries.md
@@ -149,6 +150,7 @@ nav:
           - decisions/030-restart-in-place.md
           - decisions/031-self-repair.md
           - decisions/032-retries.md
+          - decisions/033-fencing.md
           - decisions/034-node-quarantine.md
           - decisions/035-history-and-webhooks.md
           - decisions/036-joining-hosts.md

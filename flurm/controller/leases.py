@@ -27,6 +27,12 @@ class LeaseService:
         table = self._table_for(cluster, applied.term, monotonic_s)
         table.release(cluster, request.node, request.holder, request.released)
         grants = table.renew(cluster, request.node, request.holder, request.frozen_s, monotonic_s)
+        # A long freeze is credited first. Otherwise a step that starts right after the thaw could be overdue.
+        if any(
+            request.frozen_s.get(lease.id, 0) > lease.frozen_s + lease.duration_s + MAX_CHECK_GAP_S
+            for lease, _ in grants
+        ):
+            return None
         return LeaseReply(
             {lease.id: LeaseGrant(lease.duration_s, kind is Entitlement.ENDING) for lease, kind in grants}
         )
