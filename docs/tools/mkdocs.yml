@@ -154,4 +154,5 @@ nav:
           - decisions/034-node-quarantine.md
           - decisions/035-history-and-webhooks.md
           - decisions/036-joining-hosts.md
+          - decisions/037-managed-configuration.md
   - Changelog: changelog.md

@@ -29,6 +29,7 @@ from protocol.errors import ProtocolError
 from protocol.messages import ConfigRequest, ConfigResponse
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 5.0, 2.0
+MAX_RETRY_DELAY_S = 30.0
 MAX_RESPONSE_BYTES = 4 << 20
 
 log = structlog.get_logger(__name__)
@@ -79,7 +80,7 @@ class HostSync:
         except (rpc.UnreachableError, ConfigError, StorageError) as error:
             if str(error) != self._problem:
                 log.warning("cannot update the cluster configuration; using the cached copy", reason=str(error))
-            self._problem = str(error)
+            self._problem, self._interval_s = str(error), min(self._interval_s, MAX_RETRY_DELAY_S)
         has_changed = self._config is not previous
         if self._owns_files and (has_changed or not self._has_client_conf):
             self._has_client_conf = client_conf.write(self._config)

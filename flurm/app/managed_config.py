@@ -28,6 +28,7 @@ from flurm.config.reconfigure import keys_needing_restart
 from flurm.config.toml_source import TomlSource
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha import proposals
+from flurm.controller.ha.config_sync import is_config_stale
 from flurm.core import configuration
 from flurm.core.commands import Configure
 from flurm.core.compat import capabilities
@@ -69,11 +70,12 @@ class ManagedConfig:
                 if not env.config.is_managed or (current := self._commit_seed() or self._current()) == self._adopted:
                     return ""
                 if current != read_cache(env.config.state_dir):
-                    self._load(current)  # The cache must remain something that this controller can start from.
+                    discover_site_plugins(self._load(current))  # This controller must be able to start from its cache.
                     client_conf.write_cache(env.config.state_dir, current)
                 running = ClusterConfig(env.config.cluster_text or "", current.revision, env.config.controllers)
                 if current != replace(running, is_seed=env.config.is_seed):
                     self._reloader.reload_managed()
+                self._reapply_if_overwritten()
                 self._adopted = current
         except (ConfigError, StartupError, StorageError, OSError) as error:
             log.error("cannot apply the cluster configuration on this controller", reason=str(error))
@@ -90,6 +92,8 @@ class ManagedConfig:
             raise _refusal("changes need state machine version 5; finish upgrading all controllers first")
         if conflict := configuration.check_base_revision(cluster, revision.number - 1):
             raise _refusal(conflict.text)
+        if current.is_seed:
+            raise _refusal("the first revision is still being committed; try again")
         rules.check_cluster_text(revision.text)
         running = self._env.config
         config = self._load(replace(current, text=revision.text))
@@ -112,6 +116,20 @@ class ManagedConfig:
                 warnings.append(f"this controller cannot apply the change yet: {problem}")
         restart = [key for key in keys_needing_restart(running, config) if key not in ("controllers", "slurmd")]
         return {"restart": restart, "warnings": warnings}
+
+    def _reapply_if_overwritten(self) -> None:
+        """Commit the settings again if a concurrent `scontrol reconfigure` stored those of the previous revision."""
+        reading, cluster = self._env.reading, self._env.published.cluster
+        if (
+            reading is not None
+            and self._env.published.is_active_leader
+            and not self._env.published.is_starting
+            and not is_config_stale(reading, cluster)
+            and configure.is_same_config(reading.fingerprint, cluster.fingerprint) is False
+        ):
+            now_s = int(time.time())
+            command = configure.build_reconfigure_command(reading, self._env.config, now_s=now_s, keep_changes=False)
+            self._commit(runtime_changes.preserve_unless_redefined(command, cluster))
 
     def _current(self) -> ClusterConfig:
         config, published = self._env.config, self._env.published
@@ -155,8 +173,7 @@ class ManagedConfig:
         return replace(current, revision=number, is_seed=False)
 
     def _commit(self, command: Configure) -> None:
-        """Commit a revision through the leader, and wait until this controller has applied it too."""
-        assert command.revision is not None
+        """Commit a command through the leader, and wait until this controller has its revision too."""
         published = self._env.published
         try:
             reply = proposals.propose(self._system, command, lambda: published.is_alone or self._stop.is_set())
@@ -165,7 +182,7 @@ class ManagedConfig:
         if isinstance(reply, Rejected):
             raise _refusal(reply.text or reply.code.value)
         deadline_s = time.monotonic() + proposals.TIMEOUT_S
-        while configuration.latest_revision(published.cluster) < command.revision.number:
+        while command.revision and configuration.latest_revision(published.cluster) < command.revision.number:
             if time.monotonic() > deadline_s or self._stop.wait(0.01):
                 return
 

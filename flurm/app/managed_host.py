@@ -77,8 +77,7 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
         )
     written = TomlSource.read(current.source).table
     written.pop("controllers", None)
-    private = HOST_KEYS | {secret[0] for secret in find_secrets(written)}
-    local: dict[str, Any] = {"host_role": "controller"} | {key: written[key] for key in written if key in private}
+    local = {"host_role": "controller"} | _take_host_keys(written, current)
     for key in ("controller_name", "state_dir", "log_dir", "spool_dir", "embedded_node"):
         local[key] = getattr(current, key)
     local |= host
@@ -86,7 +85,7 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
     table = document.setdefault("flurm", {})
     # The defaults of these keys would depend on the user who reads the configuration.
     table.update({key: getattr(current, key) for key in ("cluster_name", "slurm_user", "slurmd_user", "owner_only")})
-    table.update({key: written[key] for key in written if key not in private} | dict(shared))
+    table.update(written | dict(shared))
     node = current.node(current.slurmd.node_name) if local["embedded_node"] else None
     if "nodes" not in table and current.def_mem_per_cpu:
         # The default is derived from the declared nodes. Without one, each job would take all of a node's memory.
@@ -100,6 +99,18 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
     text = tomlkit.dumps(document)
     check_cluster_text(text)
     return install_host(path, local, ClusterConfig(text, is_seed=True))
+
+
+def _take_host_keys(table: dict[str, Any], config: Config) -> dict[str, Any]:
+    """Remove the secrets and the keys of one host from the [flurm] table of `config`, and return them."""
+    local = {key: table.pop(key) for key in list(table) if key in HOST_KEYS}
+    local |= {key: getattr(config, key) for key in local if key != "slurmd"}  # This makes relative paths absolute.
+    for first, *rest in list(find_secrets(table)):
+        if first == "slurm":  # Nodes need the rest of this table.
+            local.setdefault("slurm", {})[rest[0]] = table["slurm"].pop(rest[0], "")
+        elif first in table:
+            local[str(first)] = table.pop(str(first))
+    return local
 
 
 def _node_table(node: NodeConfig, address: str) -> dict[str, Any]:

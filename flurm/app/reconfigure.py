@@ -137,16 +137,7 @@ class ConfigReloader:
     def reload_managed(self) -> None:
         """Adopt the cached cluster configuration, and notify the nodes. Raises ConfigError, StartupError or OSError."""
         with self.lock:
-            reading, published = self._read_and_validate(), self._system.env.published
-            cluster = published.cluster
-            # A reconfigure with the previous revision may have been committed just after this one.
-            if (
-                published.is_active_leader
-                and not is_config_stale(reading, cluster)
-                and configure.is_same_config(reading.fingerprint, cluster.fingerprint) is False
-            ):
-                self._apply(reading)
-            self._adopt(reading)
+            self._adopt(self._read_and_validate())
             self._system.beside(self._notify_nodes, "notifies nodes of the new configuration")
 
     def _read_and_validate(self) -> LoadedConfig:

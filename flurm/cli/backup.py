@@ -15,6 +15,7 @@ import click
 
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.store import AccountingStore
+from flurm.app.client_conf import write_cache
 from flurm.cli.common import (
     NotRunningError,
     control_request,
@@ -27,6 +28,7 @@ from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.group import config_option
 from flurm.config import Config
 from flurm.config.discovery import find_uninitialized_site
+from flurm.config.managed.cache import ClusterConfig
 from flurm.storage import backup, trusted_paths
 from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.files import atomic_writer
@@ -145,6 +147,7 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
             manifest = backup.restore(
                 source, Path(config.state_dir), force, single_member_configuration(config), hold=hold
             )
+        _restore_config_cache(config)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     _print_summary({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
@@ -173,6 +176,14 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
             "Start this controller. Then, on each other controller, delete raft, snapshots and blobs from the state "
             "directory, start it with `raft_bootstrap = false`, and add it with `flurm cluster add`."
         )
+
+
+def _restore_config_cache(config: Config) -> None:
+    """Make a managed controller start with the restored settings, as the cluster's only member."""
+    cluster = backup.read_existing_state(Path(config.state_dir)) if config.is_managed else None
+    if cluster is not None and (cluster.config_history or config.source is None):
+        latest = next(reversed(cluster.config_history), None)
+        write_cache(config.state_dir, ClusterConfig(latest.text, latest.number) if latest else ClusterConfig())
 
 
 @contextlib.contextmanager

@@ -386,7 +386,7 @@ def single_member_configuration(config: Config) -> Configuration | None:
     Return None if no other controllers are configured, because that is then the default.
     """
     name = config.member_name
-    if len(config.controllers) < 2:
+    if len(config.controllers) < 2 and not config.host_role:
         return None
     return Configuration(voters=(name,), addresses={name: config.members().get(name, "")})
 

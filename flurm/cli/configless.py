@@ -11,7 +11,7 @@ from flurm.cli.daemons.daemon import DaemonError
 from flurm.config import Config, create_signer, munge_key_path
 from flurm.config.auth import system_slurm_key_path
 from flurm.config.records import bracket_ipv6
-from flurm.net import rpc
+from flurm.net import dns_srv, rpc
 from flurm.storage import trusted_paths
 from flurm.util import atomic_write
 from protocol.auth import FrameSigner
@@ -20,8 +20,10 @@ from protocol.errors import ProtocolError
 from protocol.messages import ConfigRequest, ConfigResponse
 from protocol.versions import Version
 
-__all__ = ["ConfiglessCache", "fetch_config_files"]
+__all__ = ["ConfiglessCache", "fetch_config_files", "find_servers"]
 
+CONFIGLESS_DIR = Path("/run/slurm/conf")
+"""The directory in which Slurm's commands look for the files that a configless slurmd received."""
 DEFAULT_PORT = 6817
 TIMEOUT_S = 60.0
 """How long to wait for a controller. Slurm waits too, because all hosts of a site may boot together."""
@@ -36,12 +38,12 @@ class ConfiglessCache:
     pushed, or fetches them from the most recently configured controllers.
     """
 
-    def __init__(self, servers: str, directory: Path) -> None:
+    def __init__(self, servers: str, directory: Path, munge_key: str | None = None) -> None:
         """Set up a cache of configuration files in `directory`, without fetching them yet.
 
         `servers` (HOST[:PORT],...) is used for the first fetch and when no other controller responds.
         """
-        self._initial_servers, self._directory = servers, directory
+        self._initial_servers, self._directory, self._munge_key = servers, directory, munge_key
         self._known_controllers: tuple[str, ...] = ()
         self._was_pushed = False
 
@@ -62,10 +64,18 @@ class ConfiglessCache:
         if self._was_pushed:
             self._was_pushed = False
             return self._directory / "slurm.conf"
-        return fetch_config_files(",".join((*self._known_controllers, self._initial_servers)), self._directory)
+        servers = ",".join((*self._known_controllers, self._initial_servers))
+        return fetch_config_files(servers, self._directory, munge_key=self._munge_key)
 
 
-def fetch_config_files(servers: str, directory: Path, *, timeout_s: float = TIMEOUT_S) -> Path:
+def find_servers() -> str | None:
+    """Return the controllers in DNS as HOST:PORT,..., or None if there is no SRV record."""
+    return ",".join(f"{host}:{port}" for host, port in dns_srv.find_controllers()) or None
+
+
+def fetch_config_files(
+    servers: str, directory: Path, *, timeout_s: float = TIMEOUT_S, munge_key: str | None = None
+) -> Path:
     """Download the configuration files into `directory` and return the path of slurm.conf.
 
     The first controller in `servers` (HOST[:PORT],...) that responds supplies them. Each file is written atomically.
@@ -77,7 +87,7 @@ def fetch_config_files(servers: str, directory: Path, *, timeout_s: float = TIME
         reasons = []
         for address in addresses:
             try:
-                return _write_files(_request_files(address), directory)
+                return _write_files(_request_files(address, munge_key), directory)
             except DaemonError as error:
                 reasons.append(str(error))
         if time.monotonic() > deadline_s:
@@ -98,7 +108,7 @@ def _parse_address(text: str) -> tuple[str, int]:
     return host.strip("[]"), int(port or DEFAULT_PORT)
 
 
-def _request_files(address: tuple[str, int]) -> ConfigResponse:
+def _request_files(address: tuple[str, int], munge_key: str | None) -> ConfigResponse:
     """Request the configuration files in the newest protocol version that the controller supports.
 
     Raises DaemonError.
@@ -108,7 +118,7 @@ def _request_files(address: tuple[str, int]) -> ConfigResponse:
         "the controller did not answer in any supported protocol version",
     )
     request = ConfigRequest(flags=ConfigRequestFlag.SLURMD)
-    for signer, version in product(_candidate_signers(), _VERSIONS):
+    for signer, version in product(_candidate_signers(munge_key), _VERSIONS):
         try:
             response = rpc.call(address, MessageType.REQUEST_CONFIG, request, version=version, signer=signer)
         except rpc.NoResponseError:
@@ -121,9 +131,9 @@ def _request_files(address: tuple[str, int]) -> ConfigResponse:
     raise DaemonError(f"{server}: {problem}")
 
 
-def _candidate_signers() -> list[FrameSigner]:
+def _candidate_signers(munge_key: str | None) -> list[FrameSigner]:
     """Return a signer for each key on this host, because the cluster's AuthType is not known yet."""
-    munge_config = Config(state_dir="/var/lib/flurm")
+    munge_config = Config(state_dir="/var/lib/flurm", munge_key=munge_key)
     if not os.access(key := system_slurm_key_path(), os.R_OK):
         return [create_signer(munge_config)]
     slurm_signer = create_signer(Config(auth_type="slurm", slurm_key=key))

@@ -6,6 +6,7 @@ The daemon's code is imported only after signals are deferred, so that an early 
 from __future__ import annotations
 
 import functools
+import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -164,6 +165,9 @@ def _make_config_loader(
     from flurm.config.load import ConfigFile
     from flurm.config.roles import ConfigRole
 
+    is_bare = path is None and token is None and "slurmd.controllers" not in overrides
+    if is_bare and (configless_loader := _make_configless_loader(overrides)):
+        return configless_loader
     file = ConfigFile(path)
     claims = None if token is None else _join_cluster(token, path, overrides)
 
@@ -175,6 +179,32 @@ def _make_config_loader(
             if claims is None
             else file.load(overrides=overrides | _token_overrides(claims, config), role=ConfigRole.NODE)
         )
+
+    return read_config
+
+
+def _make_configless_loader(overrides: dict[str, object]) -> Callable[[], Config] | None:
+    """Return a loader for the files of the controllers in DNS, or None without a record or with a local cluster."""
+    from flurm.cli.configless import CONFIGLESS_DIR, ConfiglessCache, find_servers
+    from flurm.cli.daemons.daemon import DaemonError
+    from flurm.config import ConfigError, load
+    from flurm.config.discovery import CLIENT_CONF
+    from flurm.config.roles import ConfigRole
+
+    defaults = load(None, overrides=overrides, role=ConfigRole.NODE)
+    if Path(defaults.state_dir, CLIENT_CONF).exists() or (servers := find_servers()) is None:
+        return None
+    directory = Path(f"{defaults.state_dir}-configless") if os.geteuid() else CONFIGLESS_DIR
+    cache = ConfiglessCache(servers, directory, defaults.munge_key)
+
+    def read_config() -> Config:
+        """Fetch and load the cluster's slurm.conf."""
+        try:
+            config = load(None, overrides=overrides | {"slurm_conf": str(cache.refresh())}, role=ConfigRole.NODE)
+        except DaemonError as error:
+            raise ConfigError(str(error), file="DNS SRV") from error
+        cache.update_controllers(config)
+        return config
 
     return read_config
 

@@ -24,8 +24,9 @@ from flurm.aliases import install_aliases
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
 from flurm.client.failover import Failover
-from flurm.config.discovery import discover_config
+from flurm.config.discovery import discover_config, is_unconfigured
 from flurm.config.errors import ConfigError
+from flurm.config.munge_key import SYSTEM_SOCKET, is_socket
 from flurm.config.personal import ForeignListenerError, check_server
 from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
@@ -43,7 +44,7 @@ from protocol.versions import Version
 
 _R = TypeVar("_R", bound=Record)
 
-__all__ = ["VERSION", "ControllerClient", "client_from_config", "current_user_signer"]
+__all__ = ["VERSION", "ControllerClient", "client_from_config", "current_user_signer", "find_cluster"]
 
 VERSION = Version.V22_05
 """The protocol version that the commands use, and whose output formats they reproduce."""
@@ -253,13 +254,26 @@ _REPEAT_ERRORS = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.SLURMCTLD_COM
 _RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 
+def find_cluster() -> Config:
+    """Return the configuration of the user's cluster, from local files or else through DNS. Raises ConfigError.
+
+    A host without munged could not authenticate to a cluster, so it makes no DNS query.
+    """
+    config = discover_config()
+    if is_unconfigured(config) and is_socket(SYSTEM_SOCKET):
+        from flurm.client.configless import fetch_config
+
+        return fetch_config(config.state_dir) or config
+    return config
+
+
 def client_from_config(config: Config | None = None) -> ControllerClient:
     """Create a controller client for the current user from the given or discovered configuration.
 
     Raises NotConfiguredError.
     """
     try:
-        config = config or discover_config()
+        config = config or find_cluster()
         credentials = current_user_credentials(config)
     except ConfigError as error:
         raise NotConfiguredError(str(error)) from error

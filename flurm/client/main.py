@@ -159,11 +159,11 @@ class _LazyController:
 
         The error is reported later, when the controller client is first needed.
         """
-        from flurm.config.discovery import discover_config
+        from flurm.client.connection import find_cluster
         from flurm.config.errors import ConfigError
 
         with contextlib.suppress(ConfigError):
-            self._config = discover_config()
+            self._config = find_cluster()
         return self._config
 
     def __call__(self) -> ControllerClient:

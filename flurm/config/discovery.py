@@ -53,6 +53,7 @@ __all__ = [
     "identifies_cluster",
     "is_slurm_conf",
     "is_started",
+    "is_unconfigured",
     "load_controller_config",
     "load_host_config",
     "other_cluster_slurm_conf",
@@ -93,6 +94,11 @@ def discover_config() -> Config:
         return with_system_defaults(config)
     slurm_conf = _discover_slurm_conf(config.state_dir)
     return config if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug", role=ConfigRole.COMMAND)
+
+
+def is_unconfigured(config: Config) -> bool:
+    """Return whether `config` is only the defaults, on a host where no cluster has run. DNS may then name one."""
+    return config.source is None and config.slurm_conf is None and not _is_in_use(config.state_dir)
 
 
 def with_system_defaults(config: Config) -> Config:

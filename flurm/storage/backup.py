@@ -275,13 +275,13 @@ def restore(
             check_empty(directory, "restore to another directory, or use --force to move the existing state aside")
         try:
             with staged_install(directory, _STAGING) as staging:
-                manifest = _unpack(file, staging, membership, _read_existing_state(directory), hold)
+                manifest = _unpack(file, staging, membership, read_existing_state(directory), hold)
         except OSError as error:
             raise from_os_error("restoring to", directory, error) from error
     return manifest
 
 
-def _read_existing_state(directory: Path) -> Cluster | None:
+def read_existing_state(directory: Path) -> Cluster | None:
     """Return as much of a state directory's cluster state as is readable, or None, changing nothing."""
     try:
         latest = read_only.newest_snapshot(find_old_state_dir(directory, "snapshots"))

@@ -17,7 +17,7 @@ from pathlib import Path
 import structlog
 
 from flurm.app.flurmd import NodeDaemon
-from flurm.cli.configless import ConfiglessCache
+from flurm.cli.configless import CONFIGLESS_DIR, ConfiglessCache, find_servers
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import (
     DaemonError,
@@ -33,7 +33,7 @@ from flurm.cli.daemons.daemon import (
 from flurm.cli.daemons.options import SLURMD, SlurmdOptions, report_fatal_error, wait_for_file
 from flurm.cli.daemons.serving import serve_node
 from flurm.config import Config, ConfigError
-from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
+from flurm.config.drop_in import SYSTEM_SLURM_CONF, load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.hostnames import find_local_nodes
 from flurm.config.roles import ConfigRole
 from flurm.node import slurmd_leftovers
@@ -45,8 +45,6 @@ from flurm.util import systemd
 
 __all__ = ["resolve_node_name", "run"]
 
-CONFIGLESS_DIR = Path("/run/slurm/conf")
-"""The directory in which Slurm's commands look for the files that a configless slurmd received."""
 DEFAULT_SPOOL_DIR = "/var/spool/slurmd"
 
 log = structlog.get_logger(__name__)
@@ -84,7 +82,10 @@ def _run_daemon(options: SlurmdOptions) -> int:
     """Set up the node daemon as slurmd, serve until it is stopped, and return the exit status."""
     if os.geteuid() != 0:
         print(f"{SLURMD}: not running as root: jobs of other users cannot be started", file=sys.stderr)
-    config_cache = ConfiglessCache(options.conf_server, CONFIGLESS_DIR) if options.conf_server is not None else None
+    servers, slurm_conf = options.conf_server, slurm_conf_path(options.slurm_conf)
+    if servers is None and slurm_conf == Path(SYSTEM_SLURM_CONF) and not os.access(slurm_conf, os.F_OK):
+        servers = find_servers()
+    config_cache = ConfiglessCache(servers, CONFIGLESS_DIR) if servers is not None else None
     read_config = _make_config_loader(options, config_cache)
     config = read_config()
     name, hostname = config.slurmd.node_name, _short_hostname()
@@ -95,7 +96,6 @@ def _run_daemon(options: SlurmdOptions) -> int:
     spool_dir = Path(config.node_spool_dir(name, hostname))
     # Check for Slurm's job steps first: taking the pid file stops the slurmd that they need.
     slurmd_leftovers.check_no_slurmstepd(spool_dir, name)
-    slurm_conf = slurm_conf_path(options.slurm_conf)
     handover.append_arguments("-f", str(slurm_conf), *(("-L", str(options.log_file)) if options.log_file else ()))
     os.chdir(
         _ensure_directory(spool_dir)

@@ -25,7 +25,7 @@ def set_key(text: str, key: str, value: str) -> str:
     """Return the text with a key set to a TOML value, or else to `value` as a string. Raises ConfigError."""
     document = tomlkit.parse(text)
     *parents, name = path = _resolve(key)
-    if len(path) == 2 and path[0] in _RECORD_LISTS:
+    if len(path) < 3 and path[0] in _RECORD_LISTS:
         raise ConfigError(f"expected {path[0]}.NAME.KEY", file=SOURCE_NAME, key=key)
     table = _open_table(document, parents, key)
     table[_spelling(table, name)] = _parse_value(value)
@@ -63,9 +63,9 @@ def _resolve(key: str) -> list[str]:
 
 def _open_table(document: tomlkit.TOMLDocument, path: list[str], key: str) -> Any:
     """Return the table at a path below [flurm], creating it if necessary."""
-    table: Any = document.setdefault("flurm", {})
+    table: Any = _child(document, "flurm", {})
     if path and path[0] in _RECORD_LISTS:
-        records = table.setdefault(path[0], tomlkit.aot())
+        records = _child(table, path[0], tomlkit.aot())
         if path[0] == "partitions" and not records:  # Declaring a partition would remove the implicit one.
             records.append(_DEFAULT_PARTITION)
         if not any(record.get("name") == path[1] for record in records):
@@ -74,10 +74,16 @@ def _open_table(document: tomlkit.TOMLDocument, path: list[str], key: str) -> An
             records.append({"name": path[1]})
         return next(record for record in records if record.get("name") == path[1])
     for name in path:
-        table = table.setdefault(name, {})
+        table = _child(table, name, {})
         if not isinstance(table, dict):
             raise ConfigError(f"{name} is not a table", file=SOURCE_NAME, key=key)
     return table
+
+
+def _child(table: Any, name: str, default: object) -> Any:
+    """Act like `setdefault`, whose result tomlkit detaches from a table that is written in several places."""
+    table.setdefault(name, default)
+    return table[name]
 
 
 def _spelling(table: Any, name: str) -> str:

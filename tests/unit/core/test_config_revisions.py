@@ -1,0 +1,42 @@
+"""The history of the managed configuration in the replicated state."""
+
+from flurm.core import commands as c
+from flurm.core.apply import apply
+from flurm.core.configuration import MAX_REVISIONS
+from flurm.core.effects import Rejected
+from flurm.core.records.cluster import Cluster, ConfigRevision, Settings
+from flurm.core.versions import VERSIONS
+
+EMPTY = Cluster(machine_version=max(VERSIONS))
+
+
+def change(cluster, number, **settings):
+    revision = ConfigRevision(number, f"# {number}", 0, "root", 100, "edit") if number else None
+    command = c.Configure(
+        now_s=100, settings=Settings(**settings), nodes=(), partitions=(), fingerprint="f", revision=revision
+    )
+    return apply(cluster, c.decode(c.encode(command)))
+
+
+def test_second_change_of_the_same_revision_is_rejected():
+    outcome = change(change(EMPTY, 1, kill_wait_s=1).cluster, 1, kill_wait_s=2)
+    assert isinstance(outcome.reply, Rejected)
+    assert (outcome.cluster.settings.kill_wait_s, len(outcome.cluster.config_history)) == (1, 1)
+
+
+def test_rejected_settings_leave_no_revision():
+    outcome = change(change(EMPTY, 1).cluster, 2, cluster_name="other")
+    assert isinstance(outcome.reply, Rejected)
+    assert len(outcome.cluster.config_history) == 1
+
+
+def test_reconfigure_keeps_the_history():
+    cluster = change(EMPTY, 1).cluster
+    assert change(cluster, None).cluster.config_history == cluster.config_history
+
+
+def test_oldest_revision_is_dropped():
+    cluster = EMPTY
+    for number in range(1, MAX_REVISIONS + 2):
+        cluster = change(cluster, number).cluster
+    assert [revision.number for revision in cluster.config_history] == list(range(2, MAX_REVISIONS + 2))
