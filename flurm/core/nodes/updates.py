@@ -57,7 +57,10 @@ def update_nodes(cluster: Cluster, names: list[str], command: UpdateNode) -> Out
         cluster = put_node(cluster, node)
         overridden = _override_quarantine(cluster, name, command)
         was_only_avoided = overridden.avoided_nodes is not cluster.avoided_nodes and is_in_service(node)
-        result = (overridden, ()) if command.state is None or was_only_avoided else set_state(overridden, node, command)
+        if command.state is None or was_only_avoided:
+            cluster = overridden
+            continue
+        result = set_state(overridden, node, command)
         if not isinstance(result, Refusal):
             cluster, new_effects = result
             effects += new_effects

@@ -1,7 +1,7 @@
 """The rules that drain a node for quarantine and return it to service.
 
 The leader proposes both (`evidence`). The rules check again what a concurrent command could have changed: the cap, and
-whether somebody else has taken the node out of service.
+whether the node is out of service for another reason.
 """
 
 from flurm.core.commands import QuarantineNode, ReleaseNode
