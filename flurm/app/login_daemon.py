@@ -20,7 +20,7 @@ log = structlog.get_logger(__name__)
 
 
 class LoginDaemon:
-    """What `flurmd` runs if `host_role` is "login". It opens no port, and holds the same lock file as on a node."""
+    """The form that `flurmd` takes on a login host. It opens no port, and holds the same lock file as on a node."""
 
     def __init__(self, config: Config, *, replace: bool = False) -> None:
         """Create the daemon without starting it. `replace` takes over from one that is running."""

@@ -77,7 +77,7 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
         )
     written = TomlSource.read(current.source).table
     written.pop("controllers", None)
-    local = {"host_role": "controller"} | _take_host_keys(written, current)
+    local: dict[str, Any] = {"host_role": "controller"} | _take_host_keys(written, current)
     for key in ("controller_name", "state_dir", "log_dir", "spool_dir", "embedded_node"):
         local[key] = getattr(current, key)
     local |= host

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import socket
+import time
 from pathlib import Path
 
 RESOLV_CONF = "/etc/resolv.conf"
@@ -19,15 +20,22 @@ def find_controllers(timeout_s: float = TIMEOUT_S) -> list[tuple[str, int]]:
     import dns.exception  # The library is slow to import, and most processes never get here.
     import dns.resolver
 
+    deadline_s = time.monotonic() + timeout_s
     try:
         resolver = dns.resolver.Resolver(RESOLV_CONF)
-        resolver.timeout = timeout_s / max(len(resolver.nameservers), 1)
-        answer = resolver.resolve(SERVICE, "SRV", search=True, lifetime=timeout_s)
     except (dns.exception.DNSException, OSError, ValueError):
         return []
-    records = sorted(answer, key=lambda record: (record.priority, -record.weight))
-    addresses = [(record.target.to_text().rstrip("."), record.port) for record in records]
-    return [(host, port) for host, port in addresses if host][:MAX_CONTROLLERS]  # A target of "." means no service.
+    resolver.timeout = timeout_s / max(len(resolver.nameservers), 1)
+    # The library's own search would ask the root zone first, and would stop at a domain with a wildcard record.
+    for domain in resolver.search or [resolver.domain]:
+        try:
+            answer = resolver.resolve(f"{SERVICE}.{domain}", "SRV", lifetime=deadline_s - time.monotonic())
+        except dns.exception.DNSException:
+            continue
+        records = sorted(answer, key=lambda record: (record.priority, -record.weight))
+        addresses = [(record.target.to_text().rstrip("."), record.port) for record in records]
+        return [(host, port) for host, port in addresses if host][:MAX_CONTROLLERS]  # The target "." means none.
+    return []
 
 
 def _has_search_domain() -> bool:

@@ -7,6 +7,8 @@ result is not validated here.
 from __future__ import annotations
 
 import tomllib
+from functools import reduce
+from operator import getitem
 from typing import Any
 
 import tomlkit
@@ -63,9 +65,9 @@ def _resolve(key: str) -> list[str]:
 
 def _open_table(document: tomlkit.TOMLDocument, path: list[str], key: str) -> Any:
     """Return the table at a path below [flurm], creating it if necessary."""
-    table: Any = _child(document, "flurm", {})
+    table = _ensure(document, [], {})
     if path and path[0] in _RECORD_LISTS:
-        records = _child(table, path[0], tomlkit.aot())
+        records = _ensure(document, path[:1], tomlkit.aot())
         if path[0] == "partitions" and not records:  # Declaring a partition would remove the implicit one.
             records.append(_DEFAULT_PARTITION)
         if not any(record.get("name") == path[1] for record in records):
@@ -73,17 +75,20 @@ def _open_table(document: tomlkit.TOMLDocument, path: list[str], key: str) -> An
                 records[0].setdefault("default", True)
             records.append({"name": path[1]})
         return next(record for record in records if record.get("name") == path[1])
-    for name in path:
-        table = _child(table, name, {})
+    for depth, name in enumerate(path, 1):
+        table = _ensure(document, path[:depth], {})
         if not isinstance(table, dict):
             raise ConfigError(f"{name} is not a table", file=SOURCE_NAME, key=key)
     return table
 
 
-def _child(table: Any, name: str, default: object) -> Any:
-    """Act like `setdefault`, whose result tomlkit detaches from a table that is written in several places."""
-    table.setdefault(name, default)
-    return table[name]
+def _ensure(document: tomlkit.TOMLDocument, path: list[str], default: object) -> Any:
+    """Return the value at a path below [flurm], after setting it to `default` if it is missing."""
+    *parents, name = path = ["flurm", *path]
+    root: Any = document
+    reduce(getitem, parents, root).setdefault(name, default)
+    # For a table that is written in several places, tomlkit returns a view that does not track new children.
+    return reduce(getitem, path, root)
 
 
 def _spelling(table: Any, name: str) -> str:
