@@ -114,6 +114,7 @@ IsAllowed(j, r, s) ==
             [] Command = "LaunchDone" -> Launched(r, s)
             [] Command \in {"KillJob", "KillJobs"} -> EventApplied(r, s, "cancel")
             [] Command = "ExpireJobs" -> EventApplied(r, s, "time out") \/ EventApplied(r, s, "deadline")
+                                         \/ (r.state \in L!Holding /\ Matches(s, L!Requeued(r, FALSE)))
             [] Command = "RequeueJob" -> WasRequeued(r, s)
             [] Command = "BatchEnded" -> ExitApplied(r, s)
             [] Command = "NodesProbed" -> (r.exit # "none" /\ RunEnded(r, s, r.exit)) \/ Lost(r, s)

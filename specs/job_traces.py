@@ -117,7 +117,7 @@ def render_data_module(recordings: Sequence[Recording]) -> str:
         for number, recording in enumerate(recordings, start=1)
     )
     return (
-        f"---- MODULE JobData ----\nEXTENDS Naturals\nMostJobs == {max_job_id}\nNodeNames == "
+        f"---- MODULE JobData ----\nEXTENDS Naturals\nMaxJobs == {max_job_id}\nNodeNames == "
         f"{_tla_set(map(_tla_string, names))}\n"
         f"{traces}Traces == <<{', '.join(f'T{number}' for number in range(1, len(recordings) + 1))}>>\n====\n"
     )

@@ -65,7 +65,7 @@ def test_expedited_job_runs_again_without_the_requeue_delay(sandbox):
     wait_for_job_state(sandbox, job, "PENDING")
     shown = sandbox.run(f"{BIN_DIR}/flurm scontrol show job {job}", "alice")
     sandbox.run("scontrol update nodename=n3 state=resume")
-    assert "JobState=EXPEDITING" in shown.stdout and "ExpeditedRequeue=Yes" in shown.stdout, shown.stderr
+    assert "Priority=4294967293" in shown.stdout and "ExpeditedRequeue=Yes" in shown.stdout, shown.stderr
     wait_for_job_state(sandbox, job, "COMPLETED", timeout_s=60)
 
 

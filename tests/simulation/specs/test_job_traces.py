@@ -6,11 +6,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from flurm.core import commands as c
+from flurm.core.apply import apply
+from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.simulation.tree import world
 from flurm.simulation.tree.plan import Fault, Plan
-from flurm.simulation.tree.recording import JobTraceRecorder
+from flurm.simulation.tree.recording import JobTraceRecorder, _summarize_job, _summarize_node
 from specs import job_traces, simulator_runs
 from specs.job_traces import JobState, Recording, Step
+from tests.support.core.world import EMPTY_CLUSTER, World
 from tests.thorough import thorough_only, tla_only
 
 pytestmark = [pytest.mark.tla, pytest.mark.timeout(600), pytest.mark.usefixtures("require_tlc")]
@@ -137,3 +141,24 @@ def test_cluster_simulation_runs_are_accepted(tmp_path: Path):
     count, violation, result = simulator_runs.check_cluster(tmp_path)
     assert count == 20 and violation is None
     assert result.distinct > 4_000
+
+
+@thorough_only
+def test_probes_and_retries_are_accepted():
+    site = World(nodes=3)
+    job_id = site.submit(min_nodes=2, fault_tolerance=FaultTolerance(retries=2))
+    for number, is_dead in enumerate([False, True, False]):
+        site.now_s += 10
+        site.do(c.WakeJobs(now_s=site.now_s))
+        site.schedule()
+        host, other = site.job(job_id).node_names
+        site.do(c.BatchEnded(job_id, host, 256, probe_nodes=True, now_s=site.now_s))
+        site.do(c.NodesProbed(job_id, number, (other,) if is_dead else (), now_s=site.now_s))
+        site.finish_epilogs(job_id)
+    cluster, steps = EMPTY_CLUSTER, []
+    for index, command in enumerate(site.log):
+        cluster = apply(cluster, command).cluster
+        jobs = {job.id: _summarize_job(job, cluster) for job in cluster.jobs.values()}
+        nodes = {node.name: _summarize_node(node) for node in cluster.nodes.values()}
+        steps.append({"action": type(command).__name__, "step": index, "jobs": jobs, "nodes": nodes, "running": ()})
+    assert violated_rule(msgspec.convert({"nodes": cluster.node_order, "steps": steps}, Recording)) is None

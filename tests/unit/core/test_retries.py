@@ -3,6 +3,8 @@
 import pytest
 
 from flurm.accounting.events.jobs import job_events
+from flurm.bridge.info.jobs import job_info
+from flurm.bridge.state_names import format_job_state
 from flurm.core import commands as c
 from flurm.core.change_set import apply_tracked
 from flurm.core.effects import Done, JobEnded, ProbeJobNodes
@@ -14,6 +16,7 @@ from flurm.core.records.enums import JobFlag, JobState, MailType, NodeState, Ref
 from flurm.core.records.fault_tolerance import FaultTolerance, RunCause
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding_effects
+from protocol.versions import Version
 from tests.support.core.world import ALICE, ROOT, World, rejection_code, spec_and_script
 
 EXIT_1, EXIT_75 = 1 << 8, 75 << 8
@@ -354,3 +357,11 @@ def test_forced_requeue_overrides_no_requeue():
     job_id = world.start(requeue=False)
     assert rejection_code(world.requeue(job_id, ROOT, launch_failed=True)) is Refusal.DISABLED
     assert world.requeue(job_id, ROOT, launch_failed=True, is_forced=True) == Done()
+
+
+@pytest.mark.parametrize(("version", "shown"), [(Version.V24_11, "PENDING"), (Version.V25_11, "EXPEDITING")])
+def test_expediting_is_shown_only_to_clients_that_know_the_state(version, shown):
+    world = make_world()
+    job_id = world.start(bit_flags=expedite.EXPEDITED_REQUEUE)
+    world.do(failure(world, job_id, "node-failure"))
+    assert format_job_state(job_info(world.cluster, world.job(job_id), version, 0, str).job_state) == shown
