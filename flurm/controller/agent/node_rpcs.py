@@ -20,7 +20,7 @@ from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import control_messages, health_reports, launch, return_codes, signers, step_launch
 from flurm.bridge.nodes.identities import missing_groups_error
-from flurm.bridge.nodes.run_options import time_left_s
+from flurm.bridge.nodes.run_options import is_supervised, time_left_s
 from flurm.config.records import Config
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.controller.agent import output_directory, srun_callbacks
@@ -336,6 +336,8 @@ def _launch_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
         )
     if refusal := _hold_if_groups_missing(task, attempt, cluster, env):
         return refusal
+    if job.spec.needs_supervision and not is_supervised(job, cluster):
+        return TaskResult(task, attempt, reached=True, done=False, error="a node of the job has not registered yet")
     if output_directory.should_wait_for_directory(job, node, _now_s(env)):
         return TaskResult(
             task,

@@ -171,6 +171,8 @@ def _get_startable_job(cluster: Cluster, start: StartDecision, now_s: int) -> Jo
         if job.array.max_running and arrays.count_running_tasks(cluster, job.array.job_id) >= job.array.max_running:
             return None
     is_free = is_still_free(cluster, start.allocation, job.spec.user_id)
+    if is_free and job.spec.needs_supervision:
+        is_free = not any(cluster.node_at(share.node).lacks_supervision for share in start.allocation.shares)
     return job if is_free and mcs.may_share_nodes(cluster, job.spec, start.allocation) else None
 
 

@@ -39,7 +39,7 @@ class SiteSection(TypedDict, total=False):
 
 
 class RunOptions(TypedDict, total=False):
-    """What the controller asks of the nodes for one run of a job (see `run_options`). Empty for most jobs."""
+    """The options that nodes enforce during one run of a job (see `run_options`). Empty for most jobs."""
 
     number: int
     """The job's restart count. Unlike the one in Slurm's messages, it is not limited to 16 bits."""

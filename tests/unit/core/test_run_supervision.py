@@ -4,7 +4,9 @@ import pytest
 
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.credentials import job_credential
+from flurm.bridge.nodes.launch import batch_launch
 from flurm.bridge.nodes.run_reports import handle_run_message
+from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected
 from flurm.core.records.enums import JobState, Refusal
@@ -15,10 +17,11 @@ from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.core.records.steps import StepSpec
 from flurm.core.select.placement import NEEDS_SUPERVISION
 from flurm.node.launch.run_options import load_run_options
+from protocol.constants import OpenMode
 from protocol.messages.launch import ForwardData
 from protocol.run_messages import RUN_ADDRESS, OutputOpened, RunTimedOut, TimeLeftQuery, decode_run_message
 from protocol.versions import NEWEST
-from tests.support.core.world import ALICE, World
+from tests.support.core.world import ALICE, World, start_on_first_core
 
 WATCHED = FaultTolerance(stall_timeout_s=60)
 
@@ -56,6 +59,22 @@ def test_job_leaves_a_node_whose_daemon_was_downgraded():
     job_id = world.start(fault_tolerance=WATCHED)
     world.register("n2", jobs=(job_id,))
     assert world.state(job_id) is JobState.PENDING
+
+
+def test_outdated_plan_cannot_start_a_job_on_slurmd():
+    world = upgrade(World())
+    job_id = world.submit(fault_tolerance=WATCHED)
+    world.do(c.ApplyPlan(now_s=world.now_s, starts=(start_on_first_core(job_id),)))
+    assert world.state(job_id) is JobState.PENDING
+
+
+@pytest.mark.parametrize(("retries", "open_mode"), [(None, 0), (1, OpenMode.APPEND)])
+def test_with_a_slurm_conf_only_a_job_with_retries_appends(retries, open_mode):
+    world = World()
+    job = world.job(world.start(digest="script", fault_tolerance=FaultTolerance(retries=retries))).with_(restarts=1)
+    config, blobs = Config(slurm_conf="slurm.conf"), {"script": b""}
+    record = batch_launch(job, world.cluster, version=NEWEST, blobs=blobs, config=config, signer=None, now_s=0)
+    assert record.open_mode == open_mode
 
 
 def test_launch_has_options_only_on_request_and_never_for_slurmd():
