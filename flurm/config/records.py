@@ -9,6 +9,7 @@ import msgspec
 from flurm.aliases import install_aliases
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import parse_site_settings
+from flurm.config.values import WebhookConfig
 from flurm.core.records import nodes as node_records
 from flurm.core.records.burst_buffer import BurstBufferSettings
 
@@ -153,15 +154,6 @@ class SlurmdConfig(msgspec.Struct, frozen=True, kw_only=True):
     partitions: tuple[str, ...] = ()
     weight: int = 1
     heartbeat_interval: int = 30000
-
-
-class WebhookConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An HTTP endpoint for job and node events. The secret is read only to sign a request."""
-
-    name: str
-    url: str
-    secret_file: str
-    events: tuple[str, ...] = ("*",)
 
 
 class Config(SiteSettings, frozen=True, kw_only=True):

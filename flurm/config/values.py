@@ -9,6 +9,8 @@ The reference generator looks up parsers by function name, and reads `low`, `hig
 import re
 from collections.abc import Callable, Iterable
 
+import msgspec
+
 from flurm.core.policy import tres as core_tres
 from flurm.core.select import licenses as core_licenses
 
@@ -19,6 +21,15 @@ _TRUE, _FALSE = {"yes", "true", "up", "1"}, {"no", "false", "down", "0"}
 _MEMORY = re.compile(r"(\d+)\s*([kmgt]?)b?", re.IGNORECASE)
 _TIME = re.compile(r"(?:(\d+)-)?(\d+)(?::(\d+))?(?::(\d+))?")
 _MIB = {"": 1, "m": 1, "g": 1024, "t": 1024 * 1024}
+
+
+class WebhookConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An HTTP endpoint for job and node events. The secret is read only to sign a request."""
+
+    name: str
+    url: str
+    secret_file: str
+    events: tuple[str, ...] = ("*",)
 
 
 def text(value: object) -> str:

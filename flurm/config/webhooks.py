@@ -6,7 +6,7 @@ from fnmatch import fnmatchcase
 import msgspec
 
 from flurm.config import values
-from flurm.config.records import WebhookConfig
+from flurm.config.values import WebhookConfig
 
 MAX_WEBHOOKS = 16
 

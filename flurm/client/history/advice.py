@@ -74,10 +74,10 @@ def advise_on_nodes(runs: Sequence[JobRun]) -> Iterator[str]:
     results = {(run.cause, run.exit_status) for run in failed}
     if len(suspects) == 1 and good_nodes:
         yield (
-            f"All {len(failed)} failed runs used {suspects[0]}, and runs succeeded only elsewhere. "
+            f"Every failed run used {suspects[0]}, and runs succeeded only elsewhere. "
             f"Use --exclude={suspects[0]}, and tell an administrator."
         )
     elif len(suspects) == 1 and failed[-1].cause not in (RunCause.TIMEOUT, RunCause.OUT_OF_MEMORY):
-        yield f"All {len(failed)} failed runs used {suspects[0]}. To rule out that node, try --exclude={suspects[0]}."
+        yield f"Every failed run used {suspects[0]}. If other nodes fit the job, try --exclude={suspects[0]}."
     elif not common and not good_nodes and results == {(RunCause.EXIT, failed[0].exit_status)}:
         yield "The job failed in the same way on different nodes, so more retries are unlikely to help."

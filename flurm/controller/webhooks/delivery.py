@@ -13,7 +13,7 @@ from http import HTTPStatus
 
 import structlog
 
-from flurm.config.records import WebhookConfig
+from flurm.config.values import WebhookConfig
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.webhooks.events import Event, events_for_change
 from flurm.controller.webhooks.transport import Transport

@@ -11,7 +11,7 @@ import stat
 from urllib.parse import urlsplit
 
 from flurm import __version__
-from flurm.config.records import WebhookConfig
+from flurm.config.values import WebhookConfig
 
 TIMEOUT_S = 15.0
 MIN_SECRET_BYTES, MAX_SECRET_FILE_BYTES = 24, 4096
@@ -71,6 +71,8 @@ class Transport:
                 else:
                     response.read()
                 return response.status
+        except OSError:  # A certificate error is also a ValueError.
+            raise
         except (http.client.HTTPException, ValueError) as error:  # The message may quote the endpoint's response.
             raise OSError(f"the HTTP request failed ({type(error).__name__})") from error
 

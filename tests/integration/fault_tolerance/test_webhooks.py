@@ -8,6 +8,7 @@ import json
 import os
 import re
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -202,6 +203,22 @@ def test_events_wait_for_a_private_secret_that_is_never_stored(controller, recei
     for path in filter(Path.is_file, (tmp_path / "state").rglob("*")):
         with contextlib.suppress(FileNotFoundError):
             assert SECRET[6:].encode() not in path.read_bytes()
+
+
+@thorough_only
+def test_https_endpoint_needs_a_trusted_certificate(controller, receiver, tmp_path, monkeypatch):
+    command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+    subprocess.run([*command.split(), "-keyout", "key", "-out", "cert"], cwd=tmp_path, check=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "cert", tmp_path / "key")
+    receiver.socket = context.wrap_socket(receiver.socket, server_side=True)
+    url = f"https://127.0.0.1:{receiver.server_port}"
+    configure(controller, receiver.table(url=url))
+    job_id = end_job(controller)
+    wait_until(lambda: "CERTIFICATE_VERIFY_FAILED" in str(controller.system.env.failures.current_problems()), TIMEOUT_S)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert"))
+    configure(controller, receiver.table(url=f"{url}/new"))
+    assert receiver.job_ids(1) == [job_id]
 
 
 @thorough_only
