@@ -70,7 +70,7 @@ PARTS = {
         "compat/slurm/test_node_scripts.py"
         " compat/slurm/test_sackd.py compat/slurm/test_dynamic_nodes.py integration/faults/test_dynamic_nodes.py",
     ),
-    "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 5, "hosts"),
+    "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 4, "hosts"),
     "health": SuitePart("health checks and recovery from stuck actors", 3, "health"),
     "power": SuitePart("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),
     "buffers": SuitePart("burst buffer scripts, compared with slurmctld and during failover", 2, "burst_buffer"),

@@ -7,12 +7,14 @@ import time
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from flurm import tls
 from flurm.app.managed_host import seed_cluster
 from flurm.cli.hosts import files, network, requests
 from flurm.cli.hosts.service import Service, foreground_option
 from flurm.config import Config, munge_key_path
+from flurm.config.addresses import is_loopback
 from flurm.config.discovery import find_shadowed_site, find_slurmctld_config
 from flurm.config.munge_key import load_or_create_munge_key
 from flurm.controller.join.enrolment import listening_ports
@@ -78,7 +80,7 @@ def _check_request(current: Config, advertise: str | None, cluster_name: str | N
         current.slurm_conf
         or len(current.controllers) > 1
         or find_slurmctld_config(current)
-        or (os.geteuid() == 0 and find_shadowed_site(current))
+        or (not os.environ.get("FLURM_CONF") and find_shadowed_site(current))
     ):
         problem = "a cluster with a slurm.conf or several controllers cannot be converted; keep managing its files"
     else:
@@ -89,6 +91,7 @@ def _check_request(current: Config, advertise: str | None, cluster_name: str | N
 def _create_cluster(path: Path, current: Config, address: str, cluster_name: str | None, foreground: bool) -> Service:
     """Write the host's files and start the controller. On failure, return to the previous files and controller."""
     network.check_advertised(address)
+    Service(replace(current, host_role=CONTROLLER), foreground).check_unit()
     directory, previous = files.tls_directory(current), Service(current)
     was_running = previous.pid is not None
     # A new controller runs no jobs, because any holder of the MUNGE key can run a job as root.
@@ -125,6 +128,10 @@ def _print_join_commands(config: Config) -> None:
         token = requests.call_console(config, f"join_tokens.create({TOKEN_TTL_S}, {TOKEN_USES[role]}, {role!r})")
         click.echo(f"\nRun this on each {hosts}:\n\n  flurm join {token}")
     click.echo("\nKeep both commands secret. They are valid for one hour; `flurm init` prints new ones.")
+    for node in config.nodes:
+        if node.address == "localhost" or is_loopback(node.address):
+            fix = f"flurm config set nodes.{node.name}.address ADDRESS"
+            click.echo(f"Warning: other hosts cannot reach node {node.name} at {node.address}; run `{fix}`.", err=True)
     if config.embedded_node:
         click.echo(
             "Warning: this controller also runs jobs, so root on any host that joins can read its keys. To prevent "

@@ -67,6 +67,7 @@ class Join:
     def run(self, path: Path, current: Config, foreground: bool) -> Service:
         """Join a host whose configuration so far is `current`, and return its daemon once it is ready."""
         self._check_host(current)
+        Service(msgspec.structs.replace(current, host_role=self._claims.role), foreground).check_unit()
         inspection = self._inspect()
         saved = files.SavedFiles(path, current)
         any_address = "::" if ":" in inspection.address else ""
@@ -111,9 +112,10 @@ class Join:
                 try:
                     self._call(Step.ADMIT)
                 except JoinError as error:
-                    raise JoinError(
-                        f"{name} is not a member of the cluster ({error}); run `flurm leave --force` and join again"
-                    ) from error
+                    text = f"{name} is not a member ({error}); if it stays so, run `flurm leave --force` and join again"
+                    if not foreground:
+                        raise JoinError(text) from error
+                    click.echo(f"Warning: {text}", err=True)  # A member that has lost its log recovers by itself.
         if not foreground:  # A restarted container must keep running while it waits for the others.
             service.wait_until_ready(lambda: requests.find_obstacle(config))
         return service
@@ -188,7 +190,8 @@ class Join:
         service.remove()
         if self._claims.role == NODE and service.config.node(self._request.node) is None:
             try:
-                requests.delete_node(service.config)
+                if not requests.delete_node(service.config):
+                    click.echo(f"Warning: node {self._request.node} has jobs, so it was not deleted", err=True)
             except RpcError as error:
                 click.echo(f"Warning: cannot check that node {self._request.node} was deleted: {error}", err=True)
 

@@ -1,4 +1,4 @@
-"""What `init`, `join` and `leave` ask of the cluster, through Slurm RPCs and the local controller's console."""
+"""The Slurm RPCs and console calls with which `init`, `join` and `leave` query and change the cluster."""
 
 from __future__ import annotations
 

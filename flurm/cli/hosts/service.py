@@ -62,13 +62,17 @@ class Service:
         lock = SpoolLock(local_spool_dir(self.config))
         return lock.holder_pid() if lock.is_held() else None
 
+    def check_unit(self) -> None:
+        """Fail if `start` would replace a unit that an administrator has installed or masked."""
+        if self._uses_systemd and os.path.lexists(self._unit) and not self._owns_unit():
+            raise click.ClickException(f"{self._unit} was installed by hand; disable and remove it first")
+
     def start(self) -> None:
         """Install the unit if systemd is in use, and start the daemon unless it is running."""
         program = ("flurm.cli.main", "foreground") if self._is_controller else ("flurm.cli.flurmd", "--foreground")
         argv = [sys.executable, "-P", "-m", *program, *(("--config", self.config.source) if self.config.source else ())]
         if self._uses_systemd:
-            if os.path.lexists(self._unit) and not self._owns_unit():
-                raise click.ClickException(f"{self._unit} was installed by hand; disable and remove it first")
+            self.check_unit()
             write_public_file(self._unit, render_unit(self._unit.name, argv))
             self._systemctl("daemon-reload")
             self._systemctl("enable", *(() if self.pid else ("--now",)), self._unit.name)

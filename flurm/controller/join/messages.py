@@ -43,7 +43,7 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
 
 
 class Inspection(msgspec.Struct, frozen=True):
-    """What a host must check before it uses its token. Ports are listed by the name of their setting."""
+    """The time and the ports that a host checks before it uses its token. Ports are keyed by their setting."""
 
     now_s: float
     address: str

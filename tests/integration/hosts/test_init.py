@@ -1,10 +1,12 @@
-"""`flurm init` on a host that already has a cluster, and the configurations and tokens of an earlier release."""
+"""`flurm init` on a host that already has a cluster, in containers, without root and after an upgrade."""
 
 from __future__ import annotations
 
+import re
 import shlex
 
-from tests.support.hosts.network import JoinCommands, Network, needs_hosts
+from flurm.controller.join.tokens import decode_unverified
+from tests.support.hosts.network import TIMEOUT_S, JoinCommands, Network, needs_hosts
 from tests.support.upgrade.releases import SECOND_RELEASE, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
@@ -39,6 +41,35 @@ def test_single_machine_is_converted_with_its_jobs_and_history():
         assert ":6818" not in first.check("ss -ltn")
         first.check("flurm leave")
         assert second.check("sacct -nXPo state", "alice").split() == ["COMPLETED"] * 4
+
+
+def test_containers_join_at_once_and_restart_with_a_revoked_token():
+    with Network() as network:
+        first, *others = (network.add(name) for name in ("ctl1", "ctl2", "ctl3"))
+        clones = network.add("clone"), network.add("clone")
+        start = "FLURM_CONF=/var/lib/flurm/flurm.toml exec {} --foreground".format
+        await_log = "until grep -qsE '{}|^Error' /run/log; do sleep 0.2; done; ! grep ^Error /run/log".format
+        first.spawn(start("flurm init"), "/run/log")
+        first.check(await_log("one hour"))
+        commands = JoinCommands.parse(first.check("cat /run/log"))
+        for host in others:
+            host.spawn(start(commands.controller), "/run/log")
+        joins = [host.spawn(commands.node, "/run/log") for host in clones]
+        assert sorted(join.wait(TIMEOUT_S) for join in joins) == [0, 1]
+        assert "duplicate name" in "".join(host.check("cat /run/log") for host in clones)
+        for host in others:
+            host.check(await_log("^Controllers"))
+
+        first.check(f"flurm nodes token revoke {decode_unverified(commands.controller.split()[-1]).id}")
+        for host in (first, *others):
+            host.power_off()
+        for host, command in ((first, "flurm init"), (others[0], commands.controller)):
+            host.boot()
+            host.spawn(start(command), "/run/log")
+        for host in (first, others[0]):
+            host.check(await_log("accepting client requests"))
+            assert host.check("flurm srun hostname", "alice") == "clone\n"
+            assert not re.search("eyJ|^Warning", host.check("cat /run/log"), re.M)
 
 
 def test_ordinary_user_builds_a_personal_cluster():

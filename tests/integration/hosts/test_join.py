@@ -103,6 +103,12 @@ def test_duplicate_names_are_refused(site, host):
     site.assert_refused(host, f"{site.commands.controller} --name ctl1", "already has a controller ctl1")
 
 
+def test_unit_that_was_installed_by_hand_is_kept(site, host):
+    host.check("mkdir -p /run/systemd/system; echo mine > /etc/systemd/system/flurmd.service")
+    site.assert_refused(host, site.commands.node, "flurmd.service was installed by hand")
+    assert host.path("/etc/systemd/system/flurmd.service").read_text() == "mine\n"
+
+
 def test_daemon_that_cannot_start_is_undone(site, host):
     host.check("mount -t tmpfs -o noexec,mode=755 tmpfs /var/spool")
     site.assert_refused(host, site.commands.node, "mounted noexec")
@@ -202,11 +208,12 @@ def test_root_on_a_node_cannot_act_as_a_controller(site, command):
 def test_console_is_not_served_over_tcp_even_to_root(site):
     script = """if True:
         import http.client, os
-        connection = http.client.HTTPConnection("10.0.0.1", 9090)
+        connection = http.client.HTTPConnection("127.0.0.1", 9090)
         connection.request("POST", "/control/eval", '{"source": "1"}', {"X-SLURM-USER-TOKEN": os.environ["SLURM_JWT"]})
         print(connection.getresponse().status)
     """
-    assert site.node.check(f"export $(flurm scontrol token); python -c {shlex.quote(script)}") in ("404\n", "405\n")
+    token = site.node.check("flurm scontrol token").strip()
+    assert site.controller.check(f"{token} python -c {shlex.quote(script)}") in ("404\n", "405\n")
 
 
 def test_ca_key_is_neither_sent_to_a_node_nor_in_a_backup(site, host):
