@@ -88,7 +88,7 @@ def find_controller_obstacle(config: Config, *, must_serve: bool = True) -> str 
         status = control_request(config, "/api/status")
     except NotRunningError:
         return "the controller is starting"
-    if must_serve and not (status["ready"] and status["serves"]):
+    if must_serve and not (status.get("ready") and status["serves"]):  # "ready" appears with the first health check.
         return f"the controller does not serve clients yet ({status['waits_for'] or status['status']})"
     return "this host's node has not registered" if must_serve and status["awaits_own_node"] else None
 
