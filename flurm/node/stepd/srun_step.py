@@ -277,7 +277,7 @@ class SrunStepd(Stepd):
         while not self.streams.is_done or self.streams.has_sattach_backlog:
             if self.terminator.is_terminating or self.streams.is_done:
                 deadline_s = deadline_s or time.monotonic() + OUTPUT_DRAIN_TIMEOUT_S
-                if time.monotonic() >= deadline_s:
+                if time.monotonic() >= deadline_s or self._is_revoked:
                     self.streams.abort()
             self._run_once(20)
 

@@ -48,7 +48,7 @@ def assert_first_run_dies_without_overlap(cluster, job_id):
 def test_fenced_job_completes_and_leaves_no_lease(cluster):
     job_id = cluster.submit("srun echo hello", "-N2")
     cluster.wait_until("the job completes", lambda: cluster.field(job_id, "State") == "COMPLETED")
-    assert cluster.sandbox.read(f"/tmp/slurm-{job_id}.out") == "hello\nhello\n"
+    assert cluster.sandbox.read(f"{CLUSTER_DIR}/slurm-{job_id}.out") == "hello\nhello\n"
     cluster.wait_until("the leases are deleted", lambda: not cluster.command(f"ls {CLUSTER_DIR}/spool.*/leases/*"))
 
 
@@ -77,7 +77,7 @@ def test_run_is_frozen_although_flurmd_was_killed(cluster):
 
 def test_launch_that_waited_in_a_stopped_flurmd_never_runs(cluster):
     cluster.kill("n1", signal.SIGSTOP)
-    job_id = cluster.submit("bash /tmp/writer")
+    job_id = cluster.submit("bash writer")
     wait_for_rerun(cluster, job_id)
     cluster.kill("n1", signal.SIGCONT)
     cluster.wait_until("n1 is back", lambda: cluster.command("sinfo -h -n n1 -o %T") == "idle")
@@ -110,7 +110,7 @@ def test_loss_of_all_controllers_pauses_the_run_and_extends_its_limit(cluster):
 
 
 def test_cancelled_run_with_a_lease_handles_sigterm(cluster):
-    job_id = cluster.submit("exec bash /tmp/writer")
+    job_id = cluster.submit("exec bash writer")
     wait_for_writes(cluster, job_id, 1)
     cluster.command(f"scancel {job_id}")
     cluster.wait_until("the handler runs", lambda: cluster.writes(job_id)[-1][2] == "TERM")
@@ -121,4 +121,14 @@ def test_flurmd_kills_a_step_that_lost_both_stepd_and_guard(cluster):
     started = json.loads(cluster.command(f"cat {CLUSTER_DIR}/spool.*/job{job_id:05}.0.batch/started"))
     pids = f"{started['manager_pid']} {started['session']}"
     cluster.command(f"kill -STOP {pids}; kill -KILL {pids}")
+    assert_first_run_dies_without_overlap(cluster, job_id)
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+def test_surviving_node_kills_the_run_without_a_grace_period(cluster, node):
+    job_id = cluster.start_writers(nodes=2)
+    cluster.set_link(node, "down")
+    cluster.wait_until("the job is ready to run again", lambda: cluster.field(job_id, "State") == "PENDING")
+    assert cluster.process_states(job_id, 0) == {"T"}
+    cluster.set_link(node, "up")
     assert_first_run_dies_without_overlap(cluster, job_id)

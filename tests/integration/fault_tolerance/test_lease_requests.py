@@ -6,14 +6,19 @@ import os
 import pytest
 
 from flurm.net import rpc
+from flurm.node.launch.run_options import store_run_options
+from flurm.node.lease_files import LeaseFile, lease_clock_s
+from flurm.node.lease_state import LeaseState
 from protocol.auth import Signer
-from protocol.constants import MessageType
+from protocol.constants import JobState, MessageType
+from protocol.credential import make_unsigned_credential
 from protocol.errno import Errno
 from protocol.leases import LEASE_ADDRESS, LeaseReply, LeaseRequest, to_message
 from protocol.messages import ForwardData
 from protocol.versions import Version
 from tests.support.controller.in_process import running_controller
-from tests.support.flurmd.cluster import FlurmdCluster
+from tests.support.flurmd.cluster import USER, FlurmdCluster
+from tests.support.flurmd.fake_controller import kill_request, launch_request
 from tests.thorough import thorough_only
 
 NOBODY = 65534
@@ -41,12 +46,29 @@ def test_malformed_request_is_refused(controller, data):
     assert send(*controller, ForwardData(LEASE_ADDRESS, len(data), data), os.getuid()).return_code == errno.EBADMSG
 
 
+@pytest.fixture(scope="module")
+def flurmd():
+    cluster = FlurmdCluster()
+    cluster.start()
+    yield cluster
+    cluster.close()
+
+
 @thorough_only
-def test_users_may_not_prompt_a_node_to_renew():
-    node = FlurmdCluster()
-    try:
-        node.start()
-        codes = [send(node.port, node.signer.key, to_message(None), uid).return_code for uid in (NOBODY, os.getuid())]
-        assert codes == [Errno.ESLURM_INVALID_JOB_ID, 0]
-    finally:
-        node.close()
+def test_users_may_not_prompt_a_node_to_renew(flurmd):
+    codes = [send(flurmd.port, flurmd.signer.key, to_message(None), uid).return_code for uid in (NOBODY, os.getuid())]
+    assert codes == [Errno.ESLURM_INVALID_JOB_ID, 0]
+
+
+@thorough_only
+def test_delayed_termination_of_the_previous_run_spares_a_fenced_run(flurmd):
+    with LeaseFile(flurmd.directory / "spool", "7.1.1", create=True) as lease:
+        lease.write(LeaseState(lease_clock_s() + 1000))
+    body = launch_request(7, "", "/", USER.pw_uid, USER.pw_gid, restarts=1).cred.credential
+    store_run_options(body, {"lease": "7.1.1", "number": 1})
+    requeue = kill_request(7, JobState.PENDING)
+    requeue.has_slurm_cred, requeue.slurm_cred = 1, make_unsigned_credential(body, Version.V24_11)
+    assert flurmd.launch(7, "until [ -e go ]; do sleep 0.1; done; sleep 0.5", restarts=1, cred=requeue.slurm_cred) == 0
+    flurmd.node.call(MessageType.REQUEST_TERMINATE_JOB, requeue)
+    (flurmd.work / "go").touch()
+    assert flurmd.wait_for_completion(7).job_rc == 0

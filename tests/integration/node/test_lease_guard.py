@@ -7,7 +7,7 @@ import time
 import pytest
 
 from flurm.node import processes, spool
-from flurm.node.launch.spec import StepEnded, StepFailedToStart, StepKey
+from flurm.node.launch.spec import StepEnded, StepFailedToStart, StepKey, StepStarted
 from flurm.node.lease_files import LeaseFile, lease_clock_s
 from flurm.node.lease_state import REVOKED, LeaseState, Verdict
 from flurm.portable.processes import get_process_info
@@ -90,6 +90,35 @@ def test_step_is_killed_if_its_stepd_or_its_guard_dies_while_flurmd_is_down(node
     wait_until(lambda: processes.start_time(frozen_pid) is None and not lease.is_held())
     node.restart()
     assert not (node.work / "handled").exists()
+
+
+@thorough_only
+def test_frozen_time_counts_toward_neither_stall_timeout_nor_time_limit(node):
+    gate, options = node.fifo("go"), {"lease": LEASE, "number": 0, "stall_timeout_s": 4, "time_left_s": 4}
+    with LeaseFile(node.spool, LEASE, create=True) as lease:
+        lease.write(valid())
+        node.launcher.launch(batch_spec(1, "cat go; sleep 1", node.work, run=options))
+        node.wait_for(StepStarted, 1)
+        lease.write(EXPIRED)
+        time.sleep(6)
+        lease.write(valid())
+    gate.write_text("")
+    assert node.wait_for(StepEnded, 1).wait_status == 0
+    assert not node.seen  # An overdue step would have asked about its limit.
+
+
+@thorough_only
+def test_thaw_does_not_continue_a_process_that_was_already_stopped(node, lease, frozen_pid):
+    script = node.wait_for(StepStarted, 1).pid
+    lease.write(valid())
+    wait_until(lambda: not get_process_info(script).is_stopped and not get_process_info(frozen_pid).is_stopped)
+    os.kill(frozen_pid, signal.SIGSTOP)
+    wait_until(lambda: get_process_info(frozen_pid).is_stopped)
+    lease.write(EXPIRED)
+    wait_until(lambda: get_process_info(script).is_stopped)
+    lease.write(valid())
+    wait_until(lambda: not get_process_info(script).is_stopped)
+    assert get_process_info(frozen_pid).is_stopped
 
 
 def test_lease_is_counted_from_the_request():

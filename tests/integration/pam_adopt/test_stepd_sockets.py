@@ -15,12 +15,14 @@ from flurm.net.ports import socket_inode
 from flurm.node.cgroups import Cgroup
 from flurm.node.launch.extern_plan import ExternSpec
 from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP, StepEnded, StepStarted
+from flurm.node.lease_files import LeaseFile, lease_clock_s
+from flurm.node.lease_state import REVOKED, LeaseState
 from flurm.node.stepd.adopted_logins import AdoptedLogins
 from flurm.node.stepd.step_socket import MAX_CLIENTS
 from flurm.portable import IS_LINUX
-from flurm.portable.processes import has_socket
+from flurm.portable.processes import get_process_info, has_socket
 from protocol.step_socket import FAILED, StepSocketRequest, TaskInfo, format_socket_name, pack_uint32s
-from tests.support.node.harness import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory
+from tests.support.node.harness import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory, wait_until
 
 VERSION, OTHER_UID = 0x2600, 65534
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to connect as another user")
@@ -111,6 +113,18 @@ def test_unprivileged_users_cannot_signal_or_terminate_step(extern, uid):
         query(extern, StepSocketRequest.TERMINATE, uid=uid),
     ] == [b"", b""]
     assert query(extern, StepSocketRequest.STATE) == pack_uint32s(0)
+
+
+def test_an_adopted_process_is_frozen_and_killed_with_a_fenced_job(node, login):
+    with LeaseFile(node.spool, "30.0.1", create=True) as lease:
+        lease.write(LeaseState(lease_clock_s() + 1000))
+        path = start_extern_step(node, 30, run={"lease": "30.0.1"})
+        assert query(path, StepSocketRequest.ADOPT, login.pid) == pack_uint32s(0)
+        lease.write(LeaseState(1.0))
+        wait_until(lambda: get_process_info(login.pid).is_stopped)
+        lease.write(REVOKED)
+    assert login.wait(TIMEOUT_S) == -signal.SIGKILL
+    node.wait_for(StepEnded, 30)
 
 
 def test_an_adopted_process_is_bound_listed_and_ended_with_the_job(node, login):

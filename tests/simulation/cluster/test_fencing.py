@@ -40,3 +40,11 @@ def test_invariant_fails_if_the_leader_does_not_wait_for_the_whole_lease(monkeyp
 def test_two_runs_never_execute_at_once(seed):
     plan = replace(generate_plan(seed, seconds=120, kinds=KINDS), fenced=True, programs=False)
     assert run(plan).violations == []
+
+
+@thorough_only
+def test_long_loss_of_all_controllers_is_no_node_failure():
+    faults = tuple(Fault(20, "power", name, for_s=60) for name in ("c1", "c2", "c3"))
+    report = run(Plan(1, seconds=90, faults=faults, fenced=True))
+    assert report.violations == [] and report.occurrences["fenced run frozen"]
+    assert "nodes did not renew a fenced job's lease" not in report.occurrences

@@ -6,7 +6,7 @@ from tests.support.slurm.sandbox import CLUSTER_DIR
 NAMESPACES = {"n1": "c4", "n2": "c5"}
 WRITER = """#!/bin/bash
 trap 'echo "${SLURM_RESTART_COUNT:-0} $$ TERM" >> $log; exit' TERM
-log=/tmp/writes.$SLURM_JOB_ID
+log=writes.$SLURM_JOB_ID
 while :; do echo "${SLURM_RESTART_COUNT:-0} $$ write" >> $log; sleep 0.2; done
 """
 
@@ -18,7 +18,7 @@ class FencedCluster(PartitionableCluster):
         super()._prepare()
         conf = self.sandbox.read("/etc/slurm/slurm.conf")
         self.sandbox.write("/etc/slurm/slurm.conf", self._with_node_addresses(conf))
-        self.sandbox.write("/tmp/writer", WRITER)
+        self.sandbox.write(f"{CLUSTER_DIR}/writer", WRITER)
 
     def _render_config(self, name: str) -> str:
         return self._with_node_addresses(super()._render_config(name))
@@ -39,20 +39,20 @@ class FencedCluster(PartitionableCluster):
 
     def submit(self, script: str, options: str = "") -> int:
         """Submit a fenced job with Slurm's sbatch."""
-        self.sandbox.write("/tmp/job", f"#!/bin/bash\n#FLURM --fence\n{script}\n")
-        result = self.sandbox.run(f"sbatch --parsable -D /tmp --mem=100 {options} /tmp/job")
+        self.sandbox.write(f"{CLUSTER_DIR}/job", f"#!/bin/bash\n#FLURM --fence\n{script}\n")
+        result = self.sandbox.run(f"sbatch --parsable -D {CLUSTER_DIR} --mem=100 {options} {CLUSTER_DIR}/job")
         assert result.exit == 0, result
         return int(result.stdout)
 
     def start_writers(self, nodes: int = 1) -> int:
         """Start a job with a writer in a session of its own and one in an srun task on each node."""
-        job_id = self.submit("setsid -f bash /tmp/writer\nsrun bash /tmp/writer", f"-N{nodes} -t10")
+        job_id = self.submit("setsid -f bash writer\nsrun bash writer", f"-N{nodes} -t10")
         self.wait_until("all writers write", lambda: len(self.writers(job_id, 0)) == nodes + 1)
         return job_id
 
     def writes(self, job_id: int) -> list[tuple[int, int, str]]:
         """Return the run, PID and event of each line that a job has written, in order."""
-        path = self.sandbox.host_path(f"/tmp/writes.{job_id}")
+        path = self.sandbox.host_path(f"{CLUSTER_DIR}/writes.{job_id}")
         lines = path.read_text().split("\n")[:-1] if path.exists() else []
         return [(int(run), int(pid), event) for run, pid, event in map(str.split, lines)]
 
