@@ -33,6 +33,7 @@ from flurm.core import configuration
 from flurm.core.commands import Configure
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
+from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.records.cluster import Cluster, ConfigRevision
 from flurm.storage.errors import StorageError
 from flurm.util.supervised_threads import ServiceThread
@@ -102,6 +103,7 @@ class ManagedConfig:
         for key in rules.FIXED_KEYS if running.host_role else ("cluster_name", "slurm_user"):
             if getattr(before, key) != getattr(after, key):
                 raise _refusal(f"{key} cannot be changed after the cluster was created")
+        _check_declared_nodes(running, config, cluster)
         command, warnings = self._build_command(config, revision, cluster)
         warnings += _check_outcome(cluster, command, force=force)
         warnings += [warning for warning in config.warnings if warning not in running.warnings]
@@ -185,6 +187,19 @@ class ManagedConfig:
         while command.revision and configuration.latest_revision(published.cluster) < command.revision.number:
             if time.monotonic() > deadline_s or self._stop.wait(0.01):
                 return
+
+
+def _check_declared_nodes(running: Config, config: Config, cluster: Cluster) -> None:
+    """Raise ConfigError if declaring a node would replace a working one with the defaults of 1 CPU and 1 MiB."""
+    if running.embedded_node and not config.embedded_node and config.host_role is None:
+        raise _refusal("this machine would no longer run jobs; run `flurm init` before you name other nodes")
+    for declared in config.nodes:
+        node = cluster.nodes.get(declared.name)
+        if node is not None and is_dynamic(node) and declared.real_memory_mib == 1:
+            raise _refusal(
+                f"{node.name} registers its own hardware; change it under [flurm.slurmd] in its flurm.toml, or "
+                f"declare it fully: address={node.address}, cpus={node.cpus}, memory={node.real_memory_mib}"
+            )
 
 
 def _check_outcome(cluster: Cluster, command: Configure, *, force: bool) -> list[str]:

@@ -39,8 +39,19 @@ def render_slurm_conf(config: Config, *, for_client: bool = True) -> str:
     lines += [_format_node_line(group) for _, group in groupby(config.nodes, _node_group_key)]
     features = dict.fromkeys(item for part in config.partitions for item in part.dynamic_features)
     lines += [_format_node_set(item) for item in features]
-    lines += [_format_partition_line(item) for item in config.partitions]
+    lines += [_format_partition_line(item) for item in _listed_partitions(config)]
     return "\n".join(lines) + "\n"
+
+
+def _listed_partitions(config: Config) -> Iterable[PartitionConfig]:
+    """Return the partitions without a managed cluster's joined nodes, which have no NodeName line to refer to."""
+    if not config.is_managed:
+        return config.partitions
+    declared = {node.name for node in config.nodes}
+    return [
+        msgspec.structs.replace(item, nodes=tuple(name for name in item.nodes if name in declared))
+        for item in config.partitions
+    ]
 
 
 def _cluster_settings(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:

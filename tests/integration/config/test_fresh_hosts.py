@@ -45,6 +45,7 @@ def test_single_machine_is_configured_without_a_file_or_a_dns_query(ctl):
     wait_until(lambda: ctl.run("srun printenv MARK", "alice").stdout == "set\n", TIMEOUT_S)
     ctl.check("flurm stop; rm /var/lib/flurm/cluster.json; flurm start")
     assert ctl.check("sinfo -ho %L", "alice") == "7:00\n"
+    assert "no longer run jobs" in ctl.run("flurm config set nodes.ctl.features=x").stderr
     ctl.check("flurm config rollback")
     assert ctl.check("sinfo -ho %L", "alice") == "1:00:00\n"
     assert "SRV" not in ctl.check(f"cat {DNS_LOG}")
@@ -72,11 +73,13 @@ def test_joined_node_catches_up_after_all_its_controllers_were_replaced(network,
     node.check(r"printf '#!/bin/sh\necho export MARK=set\n' > /etc/mark; chmod 755 /etc/mark")
     node.power_off()
     assert ctl.run("flurm config set kill_wait=1", "alice").exit != 0
-    assert "revision 2" in ctl.check("flurm config set TaskProlog=/etc/mark").splitlines()[-1]
+    assert "revision 2" in ctl.check("flurm config set TaskProlog=/etc/mark partitions.p.nodes=node").splitlines()[-1]
+    assert "its own hardware" in ctl.run("flurm config set nodes.node.features=x").stderr
+    assert ctl.check("FLURM_CONF=/var/lib/flurm/slurm.conf flurm sinfo -p p -ho %N") == "node\n"
     node.boot()
     cache = node.path("/var/lib/flurm/cluster.json")
     gone = {"host": "10.0.0.99", "port": 6817, "name": "gone"}
     cache.write_text(json.dumps(json.loads(cache.read_text()) | {"controllers": [gone]}))
     node.check("flurmd")
-    assert node.check("flurm run -w node srun printenv MARK", "alice") == "set\n"
+    assert node.check("flurm run -p p srun printenv MARK", "alice") == "set\n"
     assert "TaskProlog" in node.check("flurm config show", "alice")
