@@ -9,7 +9,7 @@ RENEWALS_PER_LEASE, RETRIES_PER_LEASE = 4, 10
 
 
 class Verdict(enum.Enum):
-    """What must happen to the processes of a fenced step."""
+    """The action that a lease requires for the processes of a fenced step."""
 
     RUN = "run"
     FREEZE = "freeze"

@@ -29,7 +29,7 @@ def expiry_wait_s(duration_s: int) -> float:
 
 
 class Holding(msgspec.Struct):
-    """What the leader knows about the lease of one run on one node."""
+    """The leader's record of the lease of one run on one node."""
 
     heard_s: float
     """When the node last renewed, or else when it was first expected to."""
@@ -69,7 +69,7 @@ class GrantTable:
 
         `cluster` must contain everything that was committed before the node sent its request.
         """
-        grants = []
+        grants: list[tuple[RunLease, Entitlement]] = []
         for lease in filter(None, map(cluster.leases.get, cluster.nodes[name].jobs if name in cluster.nodes else ())):
             holding = self._holdings_of(lease, monotonic_s)[name]
             holding.heard_s = monotonic_s

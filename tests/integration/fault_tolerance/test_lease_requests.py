@@ -1,4 +1,4 @@
-"""Who may use the lease messages of the controller and of flurmd, and which runs a termination request reaches."""
+"""Authorization and validation of lease messages, and delayed termination requests for fenced runs."""
 
 import errno
 import os
