@@ -45,12 +45,13 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
     """Validate and apply a configuration, preserving jobs, node states and run-time changes."""
     if (refusal := check_cluster_name(cluster, command)) is not None:
         return Outcome(cluster, refusal)
-    recorded = cluster
     if command.revision is not None:
         if (refusal := check_base_revision(cluster, command.revision.number - 1)) is not None:
             return Outcome(cluster, refusal)
         recorded = cluster.with_(config_history=(*cluster.config_history, command.revision)[-MAX_REVISIONS:])
-    outcome = _apply_configuration(recorded, command)
+        # A revision is not a truncated file. It normally declares no nodes, because they join by themselves.
+        return _apply_configuration(recorded, command)
+    outcome = _apply_configuration(cluster, command)
     refusal = check_truncation(cluster, outcome.cluster, command)
     return outcome if refusal is None else Outcome(cluster, refusal)
 

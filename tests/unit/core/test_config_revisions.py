@@ -1,11 +1,13 @@
 """The history of the managed configuration in the replicated state."""
 
 from flurm.core import commands as c
+from flurm.core import snapshot
 from flurm.core.apply import apply
 from flurm.core.configuration import MAX_REVISIONS
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster, ConfigRevision, Settings
 from flurm.core.versions import VERSIONS
+from tests.support.core.world import World
 
 EMPTY = Cluster(machine_version=max(VERSIONS))
 
@@ -40,3 +42,15 @@ def test_oldest_revision_is_dropped():
     for number in range(1, MAX_REVISIONS + 2):
         cluster = change(cluster, number).cluster
     assert [revision.number for revision in cluster.config_history] == list(range(2, MAX_REVISIONS + 2))
+
+
+def test_revision_without_declared_nodes_may_end_jobs():
+    world = World()
+    job_id = world.submit()
+    outcome = change(world.cluster, 1, cluster_name=world.cluster.settings.cluster_name)
+    assert outcome.cluster.jobs[job_id].state.is_finished
+
+
+def test_history_survives_a_snapshot():
+    cluster = change(change(EMPTY, 1).cluster, 2).cluster
+    assert snapshot.load(snapshot.dump(cluster)).config_history == cluster.config_history
