@@ -20,7 +20,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference lint fmt types otp sim sim-raft bench bench-site slurm failover roots fuzz tla clean
+.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference lint fmt types otp sim sim-raft bench bench-site bench-faults slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -113,6 +113,9 @@ otp: $(READY) ## benchmark the actor runtime against pykka, and test 10,000 rand
 
 bench-site: compiled slurm ## run the headline benchmark, a busy site against slurmctld and FLURM (needs root; e.g. ARGS='--runs 3')
 	$(PY) -m bench.site_load --phases headline $(ARGS)
+
+bench-faults: compiled slurm ## play the same jobs and node faults on FLURM and Slurm (needs root; e.g. ARGS='--seed 2')
+	$(PY) -m bench.node_faults $(ARGS)
 
 bench: compiled slurm ## run the benchmarks of single operations, including comparisons with Slurm and HyperQueue
 	$(PY) -m bench
