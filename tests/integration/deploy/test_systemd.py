@@ -23,6 +23,7 @@ from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 300
+TEMPLATES = PROJECT / "flurm/cli/hosts"
 CGROUP2_MOUNT = next(
     (line.split()[1] for line in Path("/proc/mounts").read_text().splitlines() if " cgroup2 " in line), None
 )
@@ -37,6 +38,27 @@ def needs_systemd_host(test):
     return thorough_only(
         pytest.mark.skipif(SKIP_REASON is not None, reason=SKIP_REASON or "")(pytest.mark.timeout(1800)(test))
     )
+
+
+def unit_settings(path: Path) -> dict[str, str]:
+    return dict(re.findall(r"^(\w+)=(.*)", path.read_text(), re.MULTILINE))
+
+
+def test_all_units_start_after_sssd():
+    units = [*DEPLOY.glob("systemd/*.service"), *TEMPLATES.glob("*.service")]
+    assert len(units) == 5
+    for unit in units:
+        assert {"sssd.service", "nss-user-lookup.target"} <= set(unit_settings(unit)["After"].split()), unit
+
+
+def test_installed_controller_unit_is_the_shipped_one_with_job_settings_instead_of_a_sandbox():
+    controller, node = (unit_settings(DEPLOY / "systemd" / name) for name in ("flurm.service", "flurmd.service"))
+    keys = list(controller)
+    sandbox = keys[keys.index("User") : keys.index("WantedBy")]
+    expected = {key: value for key, value in controller.items() if key not in sandbox}
+    expected |= {key: node[key] for key in ("KillMode", "OOMPolicy", "TasksMax", "LimitMEMLOCK", "Delegate")}
+    ignored = {"After": "", "ExecStart": ""}
+    assert unit_settings(TEMPLATES / "flurm.service") | ignored == expected | ignored
 
 
 @needs_analyze
@@ -78,7 +100,7 @@ def booted_hosts(*names: str) -> Iterator[DockerHost]:
     top = Path(tempfile.mkdtemp(prefix="flurm-test-", dir=f"{CGROUP2_MOUNT}{current_cgroup}"))
     host = {
         "image": "systemd",
-        "command": ["/usr/lib/systemd/systemd", "--unit=basic.target"],
+        "command": ["/usr/lib/systemd/systemd", "--unit=multi-user.target"],
         "environment": {"container": "test"},
         "cap_add": ["sys_admin", "sys_resource", "sys_ptrace", "net_admin"],
         "tmpfs": ["/run:mode=755"],
@@ -88,7 +110,7 @@ def booted_hosts(*names: str) -> Iterator[DockerHost]:
             {"type": "bind", "source": str(DEPLOY), "target": "/usr/src/deploy", "read_only": True},
             {"type": "volume", "source": "home", "target": "/home"},
         ],
-        "healthcheck": {"test": ["CMD", "systemctl", "is-active", "basic.target"]},
+        "healthcheck": {"test": ["CMD", "systemctl", "is-active", "multi-user.target"]},
     }
     for name in names:
         (top / name).mkdir()
@@ -102,9 +124,25 @@ def booted_hosts(*names: str) -> Iterator[DockerHost]:
                 for name in names:
                     print(machine.try_shell(f"docker compose exec {name} journalctl -n 40").stdout)
     finally:
-        wait_until(lambda: "populated 0" in (top / "cgroup.events").read_text(), TIMEOUT_S)
-        for group, _, _ in os.walk(top, topdown=False):
-            Path(group).rmdir()
+        remove_cgroup(top)
+
+
+def remove_cgroup(top: Path) -> None:
+    wait_until(lambda: "populated 0" in (top / "cgroup.events").read_text(), TIMEOUT_S)
+    for group, _, _ in os.walk(top, topdown=False):
+        Path(group).rmdir()
+
+
+def power_cycle(machine: DockerHost) -> None:
+    """Kill all hosts, and boot them again from their disks with an empty /run and new cgroups."""
+    machine.check_shell("docker compose kill")
+    for service in machine.services.values():
+        remove_cgroup(Path(service["cgroup_parent"]))
+        Path(service["cgroup_parent"]).mkdir()
+    machine.check_shell(f"docker compose start {' '.join(machine.services)}")
+    for name in machine.services:
+        health = f"docker compose ps --format '{{{{.Health}}}}' {name}"
+        wait_until(lambda health=health: machine.check_shell(health) == "healthy\n", TIMEOUT_S)
 
 
 def run_documented_commands(machine: DockerHost, host: str, label: str) -> None:
@@ -171,3 +209,30 @@ def test_job_runs_with_one_of_three_controllers_stopped():
         output = machine.exec_in("node2", "cd; timeout 250 srun -N2 hostname", "user")
         assert sorted(output.split()) == list(nodes)
         assert "flurm_certificate_expiry_seconds " in machine.exec_in("node1", "curl -sS ctl2:9090/metrics")
+
+
+@needs_systemd_host
+def test_joined_hosts_come_back_after_a_reboot_until_they_leave():
+    units = {"ctl1": "flurm", "ctl2": "flurm", "node1": "flurmd"}
+    with booted_hosts(*units) as machine:
+        join_node, join_controller = re.findall(r"flurm join \S+", machine.exec_in("ctl1", "flurm init"))
+        machine.exec_in("ctl2", join_controller)
+        machine.exec_in("node1", join_node)
+        job = machine.exec_in("node1", "cd; sbatch --parsable --hold -o out --wrap 'srun id -un'", "user").strip()
+
+        power_cycle(machine)
+        for host, unit in units.items():
+            assert (
+                machine.exec_in(host, f"systemctl is-enabled {unit}; systemctl is-active {unit}") == "enabled\nactive\n"
+            )
+        # A majority of two needs both controllers.
+        wait_until(lambda: machine.try_shell(f"docker compose exec node1 scontrol release {job}").exit == 0, TIMEOUT_S)
+        wait_until(lambda: machine.exec_in("node1", f"sacct -j {job} -nXPo state", "user") == "COMPLETED\n", TIMEOUT_S)
+        assert (machine.volume("home") / "user/out").read_text() == "user\n"
+
+        for host in ("node1", "ctl2"):
+            machine.exec_in(host, "flurm leave")
+            assert machine.exec_in(host, "find /etc/systemd -name 'flurm*'") == ""
+            state = machine.exec_in(host, f"systemctl show --value -p LoadState,ActiveState {units[host]}")
+            assert state.split() == ["not-found", "inactive"]
+        assert machine.exec_in("ctl1", "sinfo -hN") == ""

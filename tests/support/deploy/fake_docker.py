@@ -92,11 +92,13 @@ class Container:
             *self.chroot_command(args, user),
         ]
 
-    def start(self) -> subprocess.Popen:
-        """Create and start the container. Return the process that holds its namespaces."""
-        shutil.rmtree(self.directory, ignore_errors=True)
+    def start(self, *, keep_files: bool = False) -> subprocess.Popen:
+        """Start the container, by default from a fresh copy of its image. Return the process with its namespaces."""
+        if not keep_files:
+            shutil.rmtree(self.directory, ignore_errors=True)
+        (self.directory / "begun").unlink(missing_ok=True)
         for subdir in ("root", "upper", "work"):
-            (self.directory / subdir).mkdir(parents=True)
+            (self.directory / subdir).mkdir(parents=True, exist_ok=True)
         with (HOME / "lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             self._set_up_network()
@@ -113,16 +115,16 @@ class Container:
         (self.directory / "holder").write_text(str(parent.pid))
         return parent
 
-    def stop(self) -> None:
-        """Stop the container with SIGTERM. Fail if it does not exit in time, where Docker would kill it."""
+    def stop(self, number: int = signal.SIGTERM) -> None:
+        """Stop the container with a signal. Fail if it does not exit in time, where Docker would kill it."""
         if pid := self.pid:
             pidfd = os.pidfd_open(pid)
-            signal.pidfd_send_signal(pidfd, signal.SIGTERM)
+            signal.pidfd_send_signal(pidfd, number)
             if not select.select([pidfd], [], [], TIMEOUT_S)[0]:
                 sys.exit(f"{self.name} does not end")
         if Path(f"/run/netns/{self.name}").exists():
-            for number, _ in enumerate(self.service.get("networks", ())):
-                check_call("ip", "-netns", self.name, "link", "delete", f"eth{number}")
+            for index, _ in enumerate(self.service.get("networks", ())):
+                check_call("ip", "-netns", self.name, "link", "delete", f"eth{index}")
             check_call("ip", "netns", "delete", self.name)
 
     def is_healthy(self) -> bool:
@@ -291,6 +293,8 @@ def make_parser() -> argparse.ArgumentParser:
         ("ps", "", "--format"),
         ("exec", "-T", "--user"),
         ("stop", "", ""),
+        ("kill", "", ""),
+        ("start", "", ""),
     ):
         command = commands.add_parser(name)
         for flag in flags.split():
@@ -318,8 +322,12 @@ def main(subcommand: str, *args: str) -> None:
             print("healthy" if Container(project, name).is_healthy() else "")
         case "exec", [name, *command]:
             os.execvp("nsenter", Container(project, name).exec_command(command, options.user))
-        case "stop", [name]:
-            Container(project, name).stop()
+        case "stop" | "kill", names:
+            for name in names or reversed(project["services"]):
+                Container(project, name).stop(signal.SIGKILL if options.command == "kill" else signal.SIGTERM)
+        case "start", names:
+            for name in names:
+                Container(project, name).start(keep_files=True)
         case _:
             sys.exit(f"not known here: {args}")
 
