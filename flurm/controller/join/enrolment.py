@@ -23,6 +23,9 @@ from flurm.core.commands import UseJoinToken
 from flurm.core.effects import Rejected
 from flurm.core.nodes import dynamic, join_tokens
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag
+from flurm.core.records.nodes import Node
+from flurm.net.hosts import resolve_host
 from flurm.otp import OtpError, SystemPort
 from flurm.raft.records import Configuration
 from flurm.tls.files import CA, CA_KEY
@@ -53,6 +56,16 @@ def find_closed_port(host: str, ports: dict[str, int]) -> str | None:
     return None
 
 
+def _may_run_node(address: str, node: Node) -> bool:
+    """Return whether a node is waiting for its host, or the host at `address` is its own and was reinstalled."""
+    if node.facts is None or node.address == address or node.flags & (NodeFlag.POWERING_UP | NodeFlag.POWERED_DOWN):
+        return True
+    try:
+        return address in resolve_host(node.address or node.name)
+    except (OSError, UnicodeError):
+        return False
+
+
 def find_conflict(cluster: Cluster, members: Configuration, role: str, name: str, address: str) -> str | None:
     """Return why the cluster cannot take a host with this name and address, or None if it can."""
     if role == CONTROLLER:
@@ -68,8 +81,7 @@ def find_conflict(cluster: Cluster, members: Configuration, role: str, name: str
         node = cluster.nodes.get(name)
         if node is None and not dynamic.can_add_nodes(cluster):
             return f"the cluster already has {len(cluster.nodes)} nodes; raise MaxNodeCount"
-        # A node that was only declared is waiting for its host, and one at the same address has been reinstalled.
-        if node is not None and node.facts is not None and node.address != address:
+        if node is not None and not _may_run_node(address, node):
             return (
                 f"duplicate name: the cluster already has a node {name} at {node.address}. If this host replaces it, "
                 f"first run `flurm scontrol delete nodename={name}`; otherwise choose another name with --name"
