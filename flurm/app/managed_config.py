@@ -207,10 +207,13 @@ def _check_outcome(cluster: Cluster, command: Configure, *, force: bool) -> list
     outcome = configuration.configure(cluster, command)
     if isinstance(outcome.reply, Rejected):
         raise _refusal(outcome.reply.text or outcome.reply.code.value)
-    lost = configuration.count_unfinished_jobs(cluster) - configuration.count_unfinished_jobs(outcome.cluster)
-    if lost > 0 and not force:
-        raise _refusal(f"the change would end {lost} job(s) by removing their node or partition; --force allows that")
-    return [f"the change ends {lost} job(s)"] if lost > 0 else []
+    lost = sorted(configuration.unfinished_jobs(cluster) - configuration.unfinished_jobs(outcome.cluster))
+    if lost and not force:
+        raise _refusal(
+            f"the change would end {len(lost)} job(s), starting with job {lost[0]}, whose node or partition would not "
+            "exist; --force allows that"
+        )
+    return [f"the change ends {len(lost)} job(s)"] if lost else []
 
 
 def _refusal(text: str | None) -> ConfigError:

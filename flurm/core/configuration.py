@@ -82,18 +82,19 @@ def check_cluster_name(cluster: Cluster, command: Configure) -> Rejected | None:
 @versioned
 def check_truncation(cluster: Cluster, after: Cluster, command: Configure) -> Rejected | None:
     """Reject a configuration without nodes or partitions if it would end jobs. Its file is probably truncated."""
-    if command.nodes and command.partitions:
+    has_only_joined_nodes = cluster.config_history and all(map(is_dynamic, cluster.nodes.values()))
+    if (command.nodes or has_only_joined_nodes) and command.partitions:
         return None
-    if lost_jobs := count_unfinished_jobs(cluster) - count_unfinished_jobs(after):
+    if lost_jobs := len(unfinished_jobs(cluster)) - len(unfinished_jobs(after)):
         kind = "partition" if command.nodes else "node"
         text = rejection_texts.EMPTY_CONFIGURATION.render(cluster, kind=kind, count=lost_jobs)
         return Rejected(Refusal.INVALID_ARGUMENT, text)
     return None
 
 
-def count_unfinished_jobs(cluster: Cluster) -> int:
-    """Return the number of pending and active job records that have not finished."""
-    return sum(not cluster.jobs[job_id].state.is_finished for job_id in {*cluster.pending, *cluster.active})
+def unfinished_jobs(cluster: Cluster) -> set[int]:
+    """Return the IDs of the pending and active job records that have not finished."""
+    return {job_id for job_id in (*cluster.pending, *cluster.active) if not cluster.jobs[job_id].state.is_finished}
 
 
 def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:

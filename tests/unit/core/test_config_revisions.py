@@ -4,7 +4,7 @@ from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.apply import apply
 from flurm.core.configuration import MAX_REVISIONS
-from flurm.core.effects import Rejected
+from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster, ConfigRevision, Settings
 from flurm.core.versions import VERSIONS
 from tests.support.core.world import World
@@ -54,3 +54,20 @@ def test_revision_without_declared_nodes_may_end_jobs():
 def test_history_survives_a_snapshot():
     cluster = change(change(EMPTY, 1).cluster, 2).cluster
     assert snapshot.load(snapshot.dump(cluster)).config_history == cluster.config_history
+
+
+def test_restart_is_accepted_while_a_job_requires_a_joined_node_that_has_left():
+    world = World(settings=Settings(max_node_count=2))
+    restart, nodes = world.log[0].with_(nodes=(), keep_changes=True), world.log[0].nodes
+    world.do(restart.with_(revision=ConfigRevision(1, "[flurm]")))
+    assert world.do(c.CreateNodes(0, nodes, now_s=world.now_s)) == Done()
+    world.submit(required_nodes="n1")
+    assert world.do(c.DeleteNodes(0, "n1", now_s=world.now_s)) == Done()
+    assert world.do(restart) == Done()
+
+
+def test_truncated_file_is_rejected_on_a_cluster_that_used_to_be_managed():
+    world = World()
+    world.do(world.log[0].with_(revision=ConfigRevision(1, "[flurm]")))
+    world.start()
+    assert isinstance(world.do(world.log[0].with_(nodes=())), Rejected)
