@@ -53,6 +53,7 @@ from flurm.core.effects import (
     PingNodes,
     ProbeJobNodes,
     RequestRegistrationLater,
+    SendTimeLimit,
     SyncSuspendState,
     TerminateJob,
     WakeMoreSruns,
@@ -448,6 +449,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
             with self._failures.guard("sending requests to nodes"):
                 if isinstance(effect, ProbeJobNodes):
                     state.prober.start(self, state.agents, effect.job_id)
+                elif isinstance(effect, SendTimeLimit):
+                    self._send_time_limit(self._cluster(), effect.job_id, state)
                 tasks = node_rpcs.tasks_for_effect(
                     effect, self._cluster(), prologs=launches_prologs(self.system.env.config)
                 )
@@ -658,12 +661,17 @@ class NodeManager(GenServer[ControllerEnvironment]):
         pings = forwardable_pings(healthy, cluster, self.system.env.config.tree_width, state.heartbeats)
         self._start_forwarded([task for task in pings if task not in state.in_flight], state)
 
+    def _send_time_limit(self, cluster: Cluster, job_id: int, state: State) -> None:
+        """Send an updated job's time limit to its nodes, unless they already have it."""
+        for task in state.time_limits.due_tasks(cluster.jobs[job_id], cluster) if job_id in cluster.active else ():
+            self._start_task(task, state)
+
     def _resend_job_rpcs(self, cluster: Cluster, job_ids: list[int], state: State) -> None:
         """Resend the RPCs that active jobs are waiting for, and check that their sruns and sallocs are alive."""
         for job_id in filter(cluster.active.__contains__, job_ids):
             job = cluster.jobs[job_id]
-            for task in state.time_limits.due_tasks(job, cluster) if job.revision else ():
-                self._start_task(task, state)
+            if job.revision:
+                self._send_time_limit(cluster, job_id, state)
             if job.pinged_by:
                 self._ping_submitter(node_rpcs.TaskKind.PING_CLIENT, job_id, state)
             if job.completing:

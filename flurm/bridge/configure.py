@@ -113,6 +113,7 @@ def _build_settings(config: Config) -> Settings:
         fence_lease_s=config.fence_lease,
         over_time_limit_min=UNLIMITED if config.over_time_limit is None else config.over_time_limit,
         nodes_enforce_time_limits=config.slurm_conf is None,
+        accounts_output_positions=config.slurm_conf is None,
         enforce_part_limits=config.enforce_part_limits,
         job_requeue=config.job_requeue,
         max_launch_failures=config.max_batch_requeue,

@@ -128,6 +128,12 @@ class ProbeJobNodes(msgspec.Struct, frozen=True):
     job_id: int
 
 
+class SendTimeLimit(msgspec.Struct, frozen=True):
+    """Send a job's changed time limit to the nodes that enforce it."""
+
+    job_id: int
+
+
 class PromptRenewal(msgspec.Struct, frozen=True):
     """Ask these nodes to renew the leases of their fenced runs now."""
 
@@ -186,6 +192,7 @@ Effect = (
     | ScheduleSoon
     | PingNodes
     | ProbeJobNodes
+    | SendTimeLimit
     | PromptRenewal
     | RequestRegistrationLater
     | RebootNode

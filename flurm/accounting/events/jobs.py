@@ -331,7 +331,7 @@ def _completion_event(job: Job, state: int, change: ChangeSet) -> AccountingEven
         job_state=int(state),
         req_uid=_cancelling_uid(job, command),
         submit_time=queued_s,
-        system_comment=accounting_comment(cluster.jobs.get(job.id), job.restarts),
+        system_comment=accounting_comment(cluster, job.id, job.restarts),
         tres_alloc_str=_tres_with_energy(cluster, job, command),
     )
 

@@ -13,6 +13,7 @@ from flurm.bridge.replies import rc_response
 from flurm.bridge.run_records import CAUSE_BY_STATE, JobRuns, RunComment, encode_comment
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.outcome import can_modify_job
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, JobRun
 from flurm.core.records.jobs import Job
@@ -67,12 +68,14 @@ def _to_job_runs(job: Job) -> JobRuns:
     )
 
 
-def accounting_comment(job: Job | None, number: int) -> str | None:
+def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None:
     """Return the SystemComment of the run that has just ended, or None if Slurm's columns describe it fully."""
+    job = cluster.jobs.get(job_id)
     if job is None or not job.runs or job.runs[-1].number != number:
         return None
     options = job.spec.fault_tolerance
-    if options == NO_FAULT_TOLERANCE and not any(run.stdout_end or run.stderr_end for run in job.runs):
+    shares_files = any(run.stdout_end or run.stderr_end for run in job.runs)
+    if options == NO_FAULT_TOLERANCE and not (shares_files and cluster.settings.accounts_output_positions):
         return None
     ends = {run.number: (run.stdout_end, run.stderr_end) for run in job.runs[:-1]}
     return encode_comment(RunComment(job.runs[-1].cause, options.retries or 0, options.stall_timeout_s or 0, ends))

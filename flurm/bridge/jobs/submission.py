@@ -137,7 +137,8 @@ def build_het_submit(
         if components and command.spec.user_id != components[0].spec.user_id:
             return Rejected(Refusal.USER_ID_MISSING)
         if components:  # The first component has the script, and its options govern the whole job.
-            command = command.with_(spec=command.spec.with_(fault_tolerance=NO_FAULT_TOLERANCE))
+            requeue = command.spec.requeue or bool(components[0].spec.fault_tolerance.retries)
+            command = command.with_(spec=command.spec.with_(fault_tolerance=NO_FAULT_TOLERANCE, requeue=requeue))
         elif command.spec.fault_tolerance.fence:
             return Rejected(Refusal.NOT_SUPPORTED, "a heterogeneous job cannot be fenced; use #FLURM --no-fence")
         if components and command.spec.buffer_bytes is not None:

@@ -2,10 +2,9 @@
 
 from flurm.bridge.sanitize import restore_text
 from flurm.core.compat import capabilities
-from flurm.core.jobs.overdue import expiry_s
+from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
-from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.gres import GPU, SHARED_GRES
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import GPU_USAGE_TRES
@@ -22,7 +21,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["stall_timeout_s"] = requested.stall_timeout_s
         if requested.heartbeat_file:
             options["heartbeat_file"] = restore_text(requested.heartbeat_file)
-    if nodes_enforce_time_limit(job, cluster) and (left_s := time_left_s(job, cluster, now_s)) is not None:
+    if nodes_enforce_time_limit(cluster, job) and (left_s := time_left_s(job, cluster, now_s)) is not None:
         options["time_left_s"] = left_s
     if job.runs:
         options["reports_output"] = True
@@ -38,11 +37,6 @@ def is_supervised(job: Job, cluster: Cluster) -> bool:
     """Return whether the daemons on all of a job's nodes understand run options."""
     nodes = map(cluster.nodes.get, job.node_names)
     return all(node and node.facts and node.facts.supervises_runs for node in nodes)
-
-
-def nodes_enforce_time_limit(job: Job, cluster: Cluster) -> bool:
-    """Return whether the site or the job asks that nodes enforce the job's time limit while they are cut off."""
-    return cluster.settings.nodes_enforce_time_limits or job.spec.fault_tolerance != NO_FAULT_TOLERANCE
 
 
 def time_left_s(job: Job, cluster: Cluster, now_s: int) -> int | None:

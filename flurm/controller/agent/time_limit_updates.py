@@ -1,14 +1,15 @@
 """Tracking of the changed time limits that nodes must learn before they are cut off.
 
-A launch carries the job's limit, so only jobs that have been updated need a message. A new leader repeats those
-messages. If one is late, no harm is done while the node can reach a controller, because it asks before it ends a job.
+A launch carries the job's limit, so only jobs that have been updated need a message. It is sent when the update
+commits. Heartbeats repeat it for a job that was still being launched then, and under a new leader. If one is
+late, no harm is done while the node can reach a controller, because it asks before it ends a job.
 """
 
 import msgspec
 
-from flurm.bridge.nodes.run_options import is_supervised, nodes_enforce_time_limit
+from flurm.bridge.nodes.run_options import is_supervised
 from flurm.controller.agent.tasks import AgentTask, TaskKind
-from flurm.core.jobs.overdue import expiry_s
+from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 
@@ -21,9 +22,10 @@ class TimeLimitUpdates(msgspec.Struct):
     def due_tasks(self, job: Job, cluster: Cluster) -> list[AgentTask]:
         """Return the tasks that send an updated job's time limit to its nodes, unless they were returned before."""
         limit = job.restarts, expiry_s(cluster, job)
-        if self.sent.get(job.id) == limit or not (job.is_launched and nodes_enforce_time_limit(job, cluster)):
+        if self.sent.get(job.id) == limit or job.launch == "prolog" or not nodes_enforce_time_limit(cluster, job):
             return []
-        self.sent[job.id] = limit
+        if job.is_launched:  # Otherwise this message may overtake a launch that carries the old limit.
+            self.sent[job.id] = limit
         nodes = job.node_names if is_supervised(job, cluster) else ()
         # The text keeps a task from counting as a duplicate of one that is in flight with an older limit.
         return [AgentTask(TaskKind.TIME_LIMIT, name, job.id, job.restarts, text=str(limit)) for name in nodes]

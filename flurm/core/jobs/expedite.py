@@ -5,7 +5,7 @@ because an Epilog fails or a node is lost.
 """
 
 from flurm.core.compat.dispatch import versioned
-from flurm.core.policy.priority import MAX_PRIORITY
+from flurm.core.policy.priority import MAX_PRIORITY, clamp_priority, with_multifactor_priority
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.fault_tolerance import RunCause
@@ -33,6 +33,14 @@ def applies(cluster: Cluster, job: Job, cause: RunCause) -> bool:
 def with_top_priority(job: Job) -> Job:
     """Return the job with the highest priority, which periodic calculations leave alone."""
     return job.with_(priority=MAX_PRIORITY, priorities=(), has_fixed_priority=True)
+
+
+def without_top_priority(cluster: Cluster, job: Job) -> Job:
+    """Give a requeued job the priority of a new one if it still has that of an earlier expedited requeue."""
+    if not (job.has_fixed_priority and job.priority == MAX_PRIORITY and is_requested(cluster, job)):
+        return job
+    job = job.with_(priority=clamp_priority(cluster.next_priority - job.spec.nice), has_fixed_priority=False)
+    return with_multifactor_priority(cluster, job)
 
 
 def release_after_node_fault(cluster: Cluster, job: Job) -> Job:

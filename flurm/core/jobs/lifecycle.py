@@ -425,10 +425,12 @@ def requeue(
     assert job.allocation is not None
     mask = job.allocation.node_mask
     cluster, job = runs.record_run(cluster, job, cause, failed_nodes, now_s)
-    if expedite.applies(cluster, job, cause):
+    if is_expedited := expedite.applies(cluster, job, cause):
         job = expedite.with_top_priority(job) if job.priority else job
         delay = retries.needs_requeue_delay(cluster, job)
     requeued = _reset_for_requeue(cluster, job, now_s, reason=reason, hold=hold, delay=delay)
+    if not is_expedited:
+        requeued = expedite.without_top_priority(cluster, requeued)
     if not show_hold_reason:
         requeued = requeued.with_(requeue_held=False)
     requeued = requeued.with_(flags=requeued.flags | JobFlag.COMPLETING, completing=mask)
@@ -445,7 +447,8 @@ def requeue(
 def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outcome:
     """Requeue a finished job, send the requeue mail and request a scheduling cycle."""
     delay = True
-    if expedite.is_requested(cluster, job) and job.priority:
+    # A job that was cancelled while it was pending has not waited for its turn yet.
+    if expedite.is_requested(cluster, job) and job.priority and job.node_names:
         job, delay = expedite.with_top_priority(job), retries.needs_requeue_delay(cluster, job)
     cluster = requeue_silently(mail.notify_requeue(cluster, job, now_s), job, now_s, hold=hold, delay=delay)
     return Outcome(cluster, effects=(ScheduleSoon(),))

@@ -3,6 +3,7 @@
 from flurm.core.jobs.defaults import misses_deadline
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 
@@ -16,6 +17,11 @@ def expiry_s(cluster: Cluster, job: Job) -> int | None:
     if partition is not None and partition.over_time_limit_min is not None:
         overtime_min = partition.over_time_limit_min
     return None if overtime_min == UNLIMITED else job.end_s + 60 * overtime_min
+
+
+def nodes_enforce_time_limit(cluster: Cluster, job: Job) -> bool:
+    """Return whether the site or the job asks that nodes enforce the job's time limit while they are cut off."""
+    return cluster.settings.nodes_enforce_time_limits or job.spec.fault_tolerance != NO_FAULT_TOLERANCE
 
 
 def is_out_of_time(cluster: Cluster, job: Job, now_s: int) -> bool:

@@ -39,9 +39,7 @@ def covers(cluster: Cluster, job: Job, cause: RunCause) -> bool:
 
 def should_retry(cluster: Cluster, job: Job, cause: RunCause) -> bool:
     """Return whether the job runs again after its current run fails for this cause."""
-    # Only the restart count travels with a job between the clusters of a federation.
-    used = job.retries_used if job.federation is None else job.restarts
-    return covers(cluster, job, cause) and used < (options_of(cluster, job).retries or 0)
+    return covers(cluster, job, cause) and job.retries_used < (options_of(cluster, job).retries or 0)
 
 
 def delay_s(cluster: Cluster, job: Job, cause: RunCause, now_s: int) -> int:
@@ -59,6 +57,8 @@ def delay_s(cluster: Cluster, job: Job, cause: RunCause, now_s: int) -> int:
         lambda run: run.end_s - run.start_s < STABLE_RUN_S, islice(reversed(job.runs), job.retries_used)
     )
     doublings = sum(run.cause is not RunCause.NODE_FAILURE for run in short_runs)
+    if doublings == len(job.runs):  # The series of failures may have begun before the oldest remembered run.
+        doublings = job.retries_used
     return max(first_s, min(first_s << doublings, MAX_BACKOFF_S))
 
 

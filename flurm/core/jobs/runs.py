@@ -12,6 +12,8 @@ from flurm.core.records.jobs import Job
 
 MAX_RUNS = 10
 """The number of ended runs that a job remembers."""
+MIN_RUNS, MAX_NODE_NAMES = 3, 2560
+"""A wide job remembers fewer runs, because each one lists its nodes. Accounting keeps all of them."""
 
 
 @versioned
@@ -33,4 +35,11 @@ def record_run(
     cluster = failures.record_run(cluster, job, run)
     if cluster.settings.quarantine is not None:
         cluster = avoidance.follow_run(cluster, job, run)
-    return cluster, job if is_first_success else job.with_(runs=(*job.runs, run)[-MAX_RUNS:])
+    return cluster, job if is_first_success else job.with_(runs=_bounded((*job.runs, run)))
+
+
+def _bounded(runs: tuple[JobRun, ...]) -> tuple[JobRun, ...]:
+    runs = runs[-MAX_RUNS:]
+    while len(runs) > MIN_RUNS and sum(len(run.nodes) for run in runs) > MAX_NODE_NAMES:
+        runs = runs[1:]
+    return runs

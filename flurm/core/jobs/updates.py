@@ -7,9 +7,10 @@ import msgspec
 
 from flurm.core.commands import UpdateJob
 from flurm.core.compat.dispatch import versioned
-from flurm.core.effects import Rejected, ScheduleSoon
+from flurm.core.effects import Rejected, ScheduleSoon, SendTimeLimit
 from flurm.core.jobs import access_checks, accounts, arrays, dependencies, invalid_dependencies, lifecycle, resize
 from flurm.core.jobs.derived_fields import recompute_derived
+from flurm.core.jobs.overdue import nodes_enforce_time_limit
 from flurm.core.jobs.submission import assign_initial_priority, with_pending_reason
 from flurm.core.jobs.target_actions import apply_to_target, report_missing_tasks
 from flurm.core.jobs.top import MAX_NICE
@@ -131,7 +132,10 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         cluster, text_budget.job_text_size(job.spec, job.script), _reserve_uid(job)
     ):
         return rejected(cluster, Refusal.MAX_JOBS)
-    return _update_scheduling(cluster, job, command)
+    outcome = _update_scheduling(cluster, job, command)
+    if "time_limit_min" in command.spec_changes and job.id in cluster.active and nodes_enforce_time_limit(cluster, job):
+        return outcome._replace(effects=(SendTimeLimit(job.id),))
+    return outcome
 
 
 def _update_scheduling(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
@@ -273,7 +277,8 @@ def _update_and_shrink(cluster: Cluster, job: Job, command: UpdateJob) -> Outcom
     outcome = _update_one(cluster, job, command.with_(spec_changes=other_changes))
     if isinstance(outcome.reply, Rejected) or not names:
         return outcome
-    return resize.release_nodes(outcome.cluster, outcome.cluster.jobs[job.id], names, command.now_s)
+    shrunk = resize.release_nodes(outcome.cluster, outcome.cluster.jobs[job.id], names, command.now_s)
+    return shrunk._replace(effects=(*outcome.effects, *shrunk.effects))
 
 
 def _is_release_in_inactive_partition(cluster: Cluster, job: Job, command: UpdateJob) -> bool:

@@ -55,6 +55,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     over_time_limit_min: int = 0
     nodes_enforce_time_limits: bool = False
     """Whether nodes also enforce the time limits of jobs that have no fault tolerance options."""
+    accounts_output_positions: bool = False
+    """Whether such jobs also get a SystemComment in accounting if their runs share an output file."""
     enforce_part_limits: str = "NO"
     """NO, ANY or ALL."""
     job_requeue: bool = True

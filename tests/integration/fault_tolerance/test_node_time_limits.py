@@ -10,6 +10,8 @@ from tests.thorough import thorough_only
 
 pytestmark = thorough_only
 
+NO_HEARTBEATS = "heartbeat_interval = 600000\nheartbeat_timeout = 1800000"
+
 
 def node_log(cluster):
     return (cluster.config.parent / "n1.log").read_text()
@@ -40,11 +42,19 @@ def test_nodes_end_overdue_jobs_while_the_controller_is_down(tmp_path):
                 controller.terminate()
 
 
+def test_new_time_limit_reaches_the_node_without_a_heartbeat(tmp_path):
+    with flurm.testing.cluster(toml=NO_HEARTBEATS) as cluster:
+        job = cluster.submit("echo; sleep 600", chdir=tmp_path, time="10:00")
+        next(job.follow())
+        run_command(cluster, "scontrol", "update", f"JobId={job.id}", "TimeLimit=5")
+        wait_until(lambda: "received a job's time limit" in node_log(cluster))
+
+
 def test_node_that_missed_an_extension_asks_the_controller(tmp_path):
-    with flurm.testing.cluster(toml="heartbeat_interval = 600000\nheartbeat_timeout = 1800000") as cluster:
+    with flurm.testing.cluster(toml=NO_HEARTBEATS) as cluster:
         job = cluster.submit("echo; until [ -e done ]; do sleep 1; done", chdir=tmp_path, time="1:00")
         next(job.follow())
-        run_command(cluster, "scontrol", "update", f"JobId={job.id}", "TimeLimit=10")
+        run_command(cluster, "scontrol", "update", f"PartitionName={job.info().partition}", "OverTimeLimit=10")
         wait_until(lambda: "checked the time limit of an overdue job" in node_log(cluster), 180)
         (tmp_path / "done").touch()
         assert job.wait(60) == 0

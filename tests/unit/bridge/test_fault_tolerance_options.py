@@ -123,6 +123,13 @@ def test_heterogeneous_job_has_the_options_of_its_first_component_and_cannot_be_
     assert [item.spec.fault_tolerance.retries for item in (command, *command.other_components)] == [1, None]
 
 
+def test_retries_make_all_components_of_a_heterogeneous_job_requeueable():
+    components = [make_job_description(script=script) for script in ("#!/bin/sh\n#FLURM --retries=1", None)]
+    request, config = wire.JobDescriptionList(components), replace(CONFIG, job_requeue=False)
+    command = dispatch("REQUEST_SUBMIT_BATCH_HET_JOB", request, state=STATE, config=config).command
+    assert command.other_components[0].spec.requeue
+
+
 def test_crontab_refuses_options():
     request = wire.CrontabUpdateRequest(crontab="\n#FLURM --retries=1\n@daily true\n", uid=ALICE, gid=ALICE)
     _, response = dispatch("REQUEST_UPDATE_CRONTAB", request, state=STATE, config=replace(CONFIG, scron_enable=True))

@@ -365,3 +365,43 @@ def test_expediting_is_shown_only_to_clients_that_know_the_state(version, shown)
     job_id = world.start(bit_flags=expedite.EXPEDITED_REQUEUE)
     world.do(failure(world, job_id, "node-failure"))
     assert format_job_state(job_info(world.cluster, world.job(job_id), version, 0, str).job_state) == shown
+
+
+def test_failed_launch_ends_the_priority_of_an_earlier_expedited_requeue():
+    world = make_world(nodes=1)
+    job_id, other = world.start(bit_flags=expedite.EXPEDITED_REQUEUE), world.submit()
+    world.requeue(job_id)
+    start_again(world, job_id)
+    world.requeue(job_id, ROOT, launch_failed=True)
+    assert 0 < world.job(job_id).priority < world.job(other).priority
+
+
+def test_cancelling_and_requeueing_a_pending_job_does_not_expedite_it():
+    world = make_world()
+    world.kill(job_id := world.submit(bit_flags=expedite.EXPEDITED_REQUEUE))
+    assert world.requeue(job_id) == Done()
+    assert not expedite.is_expediting(world.job(job_id))
+
+
+def test_node_failure_of_a_hetjob_is_recorded_only_on_the_failed_node():
+    world = make_world()
+    world.do(failure(world, start_hetjob(world, **retrying())[1], "node-failure"))
+    assert list(world.cluster.node_failures) == ["n2"]
+
+
+def test_failed_hetjob_is_no_evidence_against_a_single_node():
+    world = make_world()
+    world.do(failure(world, start_hetjob(world, **retrying())[0], "exit").with_(is_cleaned_up=True))
+    assert [each.node_count for [each] in world.cluster.node_failures.values()] == [2, 2]
+
+
+def test_wide_job_remembers_fewer_runs_and_still_backs_off():
+    width = runs.MAX_NODE_NAMES // (runs.MIN_RUNS + 1) + 1
+    world = make_world(nodes=width)
+    job_id = world.start(min_nodes=width, **retrying(9))
+    for _ in range(4):
+        world.do(failure(world, job_id, "exit"))
+        start_again(world, job_id)
+    world.do(failure(world, job_id, "exit"))
+    job = world.job(job_id)
+    assert ([run.number for run in job.runs], job.spec.begin_s - world.now_s) == ([2, 3, 4], 16)

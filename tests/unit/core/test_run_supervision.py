@@ -2,13 +2,15 @@
 
 import pytest
 
+from flurm.bridge.configure import build_configure_command
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.run_history import accounting_comment
 from flurm.bridge.nodes.credentials import job_credential
 from flurm.bridge.nodes.launch import batch_launch
 from flurm.bridge.nodes.run_reports import handle_run_message
 from flurm.config.records import Config
 from flurm.core import commands as c
-from flurm.core.effects import Done, Rejected
+from flurm.core.effects import Done, Rejected, SendTimeLimit
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.core.records.nodes import NodeFacts
@@ -124,3 +126,26 @@ def test_peak_memory_of_a_run_is_that_of_its_largest_step(step_peak, script_peak
     world.do(c.StepEnded(now_s=world.now_s, job_id=job_id, step_id=0, first=0, last=0, used=memory(step_peak)))
     world.do(c.BatchEnded(job_id, "n1", 256, used=memory(script_peak), now_s=world.now_s))
     assert [run.peak_memory_bytes for run in world.job(job_id).runs] == [9]
+
+
+def site(slurm_conf):
+    return World(settings=build_configure_command(Config(slurm_conf=slurm_conf), now_s=0, keep_changes=False).settings)
+
+
+@pytest.mark.parametrize("slurm_conf", [None, "slurm.conf"])
+def test_new_time_limit_is_sent_only_to_nodes_that_enforce_it(slurm_conf):
+    world = site(slurm_conf)
+    world.update(job_id := world.start(), time_limit_min=5)
+    assert (SendTimeLimit(job_id) in world.effects) == (slurm_conf is None)
+
+
+@pytest.mark.parametrize("slurm_conf", [None, "slurm.conf"])
+def test_requeued_job_without_options_has_no_system_comment_with_a_slurm_conf(slurm_conf):
+    world = site(slurm_conf)
+    world.requeue(job_id := world.start())
+    world.finish_epilogs(job_id)
+    world.update(job_id, begin_s=0)
+    world.schedule()
+    world.do(c.RecordOutputEnd(job_id, 0, 80, 80, now_s=world.now_s))
+    world.end(job_id)
+    assert (accounting_comment(world.cluster, job_id, 1) is None) == bool(slurm_conf)

@@ -11,7 +11,7 @@ from flurm.core.records.node_health import NodeFailure
 MAX_FAILURES_PER_NODE = 16
 MAX_NODES_PER_FAILURE = 16
 """A wider run says little about any one node, so its failure is recorded for the first node only."""
-FAILURE_CAUSES = frozenset(RunCause) - {RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED, RunCause.COMPLETED}
+FAILURE_CAUSES = frozenset(cause for cause in RunCause if cause.is_failure)
 
 
 def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
@@ -28,7 +28,9 @@ def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
 
 def recorded_nodes(run: JobRun) -> tuple[str, ...]:
     """Return the nodes on which a failed run is recorded."""
-    return run.failed_nodes or (run.nodes if len(run.nodes) <= MAX_NODES_PER_FAILURE else run.nodes[:1])
+    if run.cause is RunCause.NODE_FAILURE:  # It has none if it lost its partition, or another component lost a node.
+        return run.failed_nodes
+    return run.nodes if len(run.nodes) <= MAX_NODES_PER_FAILURE else run.nodes[:1]
 
 
 def update_failures(cluster: Cluster, name: str, matches: Callable[[NodeFailure], bool], **changes: object) -> Cluster:
@@ -41,9 +43,9 @@ def update_failures(cluster: Cluster, name: str, matches: Callable[[NodeFailure]
 
 
 def _record_failure(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
-    failure = NodeFailure(
-        job.id, job.spec.user_id, run.cause, run.end_s, run.exit_status, node_count=len(run.failed_nodes or run.nodes)
-    )
+    # Any node of a hetjob can have caused its failure. A component that has already cleaned up had at least one.
+    node_count = len(run.failed_nodes) or sum(len(each.node_names) or 1 for each in cluster.components_of(job))
+    failure = NodeFailure(job.id, job.spec.user_id, run.cause, run.end_s, run.exit_status, node_count=node_count)
     if cluster.settings.quarantine is None:  # Successes, which could clear it, are not tracked then.
         failure = failure.with_(is_cleared=True)
     if job.array is not None:
