@@ -37,6 +37,7 @@ from flurm.controller.agent.tasks import (
 )
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.core import commands as c
+from flurm.core.compat import capabilities
 from flurm.core.nodes import gres_validation
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
@@ -499,7 +500,7 @@ def _ping(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: Base
     must_register = gres_validation.needs_gres_report(cluster, node) or _is_unregistered_since_import(
         cluster, node, env
     )
-    must_register = must_register or _needs_revalidation(cluster, node, env)
+    must_register = must_register or _needs_revalidation(cluster, node, env) or _may_supervise(cluster, node, env)
     if node.facts is None or node.state is not NodeState.IDLE or node.sleep or must_register:
         return (yield from _request_registration(task, attempt, cluster, node, env))
     try:
@@ -528,6 +529,13 @@ def _is_unregistered_since_import(cluster: Cluster, node: Node, env: BaseEnviron
     """Return whether the node's daemon predates a state import and has not registered with this controller."""
     is_older = node.facts is not None and node.facts.daemon_start_s <= cluster.imported_s
     return bool(cluster.imported_s) and is_older and node.name not in env.published.registered_s
+
+
+def _may_supervise(cluster: Cluster, node: Node, env: BaseEnvironment) -> bool:
+    """Return whether a flurmd may have reported its support for fencing only to a release that ignored it."""
+    if node.name in env.published.registered_s or not capabilities.supports_fault_tolerance(cluster):
+        return False
+    return node.facts is not None and node.facts.is_flurm and node.lacks_supervision
 
 
 def _needs_revalidation(cluster: Cluster, node: Node, env: BaseEnvironment) -> bool:

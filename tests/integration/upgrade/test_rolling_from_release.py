@@ -1,4 +1,4 @@
-"""Three controllers of the real release 95a7e4d2 are upgraded one at a time while jobs and steps run."""
+"""Three controllers of a real earlier release are upgraded one at a time while jobs and steps run."""
 
 import contextlib
 import re
@@ -11,7 +11,13 @@ from flurm.core import versions
 from tests.support.faults.daemons import ControlConnection
 from tests.support.faults.ha_cluster import BIN_DIR, NODES, HaCluster, ha_skip_reason
 from tests.support.slurm.sandbox import CLUSTER_DIR
-from tests.support.upgrade.releases import CURRENT_SOURCE, SECOND_RELEASE, pythonpath_prefix, unpack_release
+from tests.support.upgrade.releases import (
+    CURRENT_SOURCE,
+    LAST_WITHOUT_FAULT_TOLERANCE,
+    SECOND_RELEASE,
+    pythonpath_prefix,
+    unpack_release,
+)
 
 pytestmark = [pytest.mark.slurm, pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))]
 
@@ -87,8 +93,9 @@ class UpgradingCluster(HaCluster):
 
 
 @pytest.mark.timeout(900)
-def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path):
-    old, newest = unpack_release(tmp_path, SECOND_RELEASE), versions.supported_range()[1]
+@pytest.mark.parametrize(("release", "old_version"), [(SECOND_RELEASE, 2), (LAST_WITHOUT_FAULT_TOLERANCE, 4)])
+def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path, release, old_version):
+    old, newest = unpack_release(tmp_path, release), versions.supported_range()[1]
     with UpgradingCluster(old) as cluster:
         long_jobs = [cluster.submit(f"-w {node}", gate_path="/mnt/root/end") for node in NODES]
         cluster.submit(f"-d afterok:{long_jobs[0]}")
@@ -108,17 +115,20 @@ def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_pat
             history.update(current)
 
         cluster.restart("c1")
-        check_with_leader("c1", version=2)
+        check_with_leader("c1", old_version)
         cluster.restart("c1", old)  # A downgrade is possible until the new version is active.
         cluster.restart("c2")
         cluster.restart("n1")
-        check_with_leader("c1", version=2)
+        check_with_leader("c1", old_version)
         cluster.restart("c1")
-        check_with_leader("c2", version=2)
+        check_with_leader("c2", old_version)
         cluster.wait_for_digest_comparison("c1")
-        check_with_leader("c3", version=2)
+        check_with_leader("c3", old_version)
         cluster.restart("c3")
         check_with_leader("c3", newest)
+        cluster.sandbox.write("/mnt/root/fenced.sh", "#!/bin/sh\n#FLURM --fence\ntrue\n")
+        fenced = "sbatch --test-only --mem=50 /mnt/root/fenced.sh"
+        cluster.wait_until("the upgraded node can fence", lambda: cluster.sandbox.run(fenced).exit == 0)
         cluster.restart("n2")
         check_with_leader("c1", newest)
 

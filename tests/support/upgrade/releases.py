@@ -18,6 +18,7 @@ from tests.support.faults.daemons import Daemons, is_running
 
 FIRST_RELEASE = "13b9d49"
 SECOND_RELEASE = "95a7e4d2"
+LAST_WITHOUT_FAULT_TOLERANCE = "16948413"
 LAST_WITH_OLD_NAMES = "0b2c18ba"
 """The last commit that has the module and symbol names which `flurm.aliases` preserves."""
 CURRENT_SOURCE = Path(__file__).parents[3]
@@ -55,8 +56,9 @@ def pythonpath_prefix(source_dir: Path | str) -> tuple[str, ...]:
 class MixedCluster(Daemons):
     """A controller and a node daemon that may run different releases. Entering the context starts both."""
 
-    def __init__(self, controller: Path, node: Path) -> None:
-        super().__init__(command_prefix=pythonpath_prefix(controller), embedded_node=False, heartbeat_interval=1000)
+    def __init__(self, controller: Path, node: Path, **settings: object) -> None:
+        settings = {"embedded_node": False, "heartbeat_interval": 1000} | settings
+        super().__init__(command_prefix=pythonpath_prefix(controller), **settings)
         self._node_source = node
         with self.config.open("a") as config:
             config.write(NODE_CONFIG.format(port=self.node_port))
