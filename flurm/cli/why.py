@@ -66,7 +66,7 @@ def _print_state(name: str, records: list[JobInfo], controller: ControllerClient
     tasks = Counter(state_names.format_job_state(job.job_state) for job in records for _ in array_task_ids(job))
     if tasks.total() > 1 and all(map(jobs.is_finished, records)):
         state_counts = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
-        click.echo(f"Job {name} is not pending: all of its array tasks have ended ({state_counts}).")
+        click.echo(f"All array tasks of job {name} have ended ({state_counts}).")
         return
     waiting = sorted((record for record in records if jobs.base_state(record) in _WAITING), key=array_task_ids)
     for job in waiting or [min(records, key=jobs.is_finished)]:
@@ -90,4 +90,6 @@ def _explain_job(job: JobInfo, controller: ControllerClient) -> str:
             raise
     if jobs.is_pending(job):
         return f"Job {jobs.format_job_id(job)} is pending: {jobs.format_reason(job)}."
+    if jobs.is_finished(job):
+        return f"Job {jobs.format_job_id(job)} has ended as {state_names.format_job_state(jobs.base_state(job))}."
     return f"Job {jobs.format_job_id(job)} is not pending: it is {state_names.format_job_state(job.job_state)}."

@@ -153,7 +153,11 @@ def _describe_not_pending(cluster: Cluster, job: Job) -> str | None:
         )
     if job.prolog_nodes:
         return "is waiting for the Prolog to finish on its allocated nodes"
-    return None if job.is_pending else f"is not pending: it is {'COMPLETING' if job.is_completing else job.state.name}"
+    if job.state.is_finished:
+        return f"has ended as {job.state.name}{' and is still COMPLETING' if job.is_completing else ''}"
+    if job.unconfirmed_cause is not None:
+        return "has failed, and the controller is checking whether one of its nodes is dead"
+    return None if job.is_pending else f"is not pending: it is {job.state.name}"
 
 
 def _describe_not_queued(cluster: Cluster, job: Job, now_s: int) -> str | None:

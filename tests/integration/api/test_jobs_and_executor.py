@@ -390,7 +390,7 @@ def test_purged_job_is_read_from_history(tmp_path, monkeypatch):
         job.cancel()
         assert flurm_command("logs", str(job)).stdout == "kept\n"
         state, _, run, _, output = flurm_command("why", str(job)).stdout.splitlines()
-        assert state == f"Job {job} is not pending: it is FAILED."
+        assert state == f"Job {job} has ended as FAILED."
         assert (run, output) == ("Run 1 on n1: exited with code 4", "  | kept")
 
 

@@ -98,7 +98,7 @@ def test_suggested_task_belongs_to_the_array(controller):
     ("name", "line"),
     [
         ("12_[7-8]", "of 12"),
-        ("12_5", "Job 12_5 is not pending: it is CANCELLED."),
+        ("12_5", "Job 12_5 has ended as CANCELLED."),
         ("20+1", "of 21"),
         ("30", "of 31"),
     ],
@@ -126,7 +126,7 @@ def test_dependency_on_unknown_job_logs_warning(controller, caplog):
 
 def test_why_summarises_all_tasks_of_finished_array(controller):
     assert run_command(why, "12_[3-5]") == [
-        "Job 12_[3-5] is not pending: all of its array tasks have ended (1 CANCELLED, 1 COMPLETED, 1 FAILED)."
+        "All array tasks of job 12_[3-5] have ended (1 CANCELLED, 1 COMPLETED, 1 FAILED)."
     ]
 
 

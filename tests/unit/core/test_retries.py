@@ -16,6 +16,7 @@ from flurm.core.records.enums import JobFlag, JobState, MailType, NodeState, Ref
 from flurm.core.records.fault_tolerance import FaultTolerance, RunCause
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding_effects
+from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.versions import Version
 from tests.support.core.world import ALICE, ROOT, World, rejection_code, spec_and_script
 
@@ -405,3 +406,17 @@ def test_wide_job_remembers_fewer_runs_and_still_backs_off():
     world.do(failure(world, job_id, "exit"))
     job = world.job(job_id)
     assert ([run.number for run in job.runs], job.spec.begin_s - world.now_s) == ([2, 3, 4], 16)
+
+
+def test_why_follows_a_failed_job_from_its_probe_to_its_end():
+    world = make_world()
+    fail_with_probe(world, job_id := world.start(min_nodes=2))
+
+    def why():
+        return explain_pending(world.cluster, world.job(job_id), {}, world.now_s)
+
+    assert "checking whether one of its nodes is dead" in why()
+    world.do(c.NodesProbed(job_id, 0, now_s=world.now_s))
+    assert why() == "Job 1 has ended as FAILED and is still COMPLETING."
+    world.finish_epilogs(job_id)
+    assert why() == "Job 1 has ended as FAILED."
