@@ -16,7 +16,7 @@ from bench.node_faults.plan import PROBE_NODES, WORK_NODES, Job
 from bench.node_faults.scoring import Line, parse_log
 from bench.node_faults.sides import Side
 from tests.support.slurm.chroots import BY_RELEASE
-from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
+from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.hosts import add_bridge
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Sandbox
 
@@ -46,6 +46,16 @@ SlurmdParameters=config_overrides
 NodeName={",".join(NODES)} CPUs=1 RealMemory=1000
 PartitionName=work Nodes={",".join(WORK_NODES)} State=DOWN
 """ + "".join(f"PartitionName={name} Nodes={','.join(nodes)}\n" for name, nodes in PROBE_NODES.items())
+
+_FLURM_TOML_PATH = f"{CLUSTER_DIR}/flurm.toml"
+_FLURM_TOML = f"""\
+[flurm]
+slurm_conf = "/etc/slurm/slurm.conf"
+munge_key = "{MUNGE_KEY}"
+state_dir = "{CLUSTER_DIR}/state"
+log_dir = "{CLUSTER_DIR}/log"
+quarantine = true
+"""
 
 _BOOT = f"""
 hostname $node
@@ -97,11 +107,14 @@ class Cluster:
         self._run(f"mkdir -m 777 {_JOBS_DIR} {_JOBS_DIR}/ticks")
         sandbox.write(f"{_JOBS_DIR}/payload.sh", Path(__file__).with_name("payload.sh").read_text())
         if self.side.is_flurm:
-            start_flurm(sandbox, "", nodes=(), settings="quarantine = true\n")
+            sandbox.write(_FLURM_TOML_PATH, _FLURM_TOML)
+            daemon = [str(PROGRAMS / "flurm"), "foreground", "--config", _FLURM_TOML_PATH]
         else:
             sandbox.write("/etc/slurm/cgroup.conf", f"CgroupPlugin={'disabled' if self._is_foreign else 'cgroup/v1'}\n")
             self._run(f"mkdir {CLUSTER_DIR}/state")
-            sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/slurmctld.log", foreign=self._is_foreign)
+            daemon = ["slurmctld", "-D"]
+        # Linux divides CPU time among sessions, so daemons in one session would starve each other on a busy host.
+        sandbox.spawn(["setsid", *daemon], f"{CLUSTER_DIR}/controller.log", foreign=self._is_foreign)
         for node in NODES:
             self.boot(node)
 
@@ -109,7 +122,7 @@ class Cluster:
         """Power a node on, which starts its daemon."""
         daemon = ["slurmd", "-D", "-N", node]
         if self.side.is_flurm:
-            daemon = [str(PROGRAMS / "flurmd"), "-D", "-N", node, "--config", f"{CLUSTER_DIR}/flurm.toml"]
+            daemon = [str(PROGRAMS / "flurmd"), "-D", "-N", node, "--config", _FLURM_TOML_PATH]
             daemon += ["--spool-dir", f"{CLUSTER_DIR}/spool.{node}"]
         variables = {
             "node": node,
@@ -119,7 +132,7 @@ class Cluster:
             "node_without_data": self._node_without_data,
         }
         uptime_s = int(time.clock_gettime(time.CLOCK_BOOTTIME))
-        unshare = shlex.split(f"unshare --uts --mount --net --pid --time --boottime=-{uptime_s} --fork")
+        unshare = shlex.split(f"setsid unshare --uts --mount --net --pid --time --boottime=-{uptime_s} --fork")
         self.sandbox.spawn(
             [*unshare, "bash", "-ec", _BOOT, "boot", *daemon], f"{CLUSTER_DIR}/{node}.log", env=variables
         )
@@ -162,7 +175,7 @@ class Cluster:
 
     def save_logs(self, directory: Path) -> None:
         """Copy the logs of the daemons and jobs out of the sandbox."""
-        ignored = shutil.ignore_patterns("spool.*", "state", "flurm", "ticks", "*.key")
+        ignored = shutil.ignore_patterns("spool.*", "state", "ticks", "*.key")
         shutil.copytree(self.sandbox.host_path(CLUSTER_DIR), directory, ignore=ignored, dirs_exist_ok=True)
 
     def run_client(self, command: str, user: str = "root") -> str:
