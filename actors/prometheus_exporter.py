@@ -102,14 +102,17 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
     def _start_servers(self, sockets: Iterable[socket.socket]) -> HttpServerGroup:
         """Start an HTTP server on each socket, and publish and return the servers."""
         from flurm.net.server import http_servers
+        from flurm.web.certificate import WebCertificate
 
-        servers = []
+        config, servers = self.system.env.config, []
+        certificate = WebCertificate(config) if config.uses_https and config.http_port else None
         for sock in sockets:
             application, connection = APP_BY_SOCKET[
                 Path(sock.getsockname()).name if sock.family == socket.AF_UNIX else None
             ]
             app = resolve_start(application)(self.system)
-            servers.append(http_servers.start_http_server(app, sock, getattr(http_servers, connection)))
+            tls = None if sock.family == socket.AF_UNIX else certificate
+            servers.append(http_servers.start_http_server(app, sock, getattr(http_servers, connection), tls))
         running = self.system.env.published.http_servers = http_servers.HttpServerGroup(servers)
         return running
 

@@ -16,6 +16,8 @@ def forward_data(request: ForwardData, context: Context) -> RpcResponse | Action
         return run_reports.handle_run_message(request, context)
     if request.address == HEALTH_ADDRESS:
         return health_reports.handle_report(request, context)
+    if request.address == tokens.LOGIN_AUDIT_ADDRESS:
+        return tokens.audit_login(request, context)
     if (query := run_records.parse_address(request.address)) is not None:
         return run_history.job_runs(*query, context)
     return tokens.end_login(request, context)

@@ -7,12 +7,15 @@ may request them for any name; as in slurmctld, that user need not exist.
 from __future__ import annotations
 
 import errno
+from typing import Annotated
+
+import msgspec
 
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
 from flurm.config import Config
-from flurm.core.commands import RevokeLogin
+from flurm.core.commands import AuditAdminRequest, RevokeLogin
 from flurm.core.compat import capabilities
 from protocol.auth import CredentialError, make_user_token
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S, MAX_USER_NAME
@@ -22,9 +25,18 @@ from protocol.logout import LogoutRequest
 from protocol.messages import ForwardData, TokenRequest, TokenResponse
 from protocol.versions import Version
 
-__all__ = ["end_login", "issue_token"]
+__all__ = ["LOGIN_AUDIT_ADDRESS", "LoginAudit", "audit_login", "end_login", "issue_token"]
 
+LOGIN_AUDIT_ADDRESS = "/dev/null/flurm-login"
 _MAX_LIFESPAN_S = 0x7FFFFFFF
+
+
+class LoginAudit(msgspec.Struct, frozen=True):
+    """A controller's report to the leader that an identity provider's user `subject` has logged in as `uid`."""
+
+    uid: Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
+    issuer: str
+    subject: str
 
 
 def issue_token(request: TokenRequest, context: Context) -> RpcResponse:
@@ -54,6 +66,18 @@ def issue_token(request: TokenRequest, context: Context) -> RpcResponse:
     default_s = min(DEFAULT_LIFESPAN_S, config.max_token_lifespan or DEFAULT_LIFESPAN_S)
     token = make_user_token(authority.jwt_key, user_name, context.now_s, request.lifespan or default_s, ancestors)
     return MessageType.RESPONSE_AUTH_TOKEN, TokenResponse(token=token)
+
+
+def audit_login(request: ForwardData, context: Context) -> RpcResponse | ManagerCall:
+    """Add a `LoginAudit` to the audit trail. Only privileged users may send one."""
+    if context.authority is None or not context.authority.is_privileged(context.uid):
+        return rc_response(Errno.ESLURM_ACCESS_DENIED)
+    try:
+        login = msgspec.json.decode(request.data, type=LoginAudit)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return rc_response(errno.EINVAL)
+    details: dict[str, object] = {"issuer": login.issuer, "subject": login.subject}
+    return to_job_manager(AuditAdminRequest(login.uid, "OpenID", details, now_s=context.now_s))
 
 
 def end_login(request: ForwardData, context: Context) -> RpcResponse | ManagerCall:

@@ -75,7 +75,9 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
         f"{format_duration(granted_s)}"
     )
     host = advertised_host(controller.addresses[0][0], config)
-    if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
+    if config.http_port and not (
+        url or config.http_url or config.http_host or host == "localhost" or is_loopback(host)
+    ):
         port = config.http_port
         job_commands.print_notice(
             "the web UI listens only on the controller's localhost; from another host, open a tunnel: ssh -L "
@@ -103,7 +105,11 @@ def _verify_web_url(web_url: str, config: Config) -> str:
         owner, status = personal_uid, {}
     url = urlsplit(web_url)
     addresses = {"localhost": [LOCALHOST, "::1"], LOCALHOST: [LOCALHOST]}.get(url.hostname or "", [])
-    listeners = {uid for address in addresses for uid in listener_uids(address, url.port or 80)}
+    listeners = {
+        uid
+        for address in addresses
+        for uid in listener_uids(address, url.port or (443 if url.scheme == "https" else 80))
+    }
     if status.get("page", web_url) is None or listeners - trusted_uids(config, owner):
         raise click.ClickException(
             f"no login link: the controller does not serve {web_url}, or another user's program listens there too; "
@@ -113,12 +119,16 @@ def _verify_web_url(web_url: str, config: Config) -> str:
 
 
 def _web_url_from_config(controller: ControllerClient) -> str:
-    """Build the web UI's base URL from http_host, http_port and the first controller's address."""
+    """Return http_url, or build the web UI's base URL from http_host, http_port and the first controller's address."""
     config = controller.config
+    if config.http_url:
+        return config.http_url
+    scheme = "https" if config.uses_https else "http"
     public_host = advertised_host(controller.addresses[0][0], config)
     # only a dictionary key
     host_by_bind_address = {"": "localhost", "127.0.0.1": "localhost", "0.0.0.0": public_host, "::": public_host}  # noqa: S104
-    return f"http://{bracket_ipv6(host_by_bind_address.get(config.http_host, config.http_host))}:{config.http_port}"
+    host = host_by_bind_address.get(config.http_host, config.http_host)
+    return f"{scheme}://{bracket_ipv6(host)}:{config.http_port}"
 
 
 def _discover_web_url(config: Config) -> str:

@@ -118,6 +118,9 @@ def describe_web_ui(status: dict[str, Any]) -> str | None:
     host, _, port = address.rpartition(":")
     if failure is not None:
         return f"unavailable, as are metrics: cannot listen on http_port = {port}: {failure}; {web_ui_advice(failure)}"
+    if url := status.get("page_url"):
+        return f"{url.rstrip('/')}/"
+    scheme = "https" if status.get("page_https") else "http"
     hostname = socket.gethostname()
     host_by_bind_address = {"127.0.0.1": "localhost", "0.0.0.0": hostname, "[::]": hostname}  # noqa: S104  # only a key
-    return f"http://{host_by_bind_address.get(host, host)}:{port}/"
+    return f"{scheme}://{host_by_bind_address.get(host, host)}:{port}/"

@@ -203,7 +203,8 @@ class _ConfigBuilder:
                 )
         directories = {key: self._absolute_path(base.get(key, value)) for key, value in defaults.items()}
         optional = ("accounting_archive_dir", "jwks", "jwt_key", "munge_key", "munge_socket", "slurm_key")
-        files = {key: self._absolute_path(base[key]) for key in optional if base.get(key)}
+        web = ("http_certificate", "http_key", "oidc_client_secret_file")
+        files = {key: self._absolute_path(base[key]) for key in (*optional, *web) if base.get(key)}
         tls = {"raft_ca": "ca.pem", "raft_certificate": "cert.pem", "raft_key": "key.pem"}
         files |= {key: self._absolute_path(base.get(key, f"{state}/tls/{name}")) for key, name in tls.items()}
         return {"state_dir": state} | directories | files
@@ -430,6 +431,13 @@ class _ConfigBuilder:
                 ("max_request_memory",),
                 config.max_request_memory,
             )
+        if self.role is ConfigRole.CONTROLLER and (
+            config.uses_https or config.http_key or config.http_url or config.oidc_issuer
+        ):
+            from flurm.config.web_access import find_conflicts  # Client commands do not need it.
+
+            for key, message in find_conflicts(config):
+                raise self.file.error(message, (key,))
         self._check_ports(config)
         self._check_slurmd_partitions(config)
 

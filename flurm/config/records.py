@@ -185,6 +185,16 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     http_port: int = 9090
     http_local_login: bool = True
     http_allowed_hosts: tuple[str, ...] = ()
+    http_url: str = ""
+    http_certificate: str = ""
+    http_key: str = ""
+    http_cluster_certificate: bool = False
+    oidc_issuer: str = ""
+    oidc_client_id: str = ""
+    oidc_client_secret_file: str = ""
+    oidc_user_claim: str = ""
+    oidc_allowed_domains: tuple[str, ...] = ()
+    oidc_scopes: tuple[str, ...] = ("profile", "email")
     owner_only: bool = False
     """Whether the daemons serve only their own user, SlurmUser and root."""
     controllers: tuple[ControllerAddress, ...] = ()
@@ -400,6 +410,11 @@ class Config(SiteSettings, frozen=True, kw_only=True):
         return next(by_address, None) or next(
             (entry for entry in controllers if entry.name == self.controller_name), None
         )
+
+    @property
+    def uses_https(self) -> bool:
+        """Whether `http_port` serves HTTPS."""
+        return bool(self.http_certificate) or self.http_cluster_certificate
 
     @property
     def member_name(self) -> str:

@@ -1,8 +1,8 @@
 """Issues X.509 certificates with ECDSA on P-256, which every TLS 1.3 implementation accepts.
 
-Each cluster has its own CA and trusts no other, so any holder of one of its certificates is a controller of that
-cluster. Certificates are valid for both client and server use. This module uses no files or clocks; times are passed in
-as Unix timestamps.
+Each cluster has its own CA and trusts no other, so any holder of a certificate with an identity URI is a controller of
+that cluster. Such certificates are valid for both client and server use. This module uses no files or clocks; times are
+passed in as Unix timestamps.
 """
 
 from __future__ import annotations
@@ -110,6 +110,28 @@ def issue(
     `hosts` adds DNS names and addresses for other programs; FLURM checks only `name`. Raises ValueError for a host that
     is not valid in a certificate.
     """
+    alt_names = _build_alt_names(controller_uri(authority.cluster, name), hosts)
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    return _issue_leaf(authority, name, alt_names, usages, now_s, days)
+
+
+def issue_for_web(
+    authority: CertificateAuthority, hosts: Iterable[str], *, now_s: float, days: int
+) -> IssuedCertificate:
+    """Issue an HTTPS server certificate for `hosts`. It has no identity URI, so no controller accepts it as a peer."""
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH]
+    return _issue_leaf(authority, "FLURM web UI", _build_alt_names(None, hosts), usages, now_s, days)
+
+
+def _issue_leaf(
+    authority: CertificateAuthority,
+    name: str,
+    alt_names: x509.SubjectAlternativeName,
+    usages: list[x509.ObjectIdentifier],
+    now_s: float,
+    days: int,
+) -> IssuedCertificate:
+    """Issue a certificate that cannot sign others, with a new key."""
     key = ec.generate_private_key(ec.SECP256R1())
     builder = _certificate_builder(
         _subject(name, authority.cluster), authority.certificate.subject, key.public_key(), now_s, days,
@@ -117,9 +139,7 @@ def issue(
     )  # fmt: skip
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(_key_usage(signs_certificates=False), critical=True)
-    extended_usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
-    builder = builder.add_extension(extended_usage, critical=False)
-    alt_names = _build_alt_names(controller_uri(authority.cluster, name), hosts)
+    builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
     builder = builder.add_extension(alt_names, critical=False)
     return _sign(builder, key, authority.key, authority.certificate.public_key())
 
@@ -189,9 +209,9 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )  # fmt: skip
 
 
-def _build_alt_names(uri: str, hosts: Iterable[str]) -> x509.SubjectAlternativeName:
+def _build_alt_names(uri: str | None, hosts: Iterable[str]) -> x509.SubjectAlternativeName:
     """Build X.509 subject alternative names from an identity URI and host names or IP addresses."""
-    names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
+    names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)] if uri else []
     for host in hosts:
         try:
             names.append(x509.IPAddress(ipaddress.ip_address(host)))

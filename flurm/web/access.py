@@ -4,6 +4,8 @@ A web site can point its own name at this host (DNS rebinding) and read pages th
 header must be an allowed name. An owner-only cluster also requires a connection from its owner or root.
 
 A valid token or login cookie passes both checks, because browsers do not attach either to another site's requests.
+
+With HTTPS enabled, plain HTTP serves only health checks and metrics.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from __future__ import annotations
 import re
 import socket
 from fnmatch import fnmatchcase
+from urllib.parse import urlsplit
 
 import anyio.to_thread
 from starlette.requests import Request
@@ -22,12 +25,12 @@ from flurm.config.records import Config
 from flurm.controller.environment import ControllerSystem
 from flurm.net.hosts import is_ip_address
 from flurm.net.server.http_servers import PEER
-from flurm.web.auth import HttpUser
+from flurm.web.auth import HTTPS_REQUIRED, TOKEN_HEADER, HttpUser, is_missing_tls
 
 __all__ = ["AccessControl", "is_allowed_host", "may_view"]
 
 _FOR_ANY_HOST = ("/health", "/health/live", "/health/ready", "/metrics")
-_FOR_ANY_USER = re.compile(r"/(health(/live|/ready)?|login|static/[^/]+)")
+_FOR_ANY_USER = re.compile(r"/(health(/live|/ready)?|login(/oidc(/callback)?)?|static/[^/]+)")
 _HOST_HEADER = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+))(?::[0-9]*)?")
 _MAX_THREADS = 64
 _UNKNOWN_HOST = "The controller does not serve this host name. Add it to http_allowed_hosts in flurm.toml.\n"
@@ -55,6 +58,8 @@ class AccessControl:
     async def _check_access(self, request: Request) -> Response | None:
         """Return the response that rejects the request, or None if it is allowed."""
         system, config, path = self._system, self._system.env.config, request.scope["path"]
+        if is_missing_tls(config, request) and path not in _FOR_ANY_HOST:
+            return _refer_to_https(request)
         if not (
             path in _FOR_ANY_HOST
             or PEER in request.scope.get("state", {})
@@ -73,6 +78,13 @@ class AccessControl:
         return JSONResponse({"error": _OWNER_ONLY}, 401, {"WWW-Authenticate": "Bearer"})
 
 
+def _refer_to_https(request: Request) -> Response:
+    """Redirect a browser to HTTPS. A client that sent a token gets an error, so that its owner notices the exposure."""
+    if request.method not in ("GET", "HEAD") or TOKEN_HEADER in request.headers or "authorization" in request.headers:
+        return JSONResponse({"error": HTTPS_REQUIRED}, 400)
+    return RedirectResponse(request.url.replace(scheme="https"), 307)
+
+
 def is_allowed_host(header: str, config: Config) -> bool:
     """Return whether anonymous requests may use this `Host` header."""
     if not config.http_allowed_hosts and not (config.http_host in ("", "localhost") or is_loopback(config.http_host)):
@@ -82,6 +94,7 @@ def is_allowed_host(header: str, config: Config) -> bool:
     host = (match[1] or match[2]).removesuffix(".")
     names = ["localhost", "*.localhost", socket.gethostname(), config.controller_name, config.http_host]
     names += [name for entry in config.all_controllers for name in (entry.host, entry.name)]
+    names += [urlsplit(config.http_url).hostname or ""]
     return is_ip_address(host) or any(
         fnmatchcase(host, entry.lower()) for entry in (*names, *config.http_allowed_hosts)
     )

@@ -121,6 +121,8 @@ def _monitoring_routes(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "cluster": config.cluster_name,
             "controller": config.controller_name,
             "address": f"{bracket_ipv6(host)}:{port}",
+            **({"page_https": True} if config.uses_https else {}),
+            **({"page_url": config.http_url} if config.http_url else {}),
             "pid": system.env.control.pid,
             "uptime_s": round(system.env.uptime_s, 1),
             **(admin_fields if viewer.is_administrator else {"page": None if page.failure else page.address}),

@@ -27,6 +27,7 @@ import msgspec
 from starlette.requests import HTTPConnection
 
 from flurm.bridge.name_service import user_name
+from flurm.config import Config
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.rpc import forwarding
 from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, RATE_LIMITED
@@ -44,13 +45,24 @@ from protocol.messages import ForwardData
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
-__all__ = ["NAME_HEADER", "TOKEN_HEADER", "HttpUser", "PersistentRpcError"]
+__all__ = [
+    "HTTPS_REQUIRED",
+    "NAME_HEADER",
+    "THIS_HOST",
+    "TOKEN_HEADER",
+    "HttpUser",
+    "PersistentRpcError",
+    "is_missing_tls",
+    "is_system_uid",
+]
 
 MAX_CONCURRENT_PER_USER = 4
 """A user's further requests wait without holding a thread."""
 MAX_QUEUED_PER_USER = 64
 BACKOFF_S = 1.0
 THIS_HOST = ("127.0.0.1", 0)
+HTTPS_REQUIRED = "this port requires HTTPS; use an https:// URL"
+SYSTEM_UID_RANGES = (range(1000), range(60_000, 65_536))
 _LENGTH_BYTES = 4
 
 _R = TypeVar("_R", bound=Record)
@@ -75,6 +87,8 @@ class HttpUser:
         Bearer`, then the peer credentials of the REST API's Unix socket. Root and SlurmUser may act as another user
         through slurmrestd's user name header.
         """
+        if is_missing_tls(system.env.config, request):
+            raise NoCredential(HTTPS_REQUIRED)
         authority, username = system.env.authority, _requested_user_name(request)
         scheme, _, bearer_token = request.headers.get("Authorization", "").partition(" ")
         token = (
@@ -196,6 +210,16 @@ class HttpUser:
             raise PersistentRpcError(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
         header = decode_frame_head(reply[0])
         return PackedReply(header.msg_type, header.version, reply[1])
+
+
+def is_missing_tls(config: Config, request: HTTPConnection) -> bool:
+    """Return whether a request arrived unencrypted on a port that serves HTTPS."""
+    return config.uses_https and request.scope["scheme"] != "https" and PEER not in request.scope.get("state", {})
+
+
+def is_system_uid(uid: int) -> bool:
+    """Return whether a UID belongs to root or a service."""
+    return any(uid in uid_range for uid_range in SYSTEM_UID_RANGES)
 
 
 def _logout_request(system: ControllerSystem, token: str) -> LogoutRequest:

@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import errno
 import re
+import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -227,7 +228,8 @@ class _Responder:
     async def respond_through_worker(self, workers: WorkerManager, config: Config) -> None:
         """Have the REST worker execute the request and send the body. Raises WorkerError until the header is sent."""
         settings = config.cluster_name, config.accounting_storage_type
-        is_chunked = self._request.scope["http_version"] >= "1.1"
+        is_encrypted = self._request.scope["scheme"] == "https"
+        is_chunked = self._request.scope["http_version"] >= "1.1" and not is_encrypted
         task = messages.Task(self._exchange.api_request, *settings, is_chunked, CHUNK_BYTES, CLIENT_TIMEOUT_S)
         with workers.open_channel() as channel:
             await channel.send(task)
@@ -236,7 +238,7 @@ class _Responder:
             if started.is_complete:
                 await _send_chunk(self._send, body, more=False)
             else:
-                await self._until_disconnect(partial(self._lend_socket, channel))
+                await self._until_disconnect(partial(self._relay if is_encrypted else self._lend_socket, channel))
 
     async def _send_header(self, error: int | None, length: int | None) -> None:
         """Send the status for a response's first error, and the headers for a body of known or unknown length."""
@@ -276,6 +278,31 @@ class _Responder:
         finished, _ = await self._serve_worker(channel)
         if finished.is_complete:
             await _send_chunk(self._send, b"", more=False)
+
+    async def _relay(self, channel: WorkerChannel) -> None:
+        """Pass the REST worker's output on to an HTTPS client, whose TLS session exists only in this process."""
+
+        async def copy_body() -> bool:
+            """Return whether the client took everything."""
+            while True:
+                await anyio.wait_readable(reader)
+                if not (chunk := reader.recv(CHUNK_BYTES)):
+                    return True
+                if not await _send_chunk(self._send, chunk, more=True):
+                    return False
+
+        reader, writer = socket.socketpair()
+        copying = asyncio.create_task(copy_body())
+        copying.add_done_callback(lambda _: reader.close())  # This also stops the worker if the client has stalled.
+        try:
+            with writer:
+                writer.setblocking(False)
+                await channel.send_socket(writer.fileno())
+            finished, _ = await self._serve_worker(channel)
+            if finished.is_complete and await copying:
+                await _send_chunk(self._send, b"", more=False)
+        finally:
+            copying.cancel()
 
     async def _serve_worker(self, channel: WorkerChannel) -> tuple[Any, bytes]:
         """Answer the REST worker's RPCs, and return the Started or Finished that follows them, with its payload."""

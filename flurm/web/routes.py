@@ -33,6 +33,10 @@ FILES = {
     "/static/{name}": "render:static_file",
     "/jobs/{job}/output": "job:download_output",
 }
+REDIRECTS = {
+    "/login/oidc": "oidc_login:begin",
+    "/login/oidc/callback": "oidc_login:finish",
+}
 FORMS = {
     "/jobs": "actions:apply_action",
     "/submit": "submit:submit_job",
@@ -64,6 +68,6 @@ def web_ui_routes(system: ControllerSystem, *, fixed_uid: int | None = None) -> 
 
     return [
         *(make_route(path, "serve_page", name) for path, name in PAGES.items()),
-        *(make_route(path, "serve_file", target) for path, target in FILES.items()),
+        *(make_route(path, "serve_file", target) for path, target in (FILES | REDIRECTS).items()),
         *(make_route(path, "handle_form", target, "POST") for path, target in FORMS.items() if fixed_uid is None),
     ]

@@ -162,6 +162,8 @@ def _action_name(command: Any) -> str:
         return "release job" if command.priority else "hold job"
     if getattr(command, "resumes", False) or getattr(command, "is_new", False):
         return "resume job" if isinstance(command, c.SuspendJob) else "create reservation"
+    if isinstance(command, c.AuditAdminRequest) and command.name == "OpenID":
+        return "log in"
     action = ACTIONS[type(command)]
     return action if getattr(command, "signal", 9) == 9 else action.replace("cancel", "signal")
 

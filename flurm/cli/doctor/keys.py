@@ -9,6 +9,7 @@ from pathlib import Path
 
 from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
+from flurm.cli.doctor.web_access import check_web_access
 from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
 from flurm.config.auth import load_provider_keys
 from flurm.config.jwks import JWKS_SUFFIX, KeySet
@@ -34,6 +35,7 @@ def check(context: DoctorContext) -> Iterator[Finding]:
     if context.is_node_only:
         return
     yield from _check_jwt_keys(config)
+    yield from check_web_access(config)
     if (
         len(config.controllers) > 1
         and config.local_controller is None

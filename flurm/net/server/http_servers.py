@@ -20,6 +20,7 @@ import uvicorn
 from starlette.responses import JSONResponse
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from flurm.net.server.https import CertificateSource, TlsAcceptor
 from flurm.net.server.peer_credentials import peer_credentials
 from flurm.util.supervised_threads import LinkedThread, link_library_threads
 
@@ -92,12 +93,16 @@ class HttpServer(NamedTuple):
 
 
 def start_http_server(
-    application: Any, listening: socket.socket, connection: type[LimitedHttpConnection]
+    application: Any,
+    listening: socket.socket,
+    connection: type[LimitedHttpConnection],
+    certificate: CertificateSource | None = None,
 ) -> HttpServer:
-    """Serve an application on an already bound socket, in a new thread."""
+    """Serve an application on an already bound socket, in a new thread. A `certificate` enables HTTPS."""
+    protocol: Any = TlsAcceptor(connection, certificate) if certificate else connection
     config = uvicorn.Config(
         application,
-        http=connection,
+        http=protocol,
         loop="asyncio",
         ws="none",
         lifespan="off",

@@ -9,6 +9,7 @@ document, and then as a stream of changed blocks to the script in `static/`.
     render, filters         templates and static files; value formatting
     render_queue            fair, CPU-limited scheduling of rendering
     sessions                login cookies, local users and the same-origin check
+    oidc_login              login through an OpenID Connect provider
     job_groups, queue       grouping, filtering and sorting of jobs
     rows, purged_jobs       display values of a job; jobs from accounting
     probes, usage_sampler   output and usage from nodes; `charts` plots the usage

@@ -39,7 +39,7 @@ async def serve_page(site: Site, request: Request, name: str) -> Response:
 
 
 async def serve_file(site: Site, request: Request, target: str) -> Response:
-    """Serve a static file or download through the handler `target`, given as "module:function"."""
+    """Serve a static file, download or redirect through the handler `target`, given as "module:function"."""
     return await _respond(site, request, resolve_start(f"flurm.web.pages.{target}"))
 
 

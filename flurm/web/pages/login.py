@@ -17,7 +17,7 @@ from protocol.auth import CredentialError
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
 
-__all__ = ["gather", "log_in", "log_out", "view"]
+__all__ = ["gather", "issue_token", "log_in", "log_out", "show_failure", "view"]
 
 
 async def gather(page: PageRequest) -> None:
@@ -30,6 +30,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     return {
         "local": page.gathered["local"],
         "has_tokens": page.site.system.env.authority.jwt_key is not None,
+        "has_oidc": bool(page.site.system.env.config.oidc_issuer),
         "jwt_required_message": JWT_REQUIRED_MESSAGE,
         "back": safe_redirect_path(page.query.get("back")),
         "failure": "",
@@ -43,8 +44,21 @@ async def log_in(page: PageRequest, form: Form) -> Response:
     try:
         return await anyio.to_thread.run_sync(_create_session, page, form, back)
     except (CredentialError, PersistentRpcError, NoTokenError) as error:
-        values = view(page) | {"back": back, "failure": str(error)}
-        return await page.compute(lambda: render.render_page(page, "login", values, 403))
+        return await show_failure(page, str(error), back)
+
+
+async def show_failure(page: PageRequest, reason: str, back: str = "/", status: int = 403) -> Response:
+    """Show the login page with the reason for which a login failed."""
+    await gather(page)
+    values = view(page) | {"back": back, "failure": reason}
+    return await page.compute(lambda: render.render_page(page, "login", values, status))
+
+
+def issue_token(user: HttpUser) -> str:
+    """Request a login token as `user`, under the site's token policy. Raises PersistentRpcError or NoTokenError."""
+    return request_login_token(
+        lambda request: user.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request), user.system.env.config
+    )
 
 
 async def log_out(page: PageRequest, form: Form) -> Response:
@@ -67,7 +81,7 @@ async def log_out(page: PageRequest, form: Form) -> Response:
             response = await page.compute(
                 lambda: render.render_page(anonymous_page, "error", {"error": page_error}, 503)
             )
-    sessions.clear_session_cookie(page.request, response)
+    sessions.clear_cookie(page.request, response)
     return response
 
 
@@ -79,9 +93,7 @@ def _create_session(page: PageRequest, form: Form, back: str) -> Response:
     elif local is None:
         raise NoTokenError("cannot verify that this browser runs on the controller's host")
     else:
-        token = request_login_token(
-            lambda request: local.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request), system.env.config
-        )
+        token = issue_token(local)
     if not token:
         raise NoTokenError("no token was given")
     HttpUser.authenticate(system, page.request, token)

@@ -23,20 +23,21 @@ from flurm.bridge.name_service import uid_and_gid
 from flurm.config.addresses import is_loopback
 from flurm.controller.environment import ControllerSystem
 from flurm.net.ports import local_peer_uid_by_address
-from flurm.web.auth import HttpUser
+from flurm.web.auth import HttpUser, is_system_uid
 from protocol.auth import Identity
 
 __all__ = [
-    "clear_session_cookie",
+    "clear_cookie",
     "direct_uid",
     "is_same_origin",
+    "is_secure",
     "local_user",
+    "read_cookie",
     "read_session_token",
+    "set_cookie",
     "set_session_cookie",
 ]
 
-SYSTEM_UID_RANGES = (range(1000), range(60_000, 65_536))
-"""UIDs of root and services. A proxy that runs as one of them would log everyone in under its identity."""
 _THIS_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?")
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via")
 _NONCE_BYTES = 12
@@ -44,44 +45,65 @@ _NONCE_BYTES = 12
 
 def read_session_token(system: ControllerSystem, request: Request) -> str | None:
     """Decrypt the token in the login cookie. Return None if there is no valid cookie for this client."""
-    cookie = request.cookies.get(_cookie_name(request))
-    if not cookie or system.env.authority.jwt_key is None:
-        return None
-    try:
-        sealed = base64.urlsafe_b64decode(cookie + "==")
-        return _cipher(system).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _cookie_binding(request)).decode()
-    except (InvalidTag, ValueError):
-        return None
+    return read_cookie(system, request)
 
 
 def set_session_cookie(system: ControllerSystem, request: Request, response: Response, token: str) -> None:
     """Store a verified token in an encrypted cookie that expires with it. Raises CredentialError."""
-    now_s, nonce = system.env.clock.time(), os.urandom(_NONCE_BYTES)
+    now_s = system.env.clock.time()
     max_age_s = int(system.env.authority.verify_claims(token, now_s)["exp"] - now_s) + 1
-    sealed = nonce + _cipher(system).encrypt(nonce, token.encode(), _cookie_binding(request))
+    set_cookie(system, request, response, token, max_age_s)
+
+
+def read_cookie(system: ControllerSystem, request: Request, suffix: str = "") -> str | None:
+    """Decrypt what `set_cookie` stored for this client with the same `suffix`, or return None."""
+    cookie = request.cookies.get(_cookie_name(request) + suffix)
+    if not cookie or system.env.authority.jwt_key is None:
+        return None
+    try:
+        sealed, binding = base64.urlsafe_b64decode(cookie + "=="), _cookie_binding(request) + suffix.encode()
+        return _cipher(system).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], binding).decode()
+    except (InvalidTag, ValueError):
+        return None
+
+
+def set_cookie(
+    system: ControllerSystem, request: Request, response: Response, text: str, max_age_s: int, suffix: str = ""
+) -> None:
+    """Store text in an encrypted cookie, whose name is that of the login cookie plus `suffix`."""
+    nonce = os.urandom(_NONCE_BYTES)
+    sealed = nonce + _cipher(system).encrypt(nonce, text.encode(), _cookie_binding(request) + suffix.encode())
     response.set_cookie(
-        _cookie_name(request),
+        _cookie_name(request) + suffix,
         base64.urlsafe_b64encode(sealed).decode().rstrip("="),
         max_age_s,
         httponly=True,
         samesite="lax",
-        secure=request.headers.get("origin", "").startswith("https:"),
+        secure=is_secure(system, request),
     )
 
 
-def clear_session_cookie(request: Request, response: Response) -> None:
-    """Make the browser delete the login cookie."""
-    response.delete_cookie(_cookie_name(request), httponly=True, samesite="lax")
+def clear_cookie(request: Request, response: Response, suffix: str = "") -> None:
+    """Make the browser delete the login cookie, or the cookie with `suffix`."""
+    secure = request.scope.get("scheme") == "https"
+    response.delete_cookie(_cookie_name(request) + suffix, httponly=True, samesite="lax", secure=secure)
+
+
+def is_secure(system: ControllerSystem, request: Request) -> bool:
+    """Return whether the browser uses HTTPS, either to this controller or to a proxy."""
+    public_url = system.env.config.http_url.lower().rstrip("/").removesuffix(":443")
+    return (
+        request.scope.get("scheme") == "https"
+        or request.headers.get("origin", "").startswith("https:")
+        or public_url == f"https://{request.headers.get('host')}"
+    )
 
 
 def local_user(system: ControllerSystem, request: Request) -> HttpUser | None:
     """Return the ordinary user whose browser or tunnel on this host sent the request, or None."""
     uid = direct_uid(system, request)
-    if (
-        uid is None
-        or any(uid in uid_range for uid_range in SYSTEM_UID_RANGES)
-        or not system.env.authority.is_user_allowed(uid)
-    ):
+    # A proxy that runs as a service would log everyone in under its identity.
+    if uid is None or is_system_uid(uid) or not system.env.authority.is_user_allowed(uid):
         return None
     return HttpUser(system, Identity(*ids)) if (ids := uid_and_gid(uid)) else None
 
@@ -111,7 +133,9 @@ def is_same_origin(request: Request) -> bool:
 def _cookie_name(request: Request) -> str:
     """Return the cookie name, which includes the port because several clusters may share localhost."""
     port = re.search(r":([0-9]{1,5})$", request.headers.get("host", ""))
-    return f"flurm-{port[1]}" if port else "flurm"
+    # Browsers do not let other subdomains or plain HTTP pages set a cookie with this prefix.
+    name = "__Host-flurm" if request.scope.get("scheme") == "https" else "flurm"
+    return f"{name}-{port[1]}" if port else name
 
 
 def _cipher(system: ControllerSystem) -> AESGCM:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import anyio
+
 from flurm.controller.environment import ControllerSystem
 from flurm.web.pages.forecast import ForecastCache
 from flurm.web.pages.job_groups import JobGroupCache
@@ -12,6 +14,8 @@ from flurm.web.pages.render_queue import RenderQueue
 from flurm.web.pages.usage_sampler import UsageSampler
 
 __all__ = ["Site"]
+
+OIDC_THREADS = 8
 
 
 class Site:
@@ -30,6 +34,8 @@ class Site:
         self.render_queue = RenderQueue()
         self.streams = Counter[int]()
         """The number of open event streams by uid."""
+        self.oidc_threads = anyio.CapacityLimiter(OIDC_THREADS)
+        """The only threads that wait for the identity provider."""
         self.job_groups = JobGroupCache()
         self.probes = NodeProbes(system.env)
         self.usage_sampler = UsageSampler(system.env, self.probes)

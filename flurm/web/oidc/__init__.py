@@ -1,0 +1,7 @@
+"""OpenID Connect login for the web UI (docs/administration/web-access.md).
+
+Start with `provider`, which talks to the identity provider and is the only module that imports Authlib. `setup` checks
+its prerequisites, and `users` maps verified claims to a local user. The routes are in `flurm.web.pages.oidc_login`.
+
+The import rules of `flurm.web` apply here too.
+"""
