@@ -6,6 +6,7 @@ READY := $(VENV)/.ready
 RUNS := $(VENV)/.runs
 PROGRAMS := $(VENV)/programs/.ready
 GENERATOR := $(VENV)/generator/.ready
+PROVIDER := $(VENV)/oidc/.ready
 DOCS := $(VENV)/docs/.ready
 NATIVE := $(VENV)/.native
 SECONDS ?= 60
@@ -72,7 +73,13 @@ $(GENERATOR): tests/support/rest/generator.txt | $(READY)
 	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
-thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
+$(PROVIDER): tests/support/web/provider/package.json | $(READY)
+	@.ci/setup-node
+	mkdir -p $(@D) && cp $< $(@D)
+	npm install --prefix $(@D) --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)

@@ -79,6 +79,7 @@ nav:
       - Security:
           - administration/security.md
           - administration/tls.md
+          - administration/web-access.md
           - administration/munge.md
           - administration/pam-slurm-adopt.md
       - Policies and usage:

@@ -33,8 +33,10 @@ from protocol.auth.authenticator import UserIdLookup
 from protocol.credential import LaunchSigner
 
 __all__ = [
+    "JWT_KEY_FILE",
     "create_authenticator",
     "create_signer",
+    "load_existing_jwt_key",
     "load_jwt_key",
     "load_provider_keys",
     "reload_keys",
@@ -43,6 +45,7 @@ __all__ = [
 ]
 
 SYSTEM_SLURM_KEY = "/etc/slurm/slurm.key"
+JWT_KEY_FILE = "jwt_hs256.key"
 _UNKNOWN_UID = 0xFFFFFFFE
 
 
@@ -159,12 +162,21 @@ def _select_launch_signer(config: Config, signer: Signer | TokenSigner | NoneSig
 def load_jwt_key(config: Config) -> TokenKey | None:
     """Load or create the key that signs user tokens. Raises ConfigError on failure.
 
-    Return None if JWT is disabled or only an identity provider's tokens are accepted.
+    Return None if JWT is disabled or only an identity provider's tokens are accepted. A managed host never creates the
+    key, because each controller would get a different one; without a file, they all derive it from the MUNGE key.
     """
+    if "jwt" in config.auth_alt_types and config.host_role is not None:
+        return load_existing_jwt_key(config)
     if "jwt" not in config.auth_alt_types or (config.jwks and not config.jwt_key):
         return None
     path = config.jwt_key or _default_jwt_key_path(config)
     return _load_token_key(path, "jwt_key", may_create=config.jwt_key is None)
+
+
+def load_existing_jwt_key(config: Config) -> TokenKey | None:
+    """Load `jwt_key`, or else the default key file if there is one, even if JWT is disabled. Raises ConfigError."""
+    path = config.jwt_key or _default_jwt_key_path(config)
+    return _load_token_key(path, "jwt_key", may_create=False) if config.jwt_key or os.access(path, os.F_OK) else None
 
 
 def _load_jwt_key_if_readable(config: Config) -> TokenKey | None:
@@ -193,8 +205,8 @@ def _derive_jwt_key(config: Config, signer: Signer | TokenSigner | NoneSigner) -
 
 def _default_jwt_key_path(config: Config) -> str:
     """Return the JWT key path in the state directory, or in StateSaveLocation if only that key exists."""
-    flurm_path = f"{config.state_dir}/jwt_hs256.key"
-    slurm_path = f"{config.state_save_location}/jwt_hs256.key"
+    flurm_path = f"{config.state_dir}/{JWT_KEY_FILE}"
+    slurm_path = f"{config.state_save_location}/{JWT_KEY_FILE}"
     use_slurm_key = config.state_save_location and os.access(slurm_path, os.F_OK) and not os.access(flurm_path, os.F_OK)
     return slurm_path if use_slurm_key else flurm_path
 

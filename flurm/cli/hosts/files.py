@@ -15,6 +15,7 @@ import click
 from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.client.errors import RpcError
 from flurm.config import Config, ConfigError, load
+from flurm.config.auth import JWT_KEY_FILE
 from flurm.config.discovery import CLIENT_CONF
 from flurm.config.drop_in import SYSTEM_SLURM_CONF
 from flurm.config.load import SYSTEM_CONFIG_FILES
@@ -92,7 +93,11 @@ def tls_directory(config: Config) -> Path:
 def _membership_files(path: Path, config: Config) -> list[Path]:
     """Return the files that `init` and `join` write, starting with the one that marks the host as joined."""
     certificates = (Path(config.raft_certificate).with_name(name) for name in (CA, CA_KEY, CERTIFICATE, KEY))
-    return [path, *(Path(config.state_dir, name) for name in (CACHE_FILE, CLIENT_CONF, KEY_FILE_NAME)), *certificates]
+    return [
+        path,
+        *(Path(config.state_dir, name) for name in (CACHE_FILE, CLIENT_CONF, KEY_FILE_NAME, JWT_KEY_FILE)),
+        *certificates,
+    ]
 
 
 def has_controller_state(config: Config) -> bool:

@@ -23,6 +23,7 @@ from flurm.cli.hosts import files, network, requests
 from flurm.cli.hosts.service import Service
 from flurm.client.errors import RpcError
 from flurm.config import Config
+from flurm.config.auth import JWT_KEY_FILE
 from flurm.config.managed.rules import HOST_KEYS, find_secrets
 from flurm.config.munge_key import KEY_FILE_NAME, load_or_create_munge_key
 from flurm.config.toml_source import TomlSource
@@ -170,6 +171,10 @@ class Join:
             host |= {"controller_name": name, "slurmctld_host": self._request.address, "raft_bootstrap": False}
             authority = tls.CertificateBundle({file: response.authority[file] for file in (CA, CA_KEY)})
             tls.write_bundle(files.tls_directory(current), authority, force=True)
+            host.pop("jwt_key", None)  # All controllers must sign user tokens with the cluster's key.
+            Path(current.state_dir, JWT_KEY_FILE).unlink(missing_ok=True)
+            if response.jwt_key:
+                write_atomically(Path(current.state_dir, JWT_KEY_FILE), [response.jwt_key], 0o600)
             Path(current.raft_certificate).unlink(missing_ok=True)
             renew_if_due(files.tls_directory(current), name, time.time())
         else:

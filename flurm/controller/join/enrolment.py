@@ -13,7 +13,8 @@ from pathlib import Path
 import msgspec
 
 from flurm.bridge.cluster_config import current_cluster_config
-from flurm.config import Config
+from flurm.config import Config, ConfigError
+from flurm.config.auth import load_existing_jwt_key
 from flurm.config.records import bracket_ipv6
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha.membership import Membership, MembershipChangeError
@@ -122,7 +123,7 @@ class Enrolment:
             if request.step is Step.INSPECT:
                 return JoinResponse(inspection=inspection)
             return self._enrol(claims, request, inspection)
-        except (_RefusedError, MembershipChangeError) as error:
+        except (_RefusedError, ConfigError, MembershipChangeError) as error:
             return JoinResponse(error=str(error))
         except OtpError as error:
             return JoinResponse(error=str(error), retry=True)
@@ -152,6 +153,7 @@ class Enrolment:
             )
         directory = Path(config.raft_certificate).parent
         authority = {name: (directory / name).read_bytes() for name in (CA, CA_KEY) if claims.role == CONTROLLER}
+        jwt_key = load_existing_jwt_key(config) if claims.role == CONTROLLER else None
         if claims.role != LOGIN:
             self._reserve(claims.role, request.node, inspection.address)
         response = self._redeem(claims.id, request)
@@ -159,7 +161,9 @@ class Enrolment:
             self._release(claims.role, request.node)
             return response
         cluster = current_cluster_config(config, published.cluster, published.members)
-        return msgspec.structs.replace(response, configuration=cluster, authority=authority)
+        return msgspec.structs.replace(
+            response, configuration=cluster, authority=authority, jwt_key=jwt_key.secret if jwt_key else b""
+        )
 
     def _reserve(self, role: str, name: str, address: str) -> None:
         """Keep two hosts with one name, such as clones of a virtual machine, from joining at the same time."""

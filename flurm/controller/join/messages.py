@@ -68,6 +68,8 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     configuration: ClusterConfig | None = None
     authority: dict[str, bytes] = {}
     """The CA certificate and key by file name. Only a controller receives them."""
+    jwt_key: bytes = b""
+    """The content of the leader's key file for user tokens, if it has one. Only a controller receives it."""
 
 
 class MessageTooLongError(Exception):

@@ -217,7 +217,7 @@ def test_oversized_or_malformed_form_is_rejected(client):
 @pytest.fixture
 def as_regular_user(monkeypatch):
     """Treat the user who runs the tests, even root, as a regular user rather than a service account."""
-    monkeypatch.setattr(sessions, "SYSTEM_UID_RANGES", ())
+    monkeypatch.setattr("flurm.web.auth.SYSTEM_UID_RANGES", ())
 
 
 def test_the_local_user_needs_no_token(client, as_regular_user):
