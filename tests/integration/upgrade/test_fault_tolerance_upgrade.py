@@ -23,11 +23,11 @@ def old(request, tmp_path_factory):
 
 
 def submit_fenced(cluster):
-    return cluster.run("submit", "--fence", "--output=/dev/null", "--parsable", "--wrap=true")
+    return cluster.run("submit", "--fence", "--output=/dev/null", "--parsable", "true")
 
 
 def test_old_node_daemon_runs_retries_and_no_fenced_job(old, tmp_path):
-    with MixedCluster(CURRENT_SOURCE, old, quarantine=True) as cluster:
+    with MixedCluster(CURRENT_SOURCE, old) as cluster:
         job_id = cluster.client.submit(f"#FLURM --retries=1\n{FAILS_ONCE}", std_out=str(tmp_path / "out"))
         assert cluster.wait_for_jobs({job_id})[job_id].exit_code == 0
         assert (tmp_path / "out").read_text() == "run 0\nrun 1\n"
