@@ -7,6 +7,7 @@ RUNS := $(VENV)/.runs
 PROGRAMS := $(VENV)/programs/.ready
 GENERATOR := $(VENV)/generator/.ready
 PROVIDER := $(VENV)/oidc/.ready
+TORCH := $(VENV)/torch/.ready
 DOCS := $(VENV)/docs/.ready
 NATIVE := $(VENV)/.native
 SECONDS ?= 60
@@ -79,7 +80,12 @@ $(PROVIDER): tests/support/web/provider/package.json | $(READY)
 	npm install --prefix $(@D) --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
+$(TORCH): tests/support/faults/torch.txt | $(READY)  # PyPI has no CPU build, but pip's own configuration may offer one
+	$(PY) -m venv $(@D)
+	$(@D)/bin/pip install -q -r $< || $(@D)/bin/pip install -q -r $< --index-url https://download.pytorch.org/whl/cpu
+	@touch $@
+
+thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out training,$(PART)),,$(TORCH)) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)

@@ -130,6 +130,7 @@ PARTS = {
         6,
         "faults fault_tolerance storage",
     ),
+    "training": SuitePart("the torchrun example under power loss, partitions, reboots and stalls", 7, "training"),
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",
         8,

@@ -47,6 +47,7 @@ nav:
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
       - user-guide/fault-tolerance.md
+      - user-guide/training.md
       - user-guide/fencing.md
       - user-guide/stalled-jobs.md
       - user-guide/pending-jobs.md

@@ -1,0 +1,30 @@
+"""The guide to fault-tolerant training quotes examples/training, whose own test passes."""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+import textwrap
+
+from tests.support.faults.training import EXAMPLE, TORCH_BIN, needs_torch
+from tests.support.transcripts import ROOT
+from tests.thorough import thorough_only
+
+
+def test_guide_quotes_the_example():
+    blocks = re.findall(r"```(?:bash|py)\n(.*?)```", (ROOT / "docs/user-guide/training.md").read_text(), re.S)
+    script, save, test = blocks
+    assert script == (EXAMPLE / "train.sh").read_text()
+    assert save in (EXAMPLE / "train.py").read_text()
+    assert textwrap.indent(test, "    ") in (EXAMPLE / "test_checkpoints.py").read_text()
+
+
+@thorough_only
+@needs_torch
+def test_checkpoint_test_of_the_example_passes(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+    env = {"PATH": f"{os.environ['PATH']}:{TORCH_BIN}", "MASTER_PORT": str(port), "GLOO_SOCKET_IFNAME": "lo"}
+    options = ["--timeout=0", f"--basetemp={tmp_path}/example", "-p", "no:cacheprovider"]
+    subprocess.run([sys.executable, "-m", "pytest", *options, EXAMPLE], env=os.environ | env, check=True)
