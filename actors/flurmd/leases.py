@@ -26,7 +26,7 @@ from flurm.otp import GenServer, NoReply, Ok, TimerRef
 from flurm.util.linked_pool import LinkedPool
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
-from protocol.leases import LeaseReply, LeaseRequest, to_message
+from protocol.leases import LeaseGrant, LeaseReply, LeaseRequest, to_message
 from protocol.messages import ForwardData
 
 MAX_IN_FLIGHT = 16
@@ -120,7 +120,8 @@ class LeaseRenewer(GenServer[NodeEnvironment]):
         for lease_id in known:
             with LeaseFile(settings.spool_dir, lease_id) as file:
                 lease = file.read()
-                file.reserve()  # A node that cannot store a grant must fall silent, so that the run moves elsewhere.
+                if file.is_held():  # If a step's grant cannot be stored, silence makes its run move elsewhere.
+                    file.reserve()
                 if lease.is_revoked and not file.is_held():
                     released.append(lease_id)
                 elif seconds := round(lease.total_frozen_s(lease_clock_s())):
@@ -171,22 +172,33 @@ class LeaseRenewer(GenServer[NodeEnvironment]):
 
     def _store(self, renewal: Renewal, reply: LeaseReply) -> bool:
         """Write an answer to the lease files, and return whether it revoked a lease. Raises OSError."""
-        has_revoked = False
+        has_revoked, failure = False, None
         for lease_id in dict.fromkeys([*renewal.known, *reply.grants]):
-            with LeaseFile(self.system.env.settings.spool_dir, lease_id, create=True) as file:
-                if grant := reply.grants.get(lease_id):
-                    file.write(file.read().renewed(renewal.sent_s, grant.duration_s, grant.is_ending, lease_clock_s()))
-                elif lease_id in renewal.request.released:
-                    file.path.unlink()
-                elif not file.read().is_revoked:
-                    file.write(REVOKED)
-                    has_revoked = True
+            try:
+                with LeaseFile(self.system.env.settings.spool_dir, lease_id, create=True) as file:
+                    has_revoked |= _store_lease(file, reply.grants.get(lease_id), renewal)
+            except OSError as error:  # A full disk has no room for a new lease, but the others have theirs reserved.
+                failure = error
+        if failure is not None:
+            raise failure
         return has_revoked
 
     def _schedule(self, delay_s: float, state: State) -> None:
         if state.timer is not None:
             self.cancel_timer(state.timer)
         state.timer = self.send_after(delay_s, "renew")
+
+
+def _store_lease(file: LeaseFile, grant: LeaseGrant | None, renewal: Renewal) -> bool:
+    """Renew, revoke or delete one lease, and return whether it was revoked. Raises OSError."""
+    if grant is not None:
+        file.write(file.read().renewed(renewal.sent_s, grant.duration_s, grant.is_ending, lease_clock_s()))
+    elif file.path.name in renewal.request.released:
+        file.path.unlink()
+    elif not file.read().is_revoked:
+        file.write(REVOKED)
+        return True
+    return False
 
 
 def _log_failure(reason: str, state: State) -> None:

@@ -20,6 +20,8 @@ class EventLoop:
         self._handlers: dict[int, Handler] = {}
         self.after_poll: Callable[[], None] | None = None
         """A function that runs after each poll, before any handler."""
+        self.max_wait_ms: int | None = None
+        """A limit on the timeout of every poll."""
 
     def watch(self, fd: int, events: int, handler: Handler) -> None:
         """Set the events and handler for a descriptor, replacing earlier ones. `events=0` stops watching it."""
@@ -36,6 +38,8 @@ class EventLoop:
 
     def run_once(self, timeout_ms: int | None) -> None:
         """Poll once, for at most `timeout_ms`, and call the handlers of the ready descriptors."""
+        if self.max_wait_ms is not None and (timeout_ms is None or timeout_ms > self.max_wait_ms):
+            timeout_ms = self.max_wait_ms
         ready = self._poll.poll(timeout_ms)
         if self.after_poll:
             self.after_poll()

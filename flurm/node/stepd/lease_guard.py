@@ -5,7 +5,8 @@ thaw or kill the step's processes. As a subreaper, it inherits them if the stepd
 dies, the stepd kills them. Neither needs flurmd for this.
 
 The guard tells the stepd until when the step may run. Beyond that time, the stepd waits in its `LeaseGate` and executes
-no command or timer, so nothing that it does can thaw or start a process. Standard library only.
+no command or timer, so nothing that it does can thaw or start a process. If the guard is silent at that time, the
+stepd freezes the step itself: a hung spool disk blocks both the renewals and the guard's reads. Standard library only.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
 POLL_INTERVAL_S, START_POLL_INTERVAL_S = 0.1, 0.02
+GUARD_TIMEOUT_MS = 300
+"""How often the stepd checks for an expiry, and how long it then waits for the guard. Both must fit in one second."""
 REVOKED_FAILURE = {"stage": "lease", "error": "the run's lease was revoked", "wait_status": int(signal.SIGKILL)}
 _NOTICE = struct.Struct("d")
 _FROZEN, _KILLED = 0.0, -1.0
@@ -46,22 +49,28 @@ class LeaseGate:
 
     def __init__(self, plan: StepPlan, channel: socket.socket) -> None:
         """Take the stepd's end of the connection. The gate is closed until the guard's first notice."""
-        self._plan, self.channel, self._until_s = plan, channel, _FROZEN
+        self._freezer, self.channel, self._until_s = Freezer(plan, os.getpid()), channel, _FROZEN
 
     def wait(self, clock: RunClock) -> bool:
         """Block, with `clock` paused, while the step is frozen.
 
         Return False if the step was killed. The stepd must then start none of the user's programs any more.
         """
+        has_frozen = False
         while self._until_s != _KILLED:
             if lease_clock_s() >= self._until_s:
                 clock.pause("frozen")
+                while self._until_s != _FROZEN and not wait_readable([self.channel.fileno()], GUARD_TIMEOUT_MS / 1000):
+                    self._freezer.freeze()
+                    has_frozen = True
             elif not wait_readable([self.channel.fileno()], 0):
+                if has_frozen:
+                    self._freezer.thaw()
                 clock.resume("frozen")
                 return True
             notice = self.channel.recv(_NOTICE.size, socket.MSG_WAITALL)
             self._until_s = _NOTICE.unpack(notice)[0] if len(notice) == _NOTICE.size else _KILLED
-        Freezer(self._plan, os.getpid()).kill()
+        self._freezer.kill()
         with contextlib.suppress(OSError):
             self.channel.send(b"\0")  # From now on, the guard spares the stepd's cleanup processes.
         return False

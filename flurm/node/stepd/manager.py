@@ -33,7 +33,7 @@ from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.stepd import helper_processes, task
 from flurm.node.stepd.control_socket import ControlServer
 from flurm.node.stepd.jobacct_gather import UsageMeter, UsageSample
-from flurm.node.stepd.lease_guard import REVOKED_FAILURE, LeaseGate
+from flurm.node.stepd.lease_guard import GUARD_TIMEOUT_MS, REVOKED_FAILURE, LeaseGate
 from flurm.node.stepd.probe import Probe
 from flurm.node.stepd.run_clock import RunClock
 from flurm.node.stepd.run_monitor import RunMonitor
@@ -134,7 +134,7 @@ class Stepd:
 
     def obey_lease(self, gate: LeaseGate) -> None:
         """Make the stepd of a fenced step stand still while its guard has frozen the step."""
-        self._gate, self.loop.after_poll = gate, self._await_lease
+        self._gate, self.loop.after_poll, self.loop.max_wait_ms = gate, self._await_lease, GUARD_TIMEOUT_MS
         self.loop.watch(gate.channel.fileno(), select.POLLIN, lambda events: None)
 
     def _await_lease(self) -> None:

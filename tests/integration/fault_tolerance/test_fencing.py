@@ -1,12 +1,15 @@
 """Fenced jobs on real controllers and node daemons: two runs never write at the same time."""
 
+import compileall
 import json
 import signal
 
 import pytest
 
+from flurm.otp.release import PACKAGES, build_release
 from tests.support.faults.fenced_cluster import FencedCluster
-from tests.support.faults.ha_cluster import ha_skip_reason
+from tests.support.faults.ha_cluster import BIN_DIR, ha_skip_reason
+from tests.support.faults.hot_upgrade_helpers import copy_source
 from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
@@ -131,4 +134,53 @@ def test_surviving_node_kills_the_run_without_a_grace_period(cluster, node):
     cluster.wait_until("the job is ready to run again", lambda: cluster.field(job_id, "State") == "PENDING")
     assert cluster.process_states(job_id, 0) == {"T"}
     cluster.set_link(node, "up")
+    assert_first_run_dies_without_overlap(cluster, job_id)
+
+
+def assert_first_run_outlasts_its_lease(cluster, job_id):
+    wait_for_writes(cluster, job_id, 3 * WRITES_PER_EXPIRY)
+    assert (cluster.field(job_id, "State"), cluster.field(job_id, "RestartCnt")) == ("RUNNING", "0")
+
+
+def test_full_spool_and_a_new_fenced_job_cost_no_run(cluster):
+    leases = f"{CLUSTER_DIR}/spool.n1/leases"
+    cluster.kill("n1", signal.SIGTERM)  # A running daemon has its own mount namespace.
+    assert cluster.sandbox.run(f"mkdir -p {leases}; mount -t tmpfs -o size=64k,mode=700 tmpfs {leases}").exit == 0
+    cluster.start_node("n1")
+    cluster.command("srun -N2 true")
+    try:
+        job_id = cluster.start_writers(nodes=2)
+        cluster.command(f"cat /dev/zero > {leases}/filler")
+        other = cluster.submit("true", "-w n1")
+        cluster.wait_until("the other job's lease does not fit", lambda: cluster.command(f"ls {leases}/{other}.*"))
+        assert_first_run_outlasts_its_lease(cluster, job_id)
+    finally:
+        cluster.command(f"rm {leases}/filler; scontrol update nodename=n1 state=resume")
+
+
+def test_hot_upgrades_and_restarts_in_place_cost_no_run(cluster, tmp_path):
+    edits = {
+        "actors/flurmd/leases.py": (("MAX_IN_FLIGHT = 16", "MAX_IN_FLIGHT = 17"),),
+        "actors/job_manager.py": (("did not renew", "failed to renew"),),
+    }
+    copy_source(release := tmp_path / "9.0", edits)
+    build_release(release, "flurm", "9.0", PACKAGES)
+    compileall.compile_dir(release, quiet=1)
+    job_id = cluster.start_writers(nodes=2)
+    for name, options in (("n1", "--node"), ("n2", "--node --restart"), ("c1", "--cluster")):
+        argv = [
+            str(BIN_DIR / "flurm"),
+            "upgrade",
+            *options.split(),
+            str(release),
+            "--config",
+            cluster.config_path(name),
+        ]
+        result = cluster.sandbox.run([*cluster.command_prefix("c1"), *argv], timeout_s=300)
+        assert result.exit == 0 and ("in place" in result.stdout) == (name == "n2"), result
+    assert_first_run_outlasts_its_lease(cluster, job_id)
+    cluster.kill("n1")
+    cluster.wait_until("the job is ready to run again", lambda: cluster.field(job_id, "State") == "PENDING")
+    assert cluster.process_states(job_id, 0) == {"T"}
+    cluster.start_node("n1")
     assert_first_run_dies_without_overlap(cluster, job_id)

@@ -6,11 +6,12 @@ import time
 
 import pytest
 
-from flurm.node import processes, spool
+from flurm.node import cgroups, processes, spool
 from flurm.node.launch.spec import StepEnded, StepFailedToStart, StepKey, StepStarted
 from flurm.node.lease_files import LeaseFile, lease_clock_s
 from flurm.node.lease_state import REVOKED, LeaseState, Verdict
 from flurm.portable.processes import get_process_info
+from tests.support.node.cgroup_tree import CAN_CREATE_CGROUPS, create_cgroup
 from tests.support.node.harness import TIMEOUT_S, batch_spec
 from tests.thorough import thorough_only
 
@@ -125,3 +126,53 @@ def test_lease_is_counted_from_the_request():
     lease = LeaseState().renewed(sent_s=100, duration_s=10, is_ending=False, now_s=109)
     assert [lease.verdict(now_s, is_running=True) for now_s in (109, 110)] == [Verdict.RUN, Verdict.FREEZE]
     assert lease.renewed(sent_s=140, duration_s=10, is_ending=False, now_s=141).frozen_s == 31
+
+
+@thorough_only
+def test_stepd_freezes_the_step_while_its_guard_is_blocked(node, lease, frozen_pid):
+    guard = spool.read_record(node.spool / StepKey(1).name, spool.STARTED)["session"]
+    wait_until(lambda: lease.write(LeaseState(lease_clock_s() + 2)) or not get_process_info(frozen_pid).is_stopped)
+    node.launcher.notify(1, "the gate is open")
+    wait_until(lambda: lease.write(LeaseState(lease_clock_s() + 2)) or node.output(1))
+    os.kill(guard, signal.SIGSTOP)
+    try:
+        wait_until(lambda: get_process_info(frozen_pid).is_stopped)
+        lease.write(valid())
+    finally:
+        os.kill(guard, signal.SIGCONT)
+    wait_until(lambda: not get_process_info(frozen_pid).is_stopped)
+
+
+@pytest.fixture
+def cgroup(node):
+    """The cgroup that the step will have. Request it before `lease`."""
+    root = create_cgroup()
+    node.launcher._cgroup_root = str(root)
+    job = cgroups.job_cgroup(str(root), 1)
+    yield cgroups.Cgroup(job.path / StepKey(1).name)
+    job.remove()
+    root.rmdir()
+
+
+@thorough_only
+@pytest.mark.skipif(not CAN_CREATE_CGROUPS, reason="needs a cgroup v2 to write to")
+def test_frozen_cgroup_ignores_sigcont_and_is_thawed_or_killed(node, cgroup, lease):
+    path, handled = node.work / "pid", node.work / "handled"
+    lease.write(valid())
+    wait_until(lambda: path.exists() and path.read_text())
+    pid = int(path.read_text())
+    assert pid in cgroup.pids()
+
+    lease.write(EXPIRED)
+    wait_until(lambda: cgroup.read_counter("cgroup.events", "frozen"))
+    lease.write(valid())
+    wait_until(handled.exists)
+    handled.unlink()
+
+    lease.write(EXPIRED)
+    wait_until(lambda: cgroup.read_counter("cgroup.events", "frozen"))
+    os.kill(pid, signal.SIGTERM)
+    os.kill(pid, signal.SIGCONT)
+    lease.write(REVOKED)
+    assert_killed_without_running(node, lease, pid)
+    assert not cgroup.path.exists()

@@ -215,3 +215,17 @@ def test_restored_state_withholds_leases_until_those_of_the_replaced_state_have_
 
 def test_fenced_job_is_rejected_if_all_nodes_run_slurmd():
     assert World().submit_rejected(fault_tolerance=FENCE) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+
+
+@pytest.mark.parametrize("probe_s", [5, EXPIRY_S], ids=["probe first", "expiry first"])
+def test_node_that_misses_probe_and_renewal_costs_one_retry_after_its_lease(probe_s):
+    world = Leader(FENCE.with_(retries=3), min_nodes=2)
+    world.do(c.BatchEnded(now_s=world.now_s, job_id=world.job_id, node="n1", exit_status=256, probe_nodes=True))
+    assert world.job(world.job_id).unconfirmed_cause is not None
+    world.advance(probe_s, renewing=["n1"])
+    world.do(c.NodesProbed(world.job_id, 0, ("n2",), (), now_s=world.now_s))
+    world.finish_epilogs(world.job_id)
+    world.release("n1")
+    assert world.seconds_until_pending() == max(1, EXPIRY_S - probe_s)
+    job = world.job(world.job_id)
+    assert (job.retries_used, [run.cause for run in job.runs]) == (1, [RunCause.NODE_FAILURE])
