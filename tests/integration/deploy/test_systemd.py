@@ -8,7 +8,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,17 +18,13 @@ from flurm.config import load
 from tests.support.deploy import images
 from tests.support.deploy.docker_host import DockerHost
 from tests.support.deploy.images import DEPLOY, PROJECT
+from tests.support.node.cgroup_tree import CAN_CREATE_CGROUPS, create_cgroup
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 300
 TEMPLATES = PROJECT / "flurm/cli/hosts"
-CGROUP2_MOUNT = next(
-    (line.split()[1] for line in Path("/proc/mounts").read_text().splitlines() if " cgroup2 " in line), None
-)
-SKIP_REASON = images.skip_reason() or (
-    None if CGROUP2_MOUNT and os.access(CGROUP2_MOUNT, os.W_OK) else "systemd needs a cgroup v2 to write to"
-)
+SKIP_REASON = images.skip_reason() or (None if CAN_CREATE_CGROUPS else "systemd needs a cgroup v2 to write to")
 needs_analyze = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze here")
 
 
@@ -96,8 +91,7 @@ def test_example_config_loads_cleanly_and_comments_show_defaults(name, tmp_path)
 @contextlib.contextmanager
 def booted_hosts(*names: str) -> Iterator[DockerHost]:
     """Boot hosts on one network, each with FLURM installed and deploy/ in its working directory."""
-    current_cgroup = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
-    top = Path(tempfile.mkdtemp(prefix="flurm-test-", dir=f"{CGROUP2_MOUNT}{current_cgroup}"))
+    top = create_cgroup()
     host = {
         "image": "systemd",
         "command": ["/usr/lib/systemd/systemd", "--unit=multi-user.target"],
