@@ -31,6 +31,7 @@ from flurm.config.discovery import (
     with_system_defaults,
 )
 from flurm.config.load import SYSTEM_STATE_DIR
+from flurm.config.local_host import is_node_or_login_host
 from flurm.console.sanitize import sanitize_text
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES
 from flurm.raft.records import Configuration
@@ -264,7 +265,13 @@ def _diagnose_request_failure(config: Config, error: Exception) -> NotRunningErr
             f"controller of your own ({config.state_dir}). All users can run `flurm status`, `flurm queue` and the "
             "other job commands"
         )
-    if slurm_conf := other_cluster_slurm_conf(config):
+    slurm_conf = other_cluster_slurm_conf(config)
+    if not slurm_conf and is_node_or_login_host(config):
+        return RunsElsewhereError(
+            "no controller is running here, because this host is a compute node or a login host. Run this command on a "
+            "controller; `flurm status`, `flurm doctor` and the job commands work on every host"
+        )
+    if slurm_conf:
         return RunsElsewhereError(
             f"no controller is running on {config.state_dir}. To administer the cluster in {slurm_conf}, run this "
             "command on a controller host as root or SlurmUser. All users can run `flurm queue` and the other job "

@@ -222,12 +222,14 @@ def _token_overrides(claims: JoinClaims, config: Config) -> dict[str, object]:
 def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, object]) -> JoinClaims:
     """Fetch the cluster key if it is missing, and return the join token's claims.
 
-    The key's path is added to `overrides` unless one is set. Raises `InvalidJoinTokenError`, `JoinError`, ConfigError
-    or OSError.
+    The paths of the key and the MUNGE socket are added to `overrides`. Raises `InvalidJoinTokenError`, `JoinError`,
+    ConfigError or OSError.
     """
+    from flurm.cli.hosts import token_node
     from flurm.cli.hosts.token_input import ensure_key, hide_argument, load_token
-    from flurm.config import load
+    from flurm.config import ConfigError, load
     from flurm.config.roles import ConfigRole
+    from flurm.storage.errors import StorageError
     from flurm.upgrade import handover
 
     claims, text = load_token(token)
@@ -237,6 +239,14 @@ def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, obje
     key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")
     if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name, _print_notice):
         _print_notice(f"joined cluster {claims.cluster}; its key is in {key}")
+    if token_node.has_only_token(config):
+        _print_notice(f"{token_node.LIMITATION}; to change that, {token_node.ADVICE}")
+        settings = overrides | _token_overrides(claims, config)
+        try:
+            config = load(path, overrides=settings, role=ConfigRole.NODE)
+            overrides["munge_socket"] = token_node.configure_clients(config, claims, settings)
+        except (ConfigError, OSError, StorageError) as error:
+            _print_notice(f"cannot configure client commands, so srun will not work inside jobs: {error}")
     return claims
 
 

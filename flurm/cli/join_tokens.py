@@ -9,6 +9,7 @@ import click
 
 from flurm.cli.common import evaluate_and_print, read_config, to_local_time
 from flurm.cli.group import config_option
+from flurm.config.addresses import is_loopback
 from flurm.console.formatting import format_value
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -66,7 +67,14 @@ def create(config_path: Path | None, ttl: int, uses: int, role: str | None) -> N
       flurm nodes token create --ttl 12h --uses 10 > token.txt
     """
     arguments = (ttl, uses) if role in (None, "node") else (ttl, uses, role)  # Earlier releases have no roles.
-    evaluate_and_print(read_config(config_path), f"join_tokens.create{arguments!r}", False)
+    config = read_config(config_path)
+    evaluate_and_print(config, f"join_tokens.create{arguments!r}", False)
+    if all(entry.host == "localhost" or is_loopback(entry.host) for entry in config.all_controllers):
+        click.echo(
+            f"Warning: this token works only on this host, because the controller listens on {config.slurmctld_host}. "
+            "Run `flurm init` to let other hosts join.",
+            err=True,
+        )
 
 
 @command.command("list")

@@ -11,6 +11,9 @@ EXPIRY_WARNING_DAYS, DAY_S = 30, 86400
 _RENEW_ADVICE = (
     "run `flurm cert renew --ca DIR` (no restart is needed), and check the other controllers' certificates too"
 )
+AUTOMATIC_RENEWAL_ADVICE = (
+    "a running controller renews it by itself; if this persists, look for the reason in the controller's log"
+)
 
 
 def describe_wait(status: dict[str, Any], config: Config) -> str:
@@ -20,7 +23,8 @@ def describe_wait(status: dict[str, Any], config: Config) -> str:
     """
     match status.get("waits_for"):
         case "to be added" | "a majority" if _certificate_days_left(status) < 0:
-            return f"for a new TLS certificate, because its certificate has expired: {_RENEW_ADVICE}"
+            advice = AUTOMATIC_RENEWAL_ADVICE if config.host_role else _RENEW_ADVICE
+            return f"for a new TLS certificate, because its certificate has expired: {advice}"
         case "to be added":
             return (
                 f"to be added to the cluster: on an existing controller, "
@@ -43,7 +47,7 @@ def describe_wait(status: dict[str, Any], config: Config) -> str:
     return ""
 
 
-def certificate_warning(status: dict[str, Any]) -> str:
+def certificate_warning(status: dict[str, Any], renews_itself: bool = False) -> str:
     """Return a warning if the controller's TLS certificate has expired or expires soon, or else "".
 
     `status` is the response of `/api/status`. There is no warning if the controller is waiting for its peers with an
@@ -52,7 +56,7 @@ def certificate_warning(status: dict[str, Any]) -> str:
     if (days := _certificate_days_left(status)) >= EXPIRY_WARNING_DAYS or (days < 0 and status.get("waits_for")):
         return ""
     expiry = "has expired, so new connections to other controllers fail" if days < 0 else f"expires in {int(days)} days"
-    return f"{expiry}: {_RENEW_ADVICE}"
+    return f"{expiry}: {AUTOMATIC_RENEWAL_ADVICE if renews_itself else _RENEW_ADVICE}"
 
 
 def _format_tls_failures(status: dict[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""`flurm status`: show the health of the controller and its cluster."""
+"""`flurm status`: show this host's role and the health of its cluster."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import NoControlAccessError, control_request, read_config
+from flurm.cli.common import control_request, read_config
 from flurm.cli.group import config_option
 from flurm.cli.startup_advice import certificate_warning, describe_wait
 from flurm.config import Config
+from flurm.config.managed.cache import read_cache
 from flurm.util.health_keys import TASK_BY_KEY
 
 CGROUP_FALLBACKS = {
@@ -45,25 +46,35 @@ def command(config_path: Path | None, as_json: bool) -> None:
     """Show the health of the controller and the number of nodes and jobs.
 
     On a controller host, root and the controller's user see the full status, and the exit status is 1 if the controller
-    is not healthy. Other users see whether the cluster responds, and counts of the nodes and jobs visible to them.
+    is not healthy. Other users, and all users of a compute node or a login host, see the host's role, its problems and
+    counts of the nodes and jobs visible to them. The exit status is then 1 if the cluster does not respond or the host
+    cannot fulfil its role.
 
     \b
     Example:
       flurm status
     """
-    config = read_config(config_path)
     try:
+        config = read_config(config_path)
         status = control_request(config, "/api/status?now")
-    except NoControlAccessError as denied:
-        from flurm.cli import user_view
+    except click.ClickException as error:
+        from flurm.cli.host_status import print_status
 
-        user_view.print_view(config_path, denied, user_view.fetch_status, None if as_json else user_view.format_status)
+        print_status(config_path, error, as_json)
         return
+    status["host_role"] = "controller"
+    if config.host_role:
+        status["config_revision"] = read_cache(config.state_dir).revision
     if as_json:
         click.echo(json.dumps(status, indent=2))
     else:
         for label, text in _status_lines(status, config):
             click.echo(f"{label:11} {text}")
+        if len(config.controllers) > 1 and status.get("serves"):
+            from flurm.cli.host_status import list_peer_problems
+
+            for label, text in list_peer_problems(config_path):
+                click.echo(f"{label:11} {text}")
     if status["status"] != "healthy":
         raise click.exceptions.Exit(1)
 
@@ -82,12 +93,15 @@ def _status_lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str,
         yield "no cgroups", f"for {resource} on {count} node{'s' * (count > 1)}: {CGROUP_FALLBACKS[resource]}"
     if jobs := status.get("jobs"):
         yield "jobs", f"{jobs['running']} running, {jobs['pending']} pending"
+    yield "role", "controller and compute node" if config.embedded_node else "controller"
+    if "config_revision" in status:
+        yield "config", f"revision {status['config_revision']}"
     yield "state", status["state_dir"]
     if url := describe_web_ui(status):
         yield "web UI", url
     if awaited := describe_wait(status, config):
         yield "waiting", awaited
-    if expiry := certificate_warning(status):
+    if expiry := certificate_warning(status, renews_itself=config.host_role is not None):
         yield "certificate", expiry
     yield from list_problems(status)
 

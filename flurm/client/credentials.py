@@ -108,6 +108,12 @@ def _no_credentials_message(config: Config, key: str, sockets: Sequence[str]) ->
             f"no cluster found: there is none in {' or '.join(directories)}, and /etc/slurm/slurm.conf does not exist. "
             "Start one with `flurm start`, or set FLURM_CONF to a flurm.toml or SLURM_CONF to a slurm.conf"
         )
+    if config.host_role:
+        daemon = "the controller" if config.host_role == "controller" else "flurmd"
+        return (
+            f"cannot create a credential for cluster {config.cluster_name}: no daemon is listening on {sockets[0]}. "
+            f"Ask an administrator to start {daemon} on this host"
+        )
     if config.slurm_conf is not None and config.munge_key is None:
         key = SYSTEM_KEY
     return (

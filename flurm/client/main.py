@@ -50,10 +50,12 @@ def run(name: str, argv: list[str]) -> int:
         and controller.client.is_unreachable
     ):
         from flurm.config.discovery import uses_other_cluster
+        from flurm.config.local_host import is_node_or_login_host
 
+        is_remote = uses_other_cluster() or is_node_or_login_host(controller.client.config)
         addresses = ", ".join(f"{host}:{port}" for host, port in controller.client.addresses)
         print(
-            hint.lstrip().format(addresses, "" if uses_other_cluster() else "Start one with `flurm start`. "),
+            hint.lstrip().format(addresses, "" if is_remote else "Start one with `flurm start`. "),
             file=sys.stderr,
         )
     return status

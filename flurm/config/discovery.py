@@ -195,7 +195,9 @@ def find_uninitialized_site(config: Config) -> Config | None:
 
 
 def controller_start_command(config: Config) -> str:
-    """Return the command that starts this controller: "slurmctld" or "flurm start"."""
+    """Return the command that starts this controller, such as "slurmctld" or "flurm start"."""
+    if config.host_role and config.source in SYSTEM_CONFIG_FILES and Path("/etc/systemd/system/flurm.service").exists():
+        return "systemctl start flurm"
     with contextlib.suppress(ConfigError):
         # Only `slurmctld` uses a slurm.conf that flurm.toml does not name.
         if config.slurm_conf is not None and load(config.source, role=ConfigRole.COMMAND).slurm_conf is None:

@@ -88,7 +88,10 @@ class JoinTokens(ConsoleObject):
         """Return the listener for join requests, or reject the call if join_port is not set."""
         listener: JoinServer | None = self._system.env.join_server
         if listener is None:
-            raise CallRefusedError("join tokens are disabled: set join_port on every controller, and restart them")
+            raise CallRefusedError(
+                "join tokens are disabled: run `flurm init` to let other hosts join. If you manage the configuration "
+                "files yourself, set join_port on every controller, and restart them"
+            )
         return listener
 
 

@@ -14,13 +14,14 @@ from pathlib import Path
 from flurm.aliases import install_aliases
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.addresses import is_loopback
+from flurm.config.local_host import NODE_LOCK_FILE
 from flurm.config.records import bracket_ipv6
 from flurm.net.ports import listen_on
 from flurm.node import spool
 from flurm.portable import processes
 from flurm.storage import owner_lock, trusted_paths
 
-LOCK_FILE = "flurmd.pid"
+LOCK_FILE = NODE_LOCK_FILE
 LOG_FILE = "flurmd.log"
 """The name of the log file in log_dir."""
 SCRIPT_DRAIN_TIMEOUT_S = 60.0

@@ -1,7 +1,7 @@
 """`flurm doctor`: check that FLURM can run on this host and reach its cluster, and suggest fixes.
 
-Start with `AREAS`. Each area is a module whose `check` function takes a `DoctorContext` and yields findings. The checks
-change nothing.
+Start with `AREAS`. Each area is a module whose `check` function takes a `DoctorContext` and yields findings. These
+checks change nothing. `node_jobs` runs the jobs of `--cluster`.
 
 The import rules of `flurm.cli` apply here too.
 """
@@ -18,8 +18,8 @@ import click
 
 from flurm.aliases import install_aliases
 from flurm.bridge.name_service import uid_of
-from flurm.cli.common import format_config_error
-from flurm.cli.doctor import accounting, cgroups, clocks, cluster, host_names, keys, machine, ports
+from flurm.cli.common import SECONDS, format_config_error
+from flurm.cli.doctor import accounting, cgroups, clocks, cluster, host_names, keys, machine, node_jobs, ports, role
 from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
 from flurm.cli.group import config_option
@@ -29,11 +29,14 @@ from flurm.config import ConfigError
 from flurm.config.discovery import identifies_cluster, is_started, other_cluster_slurm_conf
 from flurm.config.drop_in import is_controller_host
 from flurm.config.hostnames import find_local_nodes
+from flurm.config.local_host import HostRole, Setup
 from flurm.config.show_cgroup import cgroup_conf_errors
 from flurm.config.slurmdbd import read_dbd_hosts
 from flurm.util.os_errors import format_os_error
+from protocol.hostlist import HostlistError, expand
 
 AREAS: dict[str, Callable[[DoctorContext], Iterator[Finding]]] = {
+    "role": role.check,
     "machine": machine.check,
     "cgroups": cgroups.check,
     "names": host_names.check,
@@ -45,27 +48,62 @@ AREAS: dict[str, Callable[[DoctorContext], Iterator[Finding]]] = {
 _COMMON_AREAS = ("names", "clocks", "cluster")
 """The areas that also apply to a host that is neither a controller nor a node."""
 _COLOURS = {Level.OK: "green", Level.NOTE: "cyan", Level.WARNING: "yellow", Level.FAILURE: "red"}
+DEFAULT_TIMEOUT_S = 120
 _MARGIN = " " * 17
 
 
 @click.command(name="doctor")
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def command(config_path: Path | None, as_json: bool) -> int:
+@click.option(
+    "--cluster",
+    "checks_nodes",
+    is_flag=True,
+    help="Also run a small job on each idle node, and compare the node with this host.",
+)
+@click.option(
+    "--nodes", metavar="HOSTLIST", help=f"Nodes to compare (default: all; at most {node_jobs.MAX_NODES} per run)."
+)
+@click.option(
+    "--directory",
+    "directories",
+    type=click.Path(path_type=Path, readable=False),
+    multiple=True,
+    help="Directory that should be shared. May be repeated (default: home and working directories).",
+)
+@click.option(
+    "--timeout", "timeout_s", type=SECONDS, help=f"Time allowed for all the jobs (default: {DEFAULT_TIMEOUT_S})."
+)
+def command(
+    config_path: Path | None,
+    as_json: bool,
+    checks_nodes: bool,
+    nodes: str | None,
+    directories: tuple[Path, ...],
+    timeout_s: float | None,
+) -> int:
     """Check this host for problems and suggest fixes.
 
-    The checks cover the configuration, directories, cgroups, name resolution, ports, keys, clocks and the connection to
-    the cluster. They change nothing and need no running controller.
+    The checks depend on whether the host is a controller, a compute node or a login host. They cover the configuration,
+    directories, cgroups, name resolution, ports, keys, clocks and the connection to the cluster. They change nothing
+    and need no running controller.
+
+    With --cluster, the command also reports the nodes whose users, shared directories, clocks or versions differ from
+    this host's. Busy, drained and down nodes are listed as not checked.
 
     A failure prevents FLURM from working and sets the exit status to 1. A warning means that FLURM works with
     limitations. A note is informational.
 
     \b
-    Example:
+    Examples:
       flurm doctor
+      flurm doctor --cluster --directory /data
     """
+    if not checks_nodes and (nodes is not None or directories or timeout_s):
+        raise click.UsageError("--nodes, --directory and --timeout need --cluster")
+    options = node_jobs.ClusterOptions(config_path, _parse_nodes(nodes), directories, timeout_s or DEFAULT_TIMEOUT_S)
     rows = []
-    for area, finding in _run_checks(config_path):
+    for area, finding in _run_checks(config_path, options if checks_nodes else None):
         if (row := {"area": area, **finding._asdict()}) in rows:  # Two daemons can have the same finding.
             continue
         rows.append(row)
@@ -81,7 +119,17 @@ def command(config_path: Path | None, as_json: bool) -> int:
     return 1 if failures else 0
 
 
-def _run_checks(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
+def _parse_nodes(hostlist: str | None) -> list[str]:
+    try:
+        names = list(expand(hostlist))
+    except HostlistError as error:
+        raise click.BadParameter(str(error), param_hint="--nodes") from error
+    if hostlist is not None and not names:
+        raise click.BadParameter("expected at least one node", param_hint="--nodes")
+    return names
+
+
+def _run_checks(config_path: Path | None, options: node_jobs.ClusterOptions | None) -> Iterator[tuple[str, Finding]]:
     """Run all `flurm doctor` checks that apply to this host, and yield (area, finding).
 
     An area is a group of checks, such as "config" or "ports".
@@ -96,13 +144,20 @@ def _run_checks(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
             ),
         )
         return
+    yield from _check_host(context, config_path)
+    if options is not None:
+        yield from node_jobs.check(context, options)
+
+
+def _check_host(context: DoctorContext, config_path: Path | None) -> Iterator[tuple[str, Finding]]:
     if config_path is None and (path := accounting.find_local_slurmdbd_conf(is_node_only=context.is_node_only)):
         yield from accounting.check(path)
         if read_dbd_hosts(path) and not _is_controller_or_node(context):
             yield from _check_areas(context, _COMMON_AREAS if context.client_config.slurm_conf else ())
             return
     file = context.config.source or context.config.slurm_conf or other_cluster_slurm_conf(context.config)
-    yield "config", ok(str(file or "no configuration file; using the defaults for a single machine"))
+    defaults = "; using the defaults for a single machine" if context.is_controller else ""
+    yield "config", ok(str(file or f"no configuration file{defaults}"))
     yield from (("config", problem) for problem in _check_prerequisites(context))
     yield from (("config", problem) for problem in _check_programs(context))
     companion_errors = cgroup_conf_errors(context.config.slurm_conf) if context.config.slurm_conf else []
@@ -114,7 +169,18 @@ def _run_checks(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
             )
         else:
             yield "config", warning(problem, "see docs/administration/configuration.md")
-    yield from _check_areas(context, AREAS)
+    yield from _check_areas(context, _select_areas(context))
+
+
+def _select_areas(context: DoctorContext) -> list[str]:
+    """Return the areas that apply to this host's role and that this user can check."""
+    if context.host.setup is Setup.OPTIONS:
+        return ["role"]
+    if not context.is_administrator:
+        return ["role", *_COMMON_AREAS]
+    if context.host.role is HostRole.LOGIN:
+        return ["role", *(["keys"] if identifies_cluster(context.config) else []), *_COMMON_AREAS]
+    return list(AREAS)
 
 
 def _is_controller_or_node(context: DoctorContext) -> bool:
@@ -160,11 +226,12 @@ def _check_prerequisites(context: DoctorContext) -> Iterator[Finding]:
 def _check_programs(context: DoctorContext) -> Iterator[Finding]:
     """Yield a warning for each configured program that this host should run but cannot."""
     config = context.config
-    is_controller = not context.is_node_only and (not config.controllers or config.local_controller is not None)
+    if not context.is_administrator or context.host.role is HostRole.LOGIN:
+        return
     is_node = (
         context.is_node_only or config.embedded_node or bool(find_local_nodes(config.nodes, config.slurmd.node_name))
     )
-    for problem in find_unrunnable_programs(config, is_controller=is_controller, is_node=is_node):
+    for problem in find_unrunnable_programs(config, is_controller=context.is_controller, is_node=is_node):
         yield warning(
             problem, "fix the program or the setting that names it; until then every call of the program fails"
         )

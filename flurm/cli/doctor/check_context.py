@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from functools import cached_property
+from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -13,11 +14,12 @@ import click
 
 from flurm.aliases import install_aliases
 from flurm.cli.common import control_request
-from flurm.client.connection import ControllerClient, client_from_config
+from flurm.client.connection import ControllerClient, client_from_config, find_cluster
 from flurm.client.errors import NotConfiguredError, RpcError
-from flurm.config import Config, slurm_key_path
+from flurm.config import Config, ConfigError, find_config_file, slurm_key_path
 from flurm.config.addresses import is_loopback
 from flurm.config.discovery import discover_config, identifies_cluster, load_host_config, with_system_defaults
+from flurm.config.local_host import HostRole, Setup, has_run_controller, identify_host
 from flurm.config.records import bracket_ipv6
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -43,19 +45,42 @@ class DoctorContext:
 
     def __init__(self, config_path: Path | None) -> None:
         """Load the configurations of this host's daemons and client commands. Raises ConfigError."""
-        self.config: Config = load_host_config(config_path)
+        try:
+            self.config: Config = load_host_config(config_path)
+        except ConfigError:
+            if config_path or (path := find_config_file()) is None or os.access(path, os.R_OK):
+                raise
+            self.config = discover_config()  # The system's flurm.toml is private if it holds a secret.
         self.client_config: Config = (
-            with_system_defaults(self.config) if identifies_cluster(self.config) else discover_config()
+            with_system_defaults(self.config) if identifies_cluster(self.config) else find_cluster()
         )
+        uses_site = (
+            self.config.slurm_conf is None
+            and not self.config.slurmd.controllers
+            and not has_run_controller(self.config.state_dir)
+        )
+        self.host = identify_host(self.client_config if uses_site else self.config)
+        if self.host.setup is Setup.TOKEN:
+            self.config = self.client_config = self.host.config
 
     @property
     def is_node_only(self) -> bool:
         """Whether this host is a compute node whose controllers run elsewhere."""
-        config = self.config
-        if not config.controllers:
-            return bool(config.slurmd.controllers)
-        is_a_node = config.node(config.slurmd.node_name) is not None and not config.embedded_node
-        return is_a_node and config.local_controller is None
+        return self.host.role is HostRole.NODE
+
+    @property
+    def is_controller(self) -> bool:
+        """Whether this host runs a controller, or would after `flurm start`."""
+        return self.host.role is HostRole.CONTROLLER
+
+    @property
+    def is_administrator(self) -> bool:
+        """Whether this user could run the host's daemon, so that its files and ports can be checked."""
+        if os.geteuid() == 0:
+            return True
+        if self.host.setup in (Setup.MANAGED, Setup.TOKEN):
+            return os.access(self.config.state_dir, os.W_OK)
+        return self.is_controller or bool(self.config.source and os.access(self.config.source, os.W_OK))
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -66,7 +91,7 @@ class DoctorContext:
     @property
     def other_hosts(self) -> list[str]:
         """The non-loopback hosts of the controllers and nodes, except a single controller that runs here."""
-        controllers = [host for host, _ in self.addresses] if self.is_node_only or len(self.addresses) > 1 else []
+        controllers = [host for host, _ in self.addresses] if not self.is_controller or len(self.addresses) > 1 else []
         hosts = [*controllers, *(node.address or node.name for node in self.client_config.nodes)]
         return [name for name in dict.fromkeys(hosts) if name != "localhost" and not is_loopback(name)]
 
@@ -81,10 +106,12 @@ class DoctorContext:
     @cached_property
     def controller(self) -> ControllerClient | None:
         """A client for the controllers, or None if this user has no credential, as before the first start."""
+        if self.host.setup is Setup.OPTIONS:
+            return None
         try:
             client = (
                 client_from_config(self.client_config)
-                if self.client_config.auth_type != "slurm" or self._has_slurm_key()
+                if self.client_config.auth_type != "slurm" or self.client_config.slurm_conf or self._has_slurm_key()
                 else None
             )
         except NotConfiguredError:
@@ -98,7 +125,10 @@ class DoctorContext:
     @cached_property
     def pings(self) -> list[PingResult]:
         """The result of querying each controller. Empty if this user has no credential."""
-        return [_ping_controller(self.controller, address) for address in self.addresses] if self.controller else []
+        if self.controller is None:
+            return []
+        with ThreadPoolExecutor(len(self.addresses)) as pool:
+            return list(pool.map(partial(_ping_controller, self.controller), self.addresses))
 
     @property
     def is_served(self) -> bool:

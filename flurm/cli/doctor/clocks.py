@@ -9,7 +9,7 @@ from flurm.cli.doctor.findings import Finding, failure, ok, warning
 from flurm.portable.kernel import is_clock_synchronized
 
 MAX_SKEW_S = 5
-_ADVICE = "synchronize every host's clock with NTP: run `timedatectl set-ntp true`, or install chrony"
+NTP_ADVICE = "synchronize every host's clock with NTP: run `timedatectl set-ntp true`, or install chrony"
 
 
 def check(context: DoctorContext) -> Iterator[Finding]:
@@ -18,7 +18,7 @@ def check(context: DoctorContext) -> Iterator[Finding]:
     if is_clock_synchronized():
         yield ok("this host's clock is synchronized by NTP")
     elif context.other_hosts:
-        yield warning("this host's clock is not synchronized", _ADVICE)
+        yield warning("this host's clock is not synchronized", NTP_ADVICE)
     elif not skewed:
         yield ok("a single-machine cluster needs no clock synchronization")
     limit_s = context.client_config.munge_ttl
@@ -27,5 +27,6 @@ def check(context: DoctorContext) -> Iterator[Finding]:
         skew_text = f"{skew_s:.0f} s {'ahead of' if ping.ahead_s > 0 else 'behind'} this host's clock"
         make_finding = failure if skew_s > limit_s / 2 else warning
         yield make_finding(
-            f"the clock of {ping.address} is {skew_text}; authentication fails at a difference of {limit_s} s", _ADVICE
+            f"the clock of {ping.address} is {skew_text}; authentication fails at a difference of {limit_s} s",
+            NTP_ADVICE,
         )

@@ -15,6 +15,7 @@ from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes
 from flurm.config.discovery import controller_start_command, is_started
 from flurm.config.load import SYSTEM_STATE_DIR
+from flurm.config.local_host import Setup
 from flurm.config.records import bracket_ipv6
 from flurm.console.sanitize import sanitize_text
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
@@ -31,7 +32,7 @@ def check(context: DoctorContext) -> Iterator[Finding]:
     if finding := _diagnose_stopped_controller(context):
         yield finding
         return
-    yield from _check_reachability(context)
+    yield from check_controllers(context)
     if context.status is not None and context.status["status"] != "healthy":
         yield warning(f"the controller is {context.status['status']}", "run `flurm status` to see the reason")
     for label, text in list_problems(context.status or {}):
@@ -45,10 +46,34 @@ def check(context: DoctorContext) -> Iterator[Finding]:
         )
 
 
+def check_controllers(context: DoctorContext) -> Iterator[Finding]:
+    """Yield findings on which controllers respond, and on whether the cluster would survive the loss of one."""
+    if context.host.setup is Setup.OPTIONS:
+        return
+    yield from _check_reachability(context)
+    count, serving = len(context.addresses), sum(ping.error is None for ping in context.pings)
+    if context.status is None and (context.client_config.slurm_conf or context.host.setup is Setup.TOKEN):
+        return  # These may be Slurm's controllers, which need no majority, or an outdated list.
+    if count == 2:
+        yield warning(
+            "two controllers tolerate no failure, because a majority needs both",
+            "add a third with `flurm join` and a token from `flurm nodes token create --role controller`"
+            if context.host.setup is Setup.MANAGED
+            else "add a third; see docs/administration/high-availability.md",
+        )
+    elif count > serving == count // 2 + 1:
+        yield warning(
+            f"only {serving} of {count} controllers answer, so the cluster may not survive another failure",
+            "start or replace the others; see docs/administration/high-availability.md",
+        )
+
+
 def _diagnose_stopped_controller(context: DoctorContext) -> Finding | None:
     """Explain why the cluster's only controller is not running here, or return None if that does not apply."""
+    if not context.is_controller or context.host.setup is Setup.MANAGED:  # The role checks cover a managed host.
+        return None
     all_unreachable = all(ping.error and ping.error.unreachable for ping in context.pings)
-    if not all_unreachable or context.status is not None or len(context.addresses) != 1 or context.is_node_only:
+    if not all_unreachable or context.status is not None or len(context.addresses) != 1:
         return None
     start = f"`{controller_start_command(context.config)}`"
     if host := remote_controller_host(context.config):
@@ -86,6 +111,11 @@ def _check_reachability(context: DoctorContext) -> Iterator[Finding]:
             yield (warning if context.is_served else failure)(tls_failures[ping.address], _CERTIFICATES)
         elif not (awaited and ping.address == local_address):
             yield _check_ping(ping, context.is_served)
+    if len(context.pings) > 1 and not context.is_served and not awaited:
+        yield note(
+            "a running controller also refuses clients while it cannot reach a majority of the controllers",
+            "run `flurm status` on each controller host",
+        )
 
 
 def _tls_failures(context: DoctorContext) -> dict[str, str]:
@@ -130,7 +160,8 @@ def _check_nodes(controller: ControllerClient, timeout_s: float) -> Finding:
     unavailable = [sanitize_text(node.name or "") for node in nodes if _is_unavailable(node.node_state)]
     if unavailable:
         advice = (
-            f"run `flurm sinfo -R` for the reasons, or `flurm nodes register-test {unavailable[0]}` to test that node"
+            f"run `flurm sinfo -R` for the reasons, or `flurm nodes register-test {unavailable[0]}` on a "
+            "controller to test that node"
         )
         return warning(
             f"{len(unavailable)} of {len(nodes)} nodes cannot run new jobs: {abbreviate_names(unavailable)}", advice

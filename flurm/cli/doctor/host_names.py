@@ -53,7 +53,7 @@ def _check_loopback_addresses(
     """Yield findings on controllers and nodes that have a loopback address although other hosts must reach them."""
     remote_hosts = [entry for entry in context.other_hosts if not all(map(is_loopback, resolved.get(entry) or []))]
     for host in (
-        controllers if remote_hosts and not context.is_node_only and context.client_config is context.config else ()
+        controllers if remote_hosts and context.is_controller and context.client_config is context.config else ()
     ):
         if (addresses := resolved.get(host)) and all(map(is_loopback, addresses)):
             yield failure(

@@ -10,6 +10,7 @@ from pathlib import Path
 from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
 from flurm.cli.doctor.web_access import check_web_access
+from flurm.cli.startup_advice import AUTOMATIC_RENEWAL_ADVICE
 from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
 from flurm.config.auth import load_provider_keys
 from flurm.config.jwks import JWKS_SUFFIX, KeySet
@@ -23,28 +24,34 @@ _DAY_S = 86400
 def check(context: DoctorContext) -> Iterator[Finding]:
     """Yield findings on this host's authentication keys and TLS certificates."""
     config = context.config
-    if context.is_served and context.status is None:
+    if context.is_served and context.status is None and not _holds_certificate(context):
         yield ok("the controller accepts this user's credentials")
         return
     yield _check_auth_key(config, needs_existing_key=context.is_node_only)
-    if is_munged_key_unreadable(config):
+    if context.is_controller and is_munged_key_unreadable(config):
         yield warning(
             f"this user cannot read the key of the munged at {SYSTEM_SOCKET}, so FLURM uses a different MUNGE key",
             "to use Slurm's client commands, set SLURM_CONF to the path that `flurm start` prints",
         )
-    if context.is_node_only:
+    if context.is_node_only or config.host_role == "login":
         return
     yield from _check_jwt_keys(config)
-    yield from check_web_access(config)
-    if (
-        len(config.controllers) > 1
-        and config.local_controller is None
-        and not os.access(config.raft_certificate, os.F_OK)
-    ):
-        advice = f"to make this host a controller, add it to `controllers` as {config.controller_name}"
+    if context.is_controller:
+        yield from check_web_access(config)
+    if not context.is_controller and not os.access(config.raft_certificate, os.F_OK):
+        advice = (
+            f"to make this host a controller, add it to `controllers` as {config.controller_name}"
+            if config.controllers
+            else "to make this host the controller, set slurmctld_host to an address of this host"
+        )
         yield note("this host is not a controller, so it needs no certificate", advice)
     else:
         yield from _check_certificates(config)
+
+
+def _holds_certificate(context: DoctorContext) -> bool:
+    """Return whether this is one of several controllers, whose certificate matters even while it is stopped."""
+    return context.is_controller and len(context.addresses) > 1 and os.access(context.config.raft_key, os.R_OK)
 
 
 def check_accounting_keys(config: Config) -> Iterator[Finding]:
@@ -147,6 +154,7 @@ def _check_certificates(config: Config) -> Iterator[Finding]:
             if info.kind == "authority"
             else "renew the certificate with `flurm cert renew --ca DIR`"
         )
+        renew = AUTOMATIC_RENEWAL_ADVICE if config.host_role else renew
         if info.from_s > time.time():
             yield failure(f"{path} is not valid yet", "check this host's clock")
         elif days < 0:

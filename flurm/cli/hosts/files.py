@@ -19,6 +19,7 @@ from flurm.config.auth import JWT_KEY_FILE
 from flurm.config.discovery import CLIENT_CONF
 from flurm.config.drop_in import SYSTEM_SLURM_CONF
 from flurm.config.load import SYSTEM_CONFIG_FILES
+from flurm.config.local_host import TOKEN_NODE_FILE
 from flurm.config.managed.cache import CACHE_FILE
 from flurm.config.munge_key import KEY_FILE_NAME
 from flurm.controller.join.client import JoinError
@@ -95,7 +96,10 @@ def _membership_files(path: Path, config: Config) -> list[Path]:
     certificates = (Path(config.raft_certificate).with_name(name) for name in (CA, CA_KEY, CERTIFICATE, KEY))
     return [
         path,
-        *(Path(config.state_dir, name) for name in (CACHE_FILE, CLIENT_CONF, KEY_FILE_NAME, JWT_KEY_FILE)),
+        *(
+            Path(config.state_dir, name)
+            for name in (CACHE_FILE, CLIENT_CONF, TOKEN_NODE_FILE, KEY_FILE_NAME, JWT_KEY_FILE)
+        ),
         *certificates,
     ]
 

@@ -1,0 +1,119 @@
+"""Compares the reports of `flurm doctor --cluster` with this host's. Nodes that differ alike share one finding."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from flurm.cli.doctor.clocks import MAX_SKEW_S, NTP_ADVICE
+from flurm.cli.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
+from flurm.cli.doctor.survey import Report, Survey
+from flurm.console.sanitize import sanitize_text
+from protocol.hostlist import fold_sorted
+
+Reports = Mapping[str, Report]
+_USER_ADVICE = "give each user the same UID and groups on all hosts, for example with LDAP"
+_MOUNT_ADVICE = (
+    "mount the same file system at that path on all hosts; jobs read their input and write their output there"
+)
+_VERSIONS = (
+    ("flurm", "FLURM", warning, "install the same release on all hosts; see docs/administration/upgrading.md"),
+    ("python", "Python", note, "functions submitted through the Python API need the same version on the nodes"),
+    ("system", "the operating system", note, "programs built on this host may not run there"),
+)
+
+
+def compare(survey: Survey, local: Report, reports: Reports, ttl_s: int) -> Iterator[tuple[str, Finding]]:
+    """Yield (area, finding) for users, directories, clocks and versions. `ttl_s` is the lifetime of a credential."""
+    complete = fold_sorted([name for name, report in reports.items() if "done" in report.values])
+    areas = (
+        ("users", _compare_users(survey, local, reports), f"the IDs of {abbreviate_names(survey.users)} match"),
+        ("shared", _compare_directories(survey, local, reports), ""),
+        ("clocks", _compare_clocks(reports, ttl_s), "no clock skew was found"),
+        ("versions", _compare_versions(local, reports), "FLURM, Python and the operating system match"),
+    )
+    for area, findings, agreement in areas:
+        passed = [ok(f"{agreement} on {complete}")] if agreement and complete else []
+        yield from ((area, finding) for finding in list(findings) or passed)
+
+
+def group_nodes(values: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Turn (node, value) pairs into a hostlist for each value."""
+    groups: dict[str, list[str]] = {}
+    for node, value in values:
+        groups.setdefault(value, []).append(node)
+    return {value: sanitize_text(fold_sorted(nodes)) for value, nodes in groups.items()}
+
+
+def _group_different(key: str, local: Report, reports: Reports) -> dict[str, str]:
+    expected = local.values.get(key)
+    return group_nodes(
+        (name, report.values[key])
+        for name, report in reports.items()
+        if expected and report.values.get(key, expected) != expected
+    )
+
+
+def _compare_users(survey: Survey, local: Report, reports: Reports) -> Iterator[Finding]:
+    missing: dict[str, list[str]] = {}
+    for user in survey.users:
+        here = local.values.get(f"user:{user}", "")
+        for there, nodes in _group_different(f"user:{user}", local, reports).items():
+            if there:
+                make_finding = warning if there.split()[0] == here.split()[0] else failure
+                yield make_finding(f"{user} has {there} on {nodes}, but {here} on this host", _USER_ADVICE)
+            else:
+                missing.setdefault(nodes, []).append(user)
+    for nodes, users in missing.items():
+        yield warning(f"there is no user {abbreviate_names(users)} on {nodes}", _USER_ADVICE)
+
+
+def _compare_directories(survey: Survey, local: Report, reports: Reports) -> Iterator[Finding]:
+    for number, path in enumerate(map(sanitize_text, survey.directories)):
+        if not local.values.get(f"inode:{number}"):
+            yield note(f"{path} is not an accessible directory on this host", "choose others with --directory")
+            continue
+        states = ((name, _directory_state(number, local, report)) for name, report in reports.items())
+        for state, nodes in group_nodes(pair for pair in states if pair[1]).items():
+            text = f"{path} {state} {nodes}"
+            yield ok(text) if state.endswith("shared with") else warning(text, _MOUNT_ADVICE)
+
+
+def _directory_state(number: int, local: Report, report: Report) -> str:
+    inode = report.values.get(f"inode:{number}")
+    if inode is None:
+        return "did not respond on" if report.values.get("reading") == str(number) else ""
+    if not inode:
+        return "is missing or inaccessible on"
+    if f"marker:{number}" in local.values:
+        return "is shared with" if f"marker:{number}" in report.values else "is a different directory on"
+    is_same = inode == local.values[f"inode:{number}"]
+    return "appears to be shared with" if is_same else "appears to be a different directory on"
+
+
+def _compare_clocks(reports: Reports, ttl_s: int) -> Iterator[Finding]:
+    for name, report in reports.items():
+        if not (text := report.values.get("clock", "")).isdecimal():
+            continue
+        # Only the distance from the whole interval counts, so that a slow launch does not look like skew.
+        clock_s = float(text)
+        if (skew_s := max(clock_s - report.ended_s, report.started_s - clock_s - 1)) > MAX_SKEW_S:
+            yield (failure if skew_s > ttl_s / 2 else warning)(
+                f"the clock of {name} is at least {skew_s:.0f} s "
+                f"{'ahead of' if clock_s > report.ended_s else 'behind'} "
+                f"this host's clock; authentication fails at a difference of {ttl_s} s",
+                NTP_ADVICE,
+            )
+
+
+def _compare_versions(local: Report, reports: Reports) -> Iterator[Finding]:
+    for key, label, make_finding, advice in _VERSIONS:
+        for version, nodes in _group_different(key, local, reports).items():
+            if version:
+                yield make_finding(f"{label} is {version} on {nodes}, but {local.values[key]} on this host", advice)
+    if unknown := [
+        name for name, report in reports.items() if "done" in report.values and not report.values.get("flurm")
+    ]:
+        yield note(
+            f"the FLURM version of {fold_sorted(unknown)} is unknown",
+            "this is expected with Slurm's slurmd; otherwise run `flurm versions --node` there",
+        )
