@@ -22,7 +22,6 @@ from flurm.config.discovery import discover_config, identifies_cluster, load_hos
 from flurm.config.local_host import HostRole, Setup, has_run_controller, identify_host
 from flurm.config.records import bracket_ipv6
 from protocol.constants import MessageType
-from protocol.errno import Errno
 from protocol.messages import LicenseInfoRequest, LicenseInfoResponse, StatsRequest
 
 TIMEOUT_S = 5.0
@@ -127,8 +126,11 @@ class DoctorContext:
         """The result of querying each controller. Empty if this user has no credential."""
         if self.controller is None:
             return []
-        with ThreadPoolExecutor(len(self.addresses)) as pool:
-            return list(pool.map(partial(_ping_controller, self.controller), self.addresses))
+        try:
+            with ThreadPoolExecutor(len(self.addresses)) as pool:
+                return list(pool.map(partial(_ping_controller, self.controller), self.addresses))
+        except NotConfiguredError:  # Nothing listens on the credential socket any more.
+            return []
 
     @property
     def is_served(self) -> bool:
@@ -148,8 +150,6 @@ def _ping_controller(controller: ControllerClient, address: tuple[str, int]) -> 
         response = controller.request(MessageType.REQUEST_LICENSE_INFO, LicenseInfoRequest(), address=address)
     except RpcError as error:
         return PingResult(label, error)
-    except NotConfiguredError:  # Nothing listens on the credential socket any more.
-        return PingResult(label, RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
     if not isinstance(response, LicenseInfoResponse) or not response.last_update:
         return PingResult(label)
     # The controller read its clock at some time during the request.

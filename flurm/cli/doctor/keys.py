@@ -27,7 +27,9 @@ def check(context: DoctorContext) -> Iterator[Finding]:
     if context.is_served and context.status is None and not _holds_certificate(context):
         yield ok("the controller accepts this user's credentials")
         return
-    yield _check_auth_key(config, needs_existing_key=context.is_node_only)
+    yield _check_auth_key(
+        config, needs_existing_key=context.is_node_only or not (context.is_controller or context.pings)
+    )
     if context.is_controller and is_munged_key_unreadable(config):
         yield warning(
             f"this user cannot read the key of the munged at {SYSTEM_SOCKET}, so FLURM uses a different MUNGE key",

@@ -52,7 +52,9 @@ def check(context: DoctorContext) -> Iterator[Finding]:
         )
     directories = {"state_dir": config.state_dir, "log_dir": config.log_dir, "spool_dir": config.spool_dir}
     is_drop_in_node = context.is_node_only and config.source is None  # Only the controller uses StateSaveLocation.
-    skip_directories = is_drop_in_node or (context.is_served and context.status is None and not config.host_role)
+    skip_directories = is_drop_in_node or (
+        context.is_served and context.status is None and config.host_role != "controller"
+    )
     for key, path in {} if skip_directories else directories.items():
         if key == "state_dir" or not Path(path).is_relative_to(config.state_dir):
             yield _check_directory(key, Path(path))

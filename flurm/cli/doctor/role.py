@@ -15,13 +15,12 @@ from flurm.cli.hosts import token_node
 from flurm.cli.hosts.service import UNIT_DIRECTORY
 from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.client.nodes import fetch_node
-from flurm.config import builtin_munge_socket_path
+from flurm.config import ConfigError, builtin_munge_socket_path, create_signer
 from flurm.config.discovery import controller_start_command
 from flurm.config.local_host import HostRole, LocalHost, Setup
 from flurm.config.managed.cache import read_cache
 from flurm.console.sanitize import sanitize_text
 from flurm.node.daemon_startup import is_flurmd_running
-from protocol.auth import Signer
 from protocol.constants import NODE_STATE_BASE, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.messages import ConfigRequest, ConfigResponse
@@ -104,14 +103,14 @@ def _check_revision(context: DoctorContext) -> Finding:
     unverified = f"configuration revision {read_cache(config.state_dir).revision} was not compared with the cluster's"
     if controller is None or not context.is_served:
         return note(unverified, "this host keeps using it until its daemon reaches a controller")
-    if not isinstance(controller.signer, Signer):
+    if not context.is_administrator:
         return note(unverified, "run this command as root to compare them")
     try:
         response = controller.request(MessageType.REQUEST_CONFIG, ConfigRequest(flags=MANAGED_HOST_FLAG))
         if not isinstance(response, ConfigResponse):
             raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        update = decode_update(response, controller.signer, time.time(), config.munge_ttl)
-    except (RpcError, NotConfiguredError, ValueError) as error:
+        update = decode_update(response, create_signer(config), time.time(), config.munge_ttl)
+    except (RpcError, NotConfiguredError, ConfigError, ValueError) as error:
         return warning(f"{unverified}: {error}", "run `flurm status` on a controller")
     cached, current = read_cache(config.state_dir), update.cluster
     advice = (

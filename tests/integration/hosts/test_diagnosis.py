@@ -36,6 +36,7 @@ def test_joined_hosts(network):
     login.check(f"flurm join {ctl1.check('flurm nodes token create --role login')}")
     for host, role in ((ctl2, " controller\n"), (node, " compute node node1\n"), (login, " login host\n")):
         assert_both_say(host, role, "two controllers tolerate no failure", "revision 1")
+    assert node.check("flurm status", "alice").count("warning") == 1
     assert json.loads(node.check("flurm status --json"))["host_role"] == "node"
     assert "Run this command on a controller" in node.run("flurm cluster status").stderr
 
