@@ -30,7 +30,7 @@ NODE_LOCK_FILE = "flurmd.pid"
 
 
 class HostRole(StrEnum):
-    """What a host does for its cluster. A controller may also run jobs."""
+    """A host's role in its cluster. A controller may also run jobs."""
 
     CONTROLLER = "controller"
     NODE = "node"

@@ -50,7 +50,7 @@ report done yes
 
 
 class Survey(NamedTuple):
-    """What to look up on every host. `name` is unique to one run, and names its jobs and its marker."""
+    """The users and directories to look up. `name` is unique to one run, and names its jobs and its marker."""
 
     name: str
     users: tuple[str, ...]
