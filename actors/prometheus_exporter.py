@@ -102,7 +102,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
     def _start_servers(self, sockets: Iterable[socket.socket]) -> HttpServerGroup:
         """Start an HTTP server on each socket, and publish and return the servers."""
         from flurm.net.server import http_servers
-        from flurm.web.certificate import WebCertificate
+        from flurm.net.server.web_certificate import WebCertificate
 
         config, servers = self.system.env.config, []
         certificate = WebCertificate(config) if config.uses_https and config.http_port else None

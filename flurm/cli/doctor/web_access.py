@@ -8,9 +8,9 @@ from pathlib import Path
 
 from flurm.cli.doctor.findings import Finding, failure, ok, warning
 from flurm.config import Config
+from flurm.net.server.web_certificate import load_context
 from flurm.tls.files import CertificateError, describe
 from flurm.tls.issuing import DAY_S
-from flurm.web.certificate import load_context
 from flurm.web.oidc.setup import ProviderError, read_client_secret, require_packages
 
 EXPIRY_WARNING_DAYS = 7

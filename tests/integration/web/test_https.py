@@ -17,8 +17,8 @@ from flurm import tls
 from flurm.cli.doctor.web_access import check_web_access
 from flurm.config import Config, ConfigError, load
 from flurm.net.server import https
+from flurm.net.server.web_certificate import WebCertificate
 from flurm.web import rest, rest_exchange, rest_worker
-from flurm.web.certificate import WebCertificate
 from flurm.web.oidc.setup import ProviderError, read_client_secret
 from tests.support.controller.in_process import running_controller, write_config
 from tests.support.rest.server import SLURM
