@@ -260,14 +260,14 @@ def test_launch_exports_oom_kill_step(plugin_param, requested, expected):
     ids=["of a part", "that follow from GPUs"],
 )
 def test_launch_exports_ntasks_that_sbatch_omits(job):
-    assert {"SLURM_NTASKS=2", "SLURM_NPROCS=2"} < {*launch._batch_environment(job, FakeBlobStore())}
+    assert {"SLURM_NTASKS=2", "SLURM_NPROCS=2"} < {*launch._batch_environment(job, FakeBlobStore(), 0)}
 
 
 def test_current_job_name_overrides_inherited_variable():
     blobs = FakeBlobStore()
     record = make_job_description(name="inner", environment=["SLURM_JOB_NAME=outer"])
     command = dispatch_request(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, make_request_context(blobs=blobs)).command
-    assert launch._batch_environment(Job(7, command.spec, command.script), blobs) == ["SLURM_JOB_NAME=inner"]
+    assert launch._batch_environment(Job(7, command.spec, command.script), blobs, 0) == ["SLURM_JOB_NAME=inner"]
 
 
 @pytest.mark.parametrize("inherited", [[], ["SLURM_TASKS_PER_NODE=9"]])

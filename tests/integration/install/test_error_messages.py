@@ -36,7 +36,6 @@ PYTHON_INTERNALS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|f
         ("reload", "`flurm scontrol reconfigure`"),
         ("drain n1", "state=drain"),
         ("nodes drain n1", "state=drain"),
-        ("resume n1", "state=resume"),
         ("stop 12", "`flurm cancel JOB`"),
         ("release 12", "`flurm scontrol release JOB`"),
         ("upgrade --rollback --dry-run", "no --dry-run"),

@@ -237,7 +237,7 @@ def test_state_of_deleted_node_is_dropped():
 
 
 def test_entries_covered_by_snapshot_are_not_reapplied():
-    config = SimpleNamespace(raft_snapshot_interval=1000, member_name="c1")
+    config = SimpleNamespace(raft_snapshot_interval=1000, member_name="c1", webhooks=())
     system = Simulation(make_controller_env({"members": Configuration(voters=("c1",))}, config=config))
     system.spawn(RecoveredConsensus, name="flurm_consensus")
     for name in ("flurm_node_manager", "flurm_job_manager", "flurm_scheduler_engine"):
