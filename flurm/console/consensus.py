@@ -15,7 +15,7 @@ from flurm.controller.ha.key_mismatch import majority_with_other_key
 from flurm.controller.ha.membership import Membership
 from flurm.raft.records import Status
 
-__all__ = ["Consensus"]
+__all__ = ["Consensus", "member_role"]
 
 
 class Consensus:
@@ -145,8 +145,8 @@ def _release_columns(info: ControllerInfo | None) -> dict[str, Any]:
     }
 
 
-def _member_row(name: str, status: Status) -> dict[str, Any]:
-    """Return a member's role, address and replication progress for `cluster_status`."""
+def member_role(name: str, status: Status) -> str:
+    """Return a Raft member's role: "leader", "voter", "learner", "joining" or "leaving"."""
     configuration = status.configuration
     progress = status.progress.get(name)
     role = "leader" if name == status.leader else "voter" if name in configuration.voters else "learner"
@@ -154,9 +154,15 @@ def _member_row(name: str, status: Status) -> dict[str, Any]:
         role = "leaving"
     if role == "voter" and (status.not_voting if name == status.member else progress and progress.joining):
         role = "joining"
+    return role
+
+
+def _member_row(name: str, status: Status) -> dict[str, Any]:
+    """Return a member's role, address and replication progress for `cluster_status`."""
+    progress = status.progress.get(name)
     return {
         "member": name,
-        "role": role,
-        "address": configuration.addresses.get(name, ""),
+        "role": member_role(name, status),
+        "address": status.configuration.addresses.get(name, ""),
         **({} if progress is None else {"match": progress.match_index, "phase": progress.phase}),
     }

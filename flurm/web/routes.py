@@ -24,6 +24,10 @@ PAGES = {
     "/reservations": "reservations",
     "/timetable": "timetable",
     "/usage": "usage",
+    "/accounts": "accounts",
+    "/qos": "qos",
+    "/controllers": "controllers",
+    "/admin/{form}": "admin",
     "/tree": "tree",
     "/submit": "submit",
     "/login": "login",
@@ -39,6 +43,7 @@ REDIRECTS = {
 }
 FORMS = {
     "/jobs": "actions:apply_action",
+    "/admin/{form}": "admin:submit_form",
     "/submit": "submit:submit_job",
     "/login": "login:log_in",
     "/logout": "login:log_out",

@@ -13,6 +13,8 @@ document, and then as a stream of changed blocks to the script in `static/`.
     job_groups, queue       grouping, filtering and sorting of jobs
     rows, purged_jobs       display values of a job; jobs from accounting
     probes, usage_sampler   output and usage from nodes; `charts` plots the usage
+    array_folding           one row for many tasks of a job array
+    registry, admin         accounts and QOS from accounting; the administration forms
     forecast                data for the schedule page
 
 Permissions come from the RPC layer: `flurm.web.viewer` filters what a user sees, and `flurm.web.auth` sends each action

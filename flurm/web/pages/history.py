@@ -6,9 +6,9 @@ from typing import Any
 
 from flurm.config.accounting import accounting_backend
 from flurm.web.pages import purged_jobs
+from flurm.web.pages.array_folding import ArrayFolder
 from flurm.web.pages.queue import PAGE_SIZE
 from flurm.web.pages.request import PageRequest
-from flurm.web.pages.rows import JobRow
 
 __all__ = ["gather", "view"]
 
@@ -27,10 +27,11 @@ async def gather(page: PageRequest) -> None:
 
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values for one page of finished jobs."""
-    jobs = page.gathered["jobs"]
+    folder = ArrayFolder(page)
+    jobs = folder.fold(folder.select(page.gathered["jobs"]))
     offset = page.list_offset(len(jobs), PAGE_SIZE)
     return {
-        "rows": [JobRow(job, page.context) for job in jobs[offset : offset + PAGE_SIZE]],
+        "rows": [folder.row(job) for job in jobs[offset : offset + PAGE_SIZE]],
         "offset": offset,
         "per_page": PAGE_SIZE,
         "total": len(jobs),

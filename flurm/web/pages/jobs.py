@@ -7,7 +7,6 @@ from typing import Any
 from flurm.web.pages import queue
 from flurm.web.pages.nodes import Utilization
 from flurm.web.pages.request import PageRequest
-from flurm.web.pages.rows import JobRow
 
 __all__ = ["view"]
 
@@ -19,7 +18,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     return {
         "load": Utilization(page.viewer.nodes(context)),
         "selection": selection,
-        "rows": [JobRow(job, context) for job in selection.jobs],
+        "rows": selection.rows,
         "per_page": queue.PAGE_SIZE,
         "partitions": [partition.name for partition in page.viewer.partitions(context)],
     }

@@ -12,10 +12,10 @@ from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import gres_totals
 from flurm.core.records.node_health import NodeFailure
 from flurm.core.records.nodes import Node
+from flurm.web.pages.array_folding import ArrayFolder
 from flurm.web.pages.nodes import NodeView
 from flurm.web.pages.queue import PAGE_SIZE
 from flurm.web.pages.request import PageError, PageRequest
-from flurm.web.pages.rows import JobRow
 from flurm.web.viewer import filter_visible_jobs, has_hidden_partitions
 from protocol.constants import PrivateData
 from protocol.messages import PingResponse
@@ -34,6 +34,8 @@ def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the node page. Raises PageError."""
     context, node = page.context, _find_node(page)
     jobs = list(filter_visible_jobs(context, map(context.cluster.jobs.__getitem__, node.jobs)))
+    folder = ArrayFolder(page)
+    listed = folder.fold(folder.select(jobs))
     return {
         "node": node,
         "node_view": NodeView(node, derived_node_flags(context.cluster)),
@@ -43,7 +45,8 @@ def view(page: PageRequest) -> dict[str, Any]:
         "partitions": [
             partition.name for partition in page.viewer.partitions(context) if partition.node_mask >> node.index & 1
         ],
-        "rows": [JobRow(job, context) for job in jobs[:PAGE_SIZE]],
+        "rows": [folder.row(job) for job in listed[:PAGE_SIZE]],
+        "is_truncated": len(listed) > PAGE_SIZE,
         "total": len(jobs),
         "failures": [
             (failure, describe_cause(failure.cause, failure.exit_status))

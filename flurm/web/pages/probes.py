@@ -91,7 +91,9 @@ class RefreshingCache:
         """Create an empty cache. Values are fetched only when they are requested."""
         self._entries: OrderedDict[Hashable, _CacheEntry] = OrderedDict()
 
-    async def get(self, key: Hashable, fetch: Callable[[Any], Awaitable[Any]], ttl_s: float) -> Any:
+    async def get(
+        self, key: Hashable, fetch: Callable[[Any], Awaitable[Any]], ttl_s: float, max_wait_s: float | None = None
+    ) -> Any:
         """Return the cached value, or None if there is none yet, waiting briefly for any refresh.
 
         `fetch` is called with the previous value.
@@ -109,7 +111,7 @@ class RefreshingCache:
         if (entry.task is None or entry.task.done()) and time.monotonic() >= entry.expires_s:
             entry.task = asyncio.create_task(refresh())
         if entry.task is not None:
-            await asyncio.wait([entry.task], timeout=MAX_WAIT_S)
+            await asyncio.wait([entry.task], timeout=max_wait_s or MAX_WAIT_S)
         return entry.value
 
 

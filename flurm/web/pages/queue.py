@@ -19,6 +19,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.web.pages import rows
+from flurm.web.pages.array_folding import ArrayFolder
 from flurm.web.pages.job_groups import JobGroup, squeue_key
 from flurm.web.pages.request import PageError, PageRequest
 
@@ -58,27 +59,31 @@ _NAME_MATCHERS: dict[str, Callable[[Job, str], bool]] = {
 
 
 class JobSelection(NamedTuple):
-    """One page of jobs, its offset, the total number of matches and the count for each state filter."""
+    """One page of rows, its offset, the total number of rows and the job count for each state filter."""
 
-    jobs: list[Job]
+    rows: list[rows.JobRow]
     offset: int
     total: int
     counts: Counter[str]
 
 
 def select_jobs(groups: list[JobGroup], page: PageRequest) -> JobSelection:
-    """Filter, sort and paginate jobs according to the query parameters. Raises PageError."""
+    """Filter, fold, sort and paginate jobs according to the query parameters. Raises PageError."""
     context, query = page.context, page.query
     is_in_state, groups = _state_filter(query.get("state") or "queue"), _filter_groups(groups, query)
+    if (folder := ArrayFolder(page)).opened:
+        groups = [group.with_jobs(folder.select(group.jobs)) for group in groups]
     counts, by_state, groups = Counter(dict.fromkeys(STATE_FILTERS, 0)), _by_partition_and_state(groups), []
     for alike in by_state:
         size = sum(len(group.jobs) for group in alike)
         counts.update({name: size for name, matches in STATE_FILTERS.items() if matches(alike[0].first)})
         groups += alike if is_in_state(alike[0].first) else ()
+    if context.cluster.arrays:
+        groups = [JobGroup(first, folder.fold(jobs), size) for first, jobs, size in groups]
     total = sum(len(group.jobs) for group in groups)
     offset = page.list_offset(total, PAGE_SIZE)
     ordered = _sort_by_column(groups, context, query["sort"]) if query.get("sort") else _sort_like_squeue(groups)
-    return JobSelection(list(islice(ordered, offset, offset + PAGE_SIZE)), offset, total, counts)
+    return JobSelection(list(map(folder.row, islice(ordered, offset, offset + PAGE_SIZE))), offset, total, counts)
 
 
 def _by_partition_and_state(groups: list[JobGroup]) -> Iterable[list[JobGroup]]:

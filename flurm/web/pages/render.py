@@ -15,6 +15,7 @@ from starlette.responses import HTMLResponse, Response
 
 from flurm import web
 from flurm.console.sanitize import sanitize_text
+from flurm.core.outcome import is_administrator, is_operator
 from flurm.web.pages import filters
 from flurm.web.pages.request import PageError, PageRequest
 
@@ -103,6 +104,8 @@ def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
         "query": page.query,
         "now_s": page.context.now_s,
         "user": login_name(page),
+        "is_operator": is_operator(page.context.cluster, page.context.uid),
+        "is_administrator": is_administrator(page.context.cluster, page.context.uid),
         "login_enabled": page.site.fixed_uid is None,
         "config": env.config,
         "health": page.viewer.filter_health(env.published.health),

@@ -19,5 +19,6 @@ def view(page: PageRequest) -> dict[str, Any]:
         "reservations": [
             (reservation, compress([name for name in reservation.nodes if name in visible_nodes]))
             for reservation in reservations
-        ]
+        ],
+        "users_can_delete": context.cluster.settings.users_delete_reservations,
     }

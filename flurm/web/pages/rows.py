@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_run_time_s, time_limit_min, wire_job_state
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
@@ -56,9 +58,11 @@ class JobRow:
         self.reason = job.reason_text or (str(job.reason) if job.reason is not Reason.NONE else "")
         self.actions = _available_actions(job) if can_modify_job(cluster, job, context.uid) else []
         """The buttons to show. The controller still authorizes each action."""
+        self.folded_tasks = 0
+        """The number of array tasks that the row stands for if it is folded (`array_folding`)."""
         self._cluster = cluster
 
-    @property
+    @cached_property
     def target(self) -> str:
         """The job ID string that selects this record in an RPC, without other tasks of its array."""
         array = self.job.array

@@ -40,4 +40,5 @@ class Site:
         self.probes = NodeProbes(system.env)
         self.usage_sampler = UsageSampler(system.env, self.probes)
         self.histories = RefreshingCache()
+        self.controllers = RefreshingCache()
         self.forecasts = ForecastCache(system.env)
