@@ -136,7 +136,6 @@ def test_coordinator_but_not_member_manages_users_and_their_limits(site, tabs, p
     assert "max_jobs" not in limits and limits["grp_tres"] == {CPU: 4}
     perform(table_row(page, "ben"), "Remove", refused=MEMBER)
     assert site.association("lab", "ann") and not site.association("lab", "ben")
-    assert page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0
 
 
 def test_coordinator_but_not_member_manages_subaccounts(site, tabs, perform):

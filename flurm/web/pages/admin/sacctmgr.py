@@ -6,6 +6,7 @@ Changes to associations are limited to this cluster, because the pages show no o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from flurm.client.accounting.connection import AccountingClient, split_commas, strip_quotes
 from flurm.client.sacctmgr import fields
@@ -87,9 +88,8 @@ def _load_association(user: HttpUser, target: Values) -> Values:
         return values | {"Parent": record.parent_acct or ""}
 
 
-def _find_association(client: AccountingClient, target: Values, *, inherits: bool) -> wire.DbAssocMembers:
+def _find_association(client: AccountingClient, target: Values, *, inherits: bool) -> Any:
     account, user, partition = (target.get(key, "") for key in ("account", "user", "partition"))
-    record: wire.DbAssocMembers
     for record in registry.fetch_associations(client, inherits=inherits, acct_list=[account], user_list=[user]):
         if (record.acct, record.user or "", record.partition or "") == (account, user, partition):
             return record
