@@ -1,6 +1,6 @@
 # Deploys the same cluster as compose/compose.yaml on Kubernetes 1.31 or newer:
 #     kubectl apply -k deploy
-# Create the Secrets first, as described in docs/administration/deployment.md.
+# Create the database's Secret first, as described in docs/administration/deployment.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: flurm
@@ -11,15 +11,16 @@ images:
 
 resources:
   - kubernetes/controllers.yaml
+  - kubernetes/tokens.yaml
   - kubernetes/accounting.yaml
   - kubernetes/nodes.yaml
   - kubernetes/monitoring.yaml
   - kubernetes/network.yaml
 
 configMapGenerator:
-  # This ConfigMap has a fixed name, so editing it restarts no pods. Apply changes with `scontrol reconfigure`.
+  # This ConfigMap has a fixed name, so editing it restarts no pods. Change a running cluster with `flurm config`.
   - name: shared
-    files: [shared/slurm.conf, shared/nodes.conf, shared/slurmdbd.conf, shared/flurm.toml]
+    files: [shared/cluster.toml, shared/nodes.toml, shared/slurmdbd.conf]
     options: { disableNameSuffixHash: true }
   - name: prometheus
     files: [prometheus/prometheus.yml, prometheus/alerts.yml]

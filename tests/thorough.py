@@ -147,7 +147,7 @@ PARTS = {
     ),
     "specs": SuitePart("TLA+ model checking and trace validation (needs Java)", 6, "specs"),
     "deploy": SuitePart(
-        "systemd units, containers, alerts, dashboards, logs and traces (the first image build adds 5 min)", 3, "deploy"
+        "systemd units, containers, alerts, dashboards, logs and traces (the first image build adds 5 min)", 6, "deploy"
     ),
     "otp": SuitePart("the actor runtime, checked against OTP's test cases and a supervision model", 6, "otp"),
 }

@@ -4,18 +4,15 @@
 #     FLURM_LISTEN=192.0.2.10 docker compose -f compose.yaml -f compose.qnap.yaml up --detach --wait
 #
 # The shared folder $FLURM_DATA is mounted at /data on the compute nodes and the login host.
-x-nodes: &nodes ./nodes.qnap.conf:/etc/slurm/nodes.conf:ro
+x-nodes: &nodes ./nodes.qnap.toml:/shared/nodes.toml:ro
 x-data: &data ${FLURM_DATA:-/share/Public}:/data
 
 services:
   ctl-1: &controller { volumes: [*nodes], mem_limit: 512m }
   ctl-2: *controller
   ctl-3: *controller
-  dbd-1: &reader { volumes: [*nodes] }
-  dbd-2: *reader
-  slurm-exporter: *reader
-  login: { volumes: [*nodes, *data], mem_limit: 512m }
-  node-1: &node { volumes: [*nodes, *data], mem_limit: 1g }
+  login: { volumes: [*data], mem_limit: 512m }
+  node-1: &node { volumes: [*data], mem_limit: 1g, shm_size: 256m }
   node-2: *node
   database: { command: [--innodb-buffer-pool-size=32M], mem_limit: 512m }
   prometheus: { mem_limit: 512m }

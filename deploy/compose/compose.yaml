@@ -39,6 +39,8 @@ x-confined: &confined
   cap_drop: [ALL]
   tmpfs: ["/run:uid=64030,gid=64030,mode=755", "/tmp:mode=1777"]
 
+# ctl-1 creates the cluster, and the other containers join it with tokens that the controllers keep in two volumes.
+# Only controllers may mount controller-tokens.
 x-controller: &controller
   <<: [*flurm, *confined]
   command: [controller]
@@ -46,8 +48,7 @@ x-controller: &controller
   stop_grace_period: 30s
   healthcheck: { <<: *check, test: [CMD, flurm-health, controller] }
   depends_on:
-    dbd-1: { condition: service_healthy }
-    dbd-2: { condition: service_healthy }
+    keys: { condition: service_completed_successfully }
 
 x-accounting: &accounting
   <<: [*flurm, *confined]
@@ -63,15 +64,16 @@ x-node: &node
   user: root
   command: [node]
   mem_limit: 2g
+  shm_size: 1g # MPI and PyTorch need more than the default of 64 MiB
   healthcheck: { <<: *check, test: [CMD, flurm-health, node] }
-  volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, home:/home]
+  volumes: [../shared:/shared:ro, host-tokens:/join:ro, home:/home]
   depends_on: &controllers
     ctl-1: { condition: service_healthy }
     ctl-2: { condition: service_healthy }
     ctl-3: { condition: service_healthy }
 
 services:
-  # Builds the FLURM image, generates any missing keys, and exits.
+  # Builds the FLURM image, generates the database password if it is missing, and exits.
   keys:
     <<: [*service, *confined]
     image: ${FLURM_IMAGE:-flurm:local}
@@ -80,12 +82,7 @@ services:
     restart: "no"
     network_mode: none
     mem_limit: 256m
-    volumes:
-      - ../shared:/etc/slurm:ro
-      - cluster-key:/keys/cluster
-      - controller-keys:/keys/controllers
-      - database-key:/keys/database
-      - authority:/keys/authority
+    volumes: [database-key:/keys/database]
 
   database:
     <<: *service
@@ -109,12 +106,12 @@ services:
     <<: *accounting
     hostname: dbd-1
     networks: { cluster: { ipv4_address: 172.30.68.21 }, database: {} }
-    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, database-key:/keys/database:ro, dbd-1:/var/lib/flurm-dbd]
+    volumes: [../shared:/shared:ro, host-tokens:/join:ro, database-key:/keys/database:ro, dbd-1:/var/lib/flurm-dbd]
   dbd-2:
     <<: *accounting
     hostname: dbd-2
     networks: { cluster: { ipv4_address: 172.30.68.22 }, database: {} }
-    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, database-key:/keys/database:ro, dbd-2:/var/lib/flurm-dbd]
+    volumes: [../shared:/shared:ro, host-tokens:/join:ro, database-key:/keys/database:ro, dbd-2:/var/lib/flurm-dbd]
     depends_on: # dbd-1 creates the database tables
       dbd-1: { condition: service_healthy }
 
@@ -123,19 +120,34 @@ services:
     hostname: ctl-1
     networks: { cluster: { ipv4_address: 172.30.68.11 }, front: {} }
     ports: ["${FLURM_LISTEN:-127.0.0.1}:9091:9090"]
-    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, controller-keys:/keys/controllers:ro, ctl-1:/var/lib/flurm]
+    volumes:
+      - ../shared:/shared:ro
+      - controller-tokens:/join:ro
+      - controller-tokens:/tokens/controller-tokens
+      - host-tokens:/tokens/host-tokens
+      - ctl-1:/var/lib/flurm
   ctl-2:
     <<: *controller
     hostname: ctl-2
     networks: { cluster: { ipv4_address: 172.30.68.12 }, front: {} }
     ports: ["${FLURM_LISTEN:-127.0.0.1}:9092:9090"]
-    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, controller-keys:/keys/controllers:ro, ctl-2:/var/lib/flurm]
+    volumes:
+      - ../shared:/shared:ro
+      - controller-tokens:/join:ro
+      - controller-tokens:/tokens/controller-tokens
+      - host-tokens:/tokens/host-tokens
+      - ctl-2:/var/lib/flurm
   ctl-3:
     <<: *controller
     hostname: ctl-3
     networks: { cluster: { ipv4_address: 172.30.68.13 }, front: {} }
     ports: ["${FLURM_LISTEN:-127.0.0.1}:9093:9090"]
-    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, controller-keys:/keys/controllers:ro, ctl-3:/var/lib/flurm]
+    volumes:
+      - ../shared:/shared:ro
+      - controller-tokens:/join:ro
+      - controller-tokens:/tokens/controller-tokens
+      - host-tokens:/tokens/host-tokens
+      - ctl-3:/var/lib/flurm
 
   node-1:
     <<: *node
@@ -146,7 +158,7 @@ services:
     hostname: node-2
     networks: { cluster: { ipv4_address: 172.30.68.32 } }
 
-  # The login host has Slurm's and FLURM's commands. It runs munged, whose socket the Slurm exporter also uses.
+  # The login host has Slurm's and FLURM's commands. The Slurm exporter shares its MUNGE socket and slurm.conf.
   login:
     <<: *flurm
     hostname: login
@@ -156,7 +168,7 @@ services:
     networks: [cluster]
     mem_limit: 1g
     healthcheck: { <<: *check, test: [CMD, flurm-health, login] }
-    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, home:/home, munge-socket:/run/munge]
+    volumes: [../shared:/shared:ro, host-tokens:/join:ro, home:/home, munge-socket:/run/munge]
     depends_on: *controllers
 
   # An unmodified third-party Slurm exporter that runs squeue, sinfo and sdiag. It has no access to the MUNGE key.
@@ -168,7 +180,8 @@ services:
     networks: [cluster]
     mem_limit: 256m
     healthcheck: { <<: *check, test: [CMD, bash, -c, ": < /dev/tcp/127.0.0.1/9341"] }
-    volumes: [../shared:/etc/slurm:ro, munge-socket:/run/munge:ro]
+    environment: { SLURM_CONF: /run/munge/slurm.conf }
+    volumes: [munge-socket:/run/munge:ro]
     depends_on:
       login: { condition: service_healthy }
 
@@ -225,9 +238,7 @@ networks:
   front: {}
 
 volumes:
-  authority: {}
-  cluster-key: {}
-  controller-keys: {}
+  controller-tokens: {}
   ctl-1: {}
   ctl-2: {}
   ctl-3: {}
@@ -237,5 +248,6 @@ volumes:
   dbd-2: {}
   grafana: {}
   home: {}
+  host-tokens: {}
   munge-socket: {}
   prometheus: {}

@@ -13,7 +13,7 @@ RUN /opt/build/bin/pip wheel --no-cache-dir --no-deps --wheel-dir /made /usr/src
 
 FROM debian:trixie-slim
 
-# Login hosts need munged. Delete the key that the munge package generates, or all copies of the image would share it.
+# Delete the key that the munge package generates, or all copies of the image would share it.
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         ca-certificates curl munge python3-venv slurm-client slurm-wlm-jwt-plugin \
@@ -31,7 +31,8 @@ RUN python3 -c "import tomllib; p = tomllib.load(open('/usr/src/flurm/pyproject.
 # New volumes inherit the ownership of these directories.
 RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash user \
     && install -d -o slurm -g slurm /var/lib/flurm /var/lib/flurm-dbd \
-        /keys/cluster /keys/controllers /keys/database /keys/authority
+        /keys/database /join /tokens/controller-tokens /tokens/host-tokens \
+    && mkdir -p /etc/slurm && ln -s /var/lib/flurm/slurm.conf /etc/slurm/
 
 COPY --from=wheel /made/ /usr/src/flurm/
 RUN /opt/flurm/bin/pip install --no-cache-dir --no-deps /usr/src/flurm/*.whl \
@@ -40,7 +41,8 @@ RUN /opt/flurm/bin/pip install --no-cache-dir --no-deps /usr/src/flurm/*.whl \
     && install -m 755 /usr/src/flurm/flurm-* /usr/local/bin/ \
     && rm -r /usr/src/flurm
 
-ENV FLURM_CONF=/etc/slurm/flurm.toml
+# `flurm init` and `flurm join` write this file, and a controller can write only to its volume.
+ENV FLURM_CONF=/var/lib/flurm/etc/flurm.toml
 USER 64030:64030
 ENTRYPOINT ["flurm-service"]
 CMD ["controller"]

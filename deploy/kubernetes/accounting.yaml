@@ -29,15 +29,15 @@ spec:
           resources: { requests: { cpu: 100m, memory: 256Mi }, limits: { memory: 512Mi } }
           readinessProbe: { exec: { command: [flurm-health, accounting] }, timeoutSeconds: 10 }
           volumeMounts:
-            - { name: shared, mountPath: /etc/slurm, readOnly: true }
-            - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
+            - { name: shared, mountPath: /shared, readOnly: true }
+            - { name: join, mountPath: /join, readOnly: true }
             - { name: database-key, mountPath: /keys/database, readOnly: true }
             - { name: run, mountPath: /run/flurm }
             - { name: tmp, mountPath: /tmp }
             - { name: state, mountPath: /var/lib/flurm-dbd }
       volumes:
         - { name: shared, configMap: { name: shared } }
-        - { name: cluster-key, secret: { secretName: cluster-key, defaultMode: 0400 } }
+        - { name: join, secret: { secretName: host-tokens, defaultMode: 0400 } }
         - { name: database-key, secret: { secretName: database-key, defaultMode: 0400 } }
         - { name: run, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
         - { name: tmp, emptyDir: { medium: Memory, sizeLimit: 64Mi } }

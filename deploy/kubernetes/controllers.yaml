@@ -12,6 +12,7 @@ spec:
   template:
     metadata: { labels: { app: ctl } }
     spec:
+      serviceAccountName: ctl
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -31,17 +32,30 @@ spec:
           livenessProbe: { httpGet: { path: /health/live, port: 9090 }, timeoutSeconds: 10, failureThreshold: 12 }
           readinessProbe: { exec: { command: [flurm-health, controller] }, timeoutSeconds: 10 }
           volumeMounts:
-            - { name: shared, mountPath: /etc/slurm, readOnly: true }
-            - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
-            - { name: controller-keys, mountPath: /keys/controllers, readOnly: true }
-            - { name: run, mountPath: /run/flurm }
+            - { name: shared, mountPath: /shared, readOnly: true }
+            - { name: join, mountPath: /join, readOnly: true }
+            - { name: tokens, mountPath: /tokens }
             - { name: tmp, mountPath: /tmp }
             - { name: state, mountPath: /var/lib/flurm }
+        # Copies the controller's join tokens into the Secrets. No other container has credentials for the API server.
+        - name: tokens
+          image: flurm
+          args: [flurm-tokens, upload]
+          securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+          resources: { requests: { cpu: 10m, memory: 16Mi }, limits: { memory: 64Mi } }
+          volumeMounts:
+            - { name: tokens, mountPath: /tokens, readOnly: true }
+            - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
       volumes:
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: { path: token }
+              - configMap: { name: kube-root-ca.crt }
+              - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
         - { name: shared, configMap: { name: shared } }
-        - { name: cluster-key, secret: { secretName: cluster-key, defaultMode: 0400 } }
-        - { name: controller-keys, secret: { secretName: controller-keys, defaultMode: 0400 } }
-        - { name: run, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
+        - { name: join, secret: { secretName: controller-tokens, defaultMode: 0400 } }
+        - { name: tokens, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
         - { name: tmp, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
   volumeClaimTemplates:
     - metadata: { name: state }
@@ -65,7 +79,7 @@ metadata: { name: ctl-1 }
 spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: ctl-1 }
-  ports: [{ name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+  ports: [{ name: join, port: 6815 }, { name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
 ---
 apiVersion: v1
 kind: Service
@@ -73,7 +87,7 @@ metadata: { name: ctl-2 }
 spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: ctl-2 }
-  ports: [{ name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+  ports: [{ name: join, port: 6815 }, { name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
 ---
 apiVersion: v1
 kind: Service
@@ -81,4 +95,4 @@ metadata: { name: ctl-3 }
 spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: ctl-3 }
-  ports: [{ name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+  ports: [{ name: join, port: 6815 }, { name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]

@@ -20,3 +20,13 @@ spec:
   policyTypes: [Ingress, Egress]
   ingress:
     - from: [{ podSelector: { matchLabels: { app: dbd } } }]
+---
+# Controllers publish join tokens through the Kubernetes API. Add its port here if your API server uses another one.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: api-server }
+spec:
+  podSelector: { matchLabels: { app: ctl } }
+  policyTypes: [Egress]
+  egress:
+    - ports: [{ port: 443 }, { port: 6443 }, { port: 8443 }]

@@ -1,6 +1,6 @@
-# Compute nodes and the login host. Nodes run as root to start each job as its owner. To add a node, raise the replica
-# count, add a Service with the node's name, and list the node in shared/nodes.conf. The Services are headless because
-# job tasks can use any port.
+# Compute nodes and the login host. Nodes run as root to start each job as its owner. To add a node, declare it with
+# `flurm config`, add a Service with its name, and raise the replica count. The Services are headless because job tasks
+# can use any port.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: node }
@@ -22,18 +22,20 @@ spec:
           image: flurm
           args: [node]
           securityContext: { runAsUser: 0, runAsGroup: 0, allowPrivilegeEscalation: false }
-          resources: { requests: { cpu: 2, memory: 2Gi }, limits: { memory: 2Gi } }
+          # At a memory limit, Kubernetes kills all processes of the container. flurmd limits each job instead.
+          resources: { requests: { cpu: 2, memory: 2Gi } }
           readinessProbe: { exec: { command: [flurm-health, node] }, timeoutSeconds: 10 }
           lifecycle:
             preStop: { exec: { command: [flurm-node, leave] } }
-            postStart: { exec: { command: [timeout, "300", flurm-node, return] } }
           volumeMounts:
-            - { name: shared, mountPath: /etc/slurm, readOnly: true }
-            - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
+            - { name: shared, mountPath: /shared, readOnly: true }
+            - { name: join, mountPath: /join, readOnly: true }
             - { name: home, mountPath: /home }
+            - { name: shm, mountPath: /dev/shm }
       volumes:
+        - { name: shm, emptyDir: { medium: Memory, sizeLimit: 1Gi } } # MPI and PyTorch need more than 64 MiB
         - { name: shared, configMap: { name: shared } }
-        - { name: cluster-key, secret: { secretName: cluster-key, defaultMode: 0400 } }
+        - { name: join, secret: { secretName: host-tokens, defaultMode: 0400 } }
         - { name: home, persistentVolumeClaim: { claimName: home } }
 ---
 apiVersion: v1
@@ -73,22 +75,22 @@ spec:
           resources: { requests: { cpu: 100m, memory: 128Mi }, limits: { memory: 1Gi } }
           readinessProbe: { exec: { command: [flurm-health, login] }, timeoutSeconds: 10 }
           volumeMounts:
-            - { name: shared, mountPath: /etc/slurm, readOnly: true }
-            - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
+            - { name: shared, mountPath: /shared, readOnly: true }
+            - { name: join, mountPath: /join, readOnly: true }
             - { name: home, mountPath: /home }
             - { name: munge, mountPath: /run/munge }
         # An unmodified third-party Slurm exporter. It uses the login host's MUNGE socket and cannot read the key.
         - name: slurm-exporter
           image: sckyzo/slurm-exporter:1.8.4
+          env: [{ name: SLURM_CONF, value: /run/munge/slurm.conf }]
           securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           resources: { requests: { cpu: 50m, memory: 64Mi }, limits: { memory: 256Mi } }
           readinessProbe: { tcpSocket: { port: 9341 } }
           volumeMounts:
-            - { name: shared, mountPath: /etc/slurm, readOnly: true }
             - { name: munge, mountPath: /run/munge, readOnly: true }
       volumes:
         - { name: shared, configMap: { name: shared } }
-        - { name: cluster-key, secret: { secretName: cluster-key, defaultMode: 0400 } }
+        - { name: join, secret: { secretName: host-tokens, defaultMode: 0400 } }
         - { name: home, persistentVolumeClaim: { claimName: home } }
         - { name: munge, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
 ---

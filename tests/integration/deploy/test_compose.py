@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -116,6 +114,7 @@ def test_every_service_has_limits_health_check_and_read_only_config(overrides):
         assert bool(external & set(service.get("networks", ()))) == ("ports" in service), name
         assert {port["host_ip"] for port in service.get("ports", ())} <= {"127.0.0.1"}, name
         for volume in service["volumes"]:
+            assert volume["source"] != "controller-tokens" or name in CONTROLLERS
             if volume["type"] == "bind" and volume["target"] != "/data":
                 assert volume["read_only"] and Path(volume["source"]).exists(), (name, volume)
 
@@ -140,10 +139,13 @@ def test_documented_job_runs_on_both_nodes_and_reaches_database(cluster):
 
 def test_users_reach_neither_keys_nor_the_database_and_no_key_is_in_the_image(cluster):
     for service in ("login", "node-1"):
-        assert cluster.exec_in(service, "find /keys /run/flurm -type f -readable 2>&- || true", "user") == ""
-        assert cluster.exec_in(service, "find /keys -type f -printf '%h\n' | uniq") == "/keys/cluster\n"
+        readable = "find /keys /join /tokens /var/lib/flurm/*.key -type f -readable 2>&- || true"
+        assert cluster.exec_in(service, readable, "user") == ""
+        secrets = {path for path in cluster.exec_in(service, readable).split() if ".ctl-" not in path}
+        assert secrets == {"/join/node", "/join/login", "/var/lib/flurm/munge.key"}
         assert cluster.try_shell(f"docker compose exec {service} getent hosts database").exit != 0
-    assert "Read-only" in cluster.try_shell("docker compose exec login touch /etc/slurm/slurm.conf").stderr
+    assert "Read-only" in cluster.try_shell("docker compose exec login touch /shared/cluster.toml").stderr
+    assert "eyJ" not in cluster.log("ctl-1")
     assert images.build_flurm_image().run("find", "/etc/munge", "/keys", "-type", "f") == ""
 
 
@@ -187,7 +189,7 @@ def test_jobs_run_during_database_replacement_and_are_recorded_later(cluster):
 def test_no_op_update_keeps_keys_containers_and_manual_drain(cluster):
     def keys_and_containers():
         keys = [
-            path.read_bytes() for name in ("cluster-key", "controller-keys") for path in cluster.volume(name).iterdir()
+            (cluster.volume(name) / key).read_bytes() for name in CONTROLLERS for key in ("munge.key", "tls/key.pem")
         ]
         return sorted(keys), [
             cluster.read(f"/mnt/docker/containers/{name}/holder") for name in cluster.services if name != "keys"
@@ -238,15 +240,27 @@ def test_compose_slurm_exporter_works_with_flurm(cluster):
     wait_until(lambda: not queries_without_data(cluster, dashboard_queries("slurm-exporter")), TIMEOUT_S)
 
 
-def test_only_certificates_older_than_a_year_are_reissued(cluster):
-    directory = cluster.volume("controller-keys")
-    before = {path.name: path.read_bytes() for path in directory.iterdir()}
-    os.utime(directory / "ctl-3.pem", (0, time.time() - 367 * 86400))
-    cluster.check_shell("docker compose run --rm keys")
-    assert {name for name, previous in before.items() if (directory / name).read_bytes() != previous} == {
-        "ctl-3.pem",
-        "ctl-3.key",
-    }
+def test_job_over_its_memory_ends_alone_and_shared_memory_exceeds_the_default(cluster):
+    script = "fallocate -l 100M /dev/shm/big && rm /dev/shm/big && until [ -e go ]; do sleep 0.5; done"
+    other = run_as_user(cluster, f"sbatch --parsable -w node-1 --wrap '{script}'").strip()
+    hog = """'python3 -c "import time; data = bytes([1]) * 10**8; time.sleep(300)"'"""
+    job = run_as_user(cluster, f"sbatch --parsable -w node-1 --mem 20 --wait --wrap {hog}; touch go").strip()
+    wait_until(lambda: [*map(sacct_states(cluster).get, (job, other))] == ["OUT_OF_MEMORY", "COMPLETED"], TIMEOUT_S)
+
+
+def test_every_controller_accepts_a_user_token(cluster):
+    request = "curl -s -o /dev/null -w '%{http_code} ' -H X-SLURM-USER-TOKEN:$SLURM_JWT ctl-$n:9090/slurm/v0.0.41/jobs"
+    assert run_as_user(cluster, f"export $(scontrol token); for n in 1 2 3; do {request}; done").split() == ["200"] * 3
+
+
+def test_first_controller_rejoins_after_losing_its_volume(cluster):
+    job = run_as_user(cluster, "sbatch --parsable --hold --wrap true").strip()
+    cluster.check_shell("docker compose stop ctl-1")
+    shutil.rmtree(cluster.volume("ctl-1"))
+    cluster.exec_in("ctl-2", "flurm cluster remove ctl-1")
+    cluster.check_shell("docker compose up --no-deps ctl-1")
+    wait_until(lambda: cluster.exec_in("ctl-1", "flurm cluster status || true").count("voter") == 2, TIMEOUT_S)
+    assert cluster.exec_in("ctl-1", f"squeue -h -j {job} -o %T; scancel {job}") == "PENDING\n"
 
 
 def test_update_refuses_to_replace_controller_while_peer_is_down(cluster):
@@ -261,6 +275,6 @@ def test_update_refuses_to_replace_controller_while_peer_is_down(cluster):
 def test_platform_override_lets_job_write_to_host_directory(platform):
     with DockerHost(compose_config(f"compose.{platform}.yaml")) as machine:
         machine.check_shell("chmod 777 /mnt/alice && docker compose up --no-deps keys")
-        machine.check_shell("docker compose up --no-deps database ctl-1 ctl-2 node-1 login node-exporter")
+        machine.check_shell("docker compose up --no-deps ctl-1 node-1 login node-exporter")
         run_as_user(machine, f"sbatch --wait --constraint={platform} -o /data/out --wrap hostname")
         assert machine.read("/mnt/alice/out") == "node-1\n"

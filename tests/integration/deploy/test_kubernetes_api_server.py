@@ -5,6 +5,7 @@ There is no kubelet, so the pods stay pending. test_kubernetes.py runs their con
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 import sys
@@ -15,7 +16,7 @@ import pytest
 
 from tests.support import conda
 from tests.support.deploy import images
-from tests.support.deploy.kubernetes import KUBERNETES_MARKS, OLDEST_KUBERNETES, SECRETS
+from tests.support.deploy.kubernetes import KUBERNETES_MARKS, OLDEST_KUBERNETES
 from tests.support.slurm.sandbox import PATH, Sandbox
 from tests.support.waiting import wait_until
 
@@ -29,10 +30,21 @@ kubectl config set-cluster it --server https://127.0.0.1:6443 --certificate-auth
 kubectl config set-credentials it --token "$token"
 kubectl config set-context it --cluster it --user it; kubectl config use-context it
 """
+SIDECAR_SETUP_SCRIPT = """
+mkdir -p /mnt/account /mnt/tokens/controller-tokens /mnt/tokens/host-tokens
+for file in controller-tokens/controller host-tokens/node host-tokens/login; do echo $file > /mnt/tokens/$file; done
+cd /mnt/account; kubectl -n flurm create token ctl > token; echo flurm > namespace
+cp /mnt/cluster/tls/apiserver.crt ca.crt
+"""
+SIDECAR_SCRIPT = f"""
+mount -t tmpfs tmpfs /run && mount --mkdir --bind /mnt/account /run/secrets/kubernetes.io/serviceaccount &&
+export KUBERNETES_SERVICE_HOST=127.0.0.1 KUBERNETES_SERVICE_PORT=6443 FLURM_TOKENS=/mnt/tokens &&
+exec {images.DEPLOY}/container/flurm-tokens upload
+"""
 DAEMONS = {
     "etcd": "--listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379",
     "kube-apiserver": f"--emulated-version {OLDEST_KUBERNETES} --etcd-servers http://127.0.0.1:2379 "
-    "--bind-address 127.0.0.1"
+    "--bind-address 127.0.0.1 --authorization-mode RBAC"
     " --advertise-address 10.77.0.1 --cert-dir tls --token-auth-file tokens.csv --service-account-issuer https://ctl"
     " --service-account-key-file accounts.key --service-account-signing-key-file accounts.key",
     "kube-controller-manager": "--kubeconfig /mnt/root/.kube/config --leader-elect=false --secure-port 0"
@@ -83,7 +95,7 @@ def kubernetes() -> Iterator[Kubernetes]:
 @conda.needs_micromamba
 def test_manifests_apply_cleanly_and_create_pods_with_their_volumes(kubernetes):
     page = (images.PROJECT / "docs/administration/deployment.md").read_text()
-    lines = re.search(r"^deploy/container/flurm-keys .*?^kubectl apply -k deploy$", page, re.M | re.S)[0]
+    lines = re.search(r"^kubectl create namespace .*?^kubectl apply -k deploy$", page, re.M | re.S)[0]
     assert "Warning" not in kubernetes.check_shell(lines)
 
     expected = ["ctl-1", "ctl-2", "ctl-3", "database-0", "dbd-1", "grafana", "login", "node-1", "node-2"]
@@ -95,7 +107,7 @@ def test_manifests_apply_cleanly_and_create_pods_with_their_volumes(kubernetes):
     existing = {
         kind: kubernetes.list_resources(kind).keys() for kind in ("secret", "configMap", "persistentVolumeClaim")
     }
-    assert existing["secret"] == SECRETS.keys()
+    assert existing["secret"] == {"database-key", "controller-tokens", "host-tokens"}
     for volume in (item for pod in pods.values() for item in pod["spec"]["volumes"]):
         for kind, key in (("secret", "secretName"), ("configMap", "name"), ("persistentVolumeClaim", "claimName")):
             assert kind not in volume or volume[kind][key] in existing[kind], volume
@@ -106,6 +118,24 @@ def test_manifests_apply_cleanly_and_create_pods_with_their_volumes(kubernetes):
     wait_until(
         lambda: kubernetes.list_resources("poddisruptionbudgets")["ctl"]["status"]["desiredHealthy"] == 2, TIMEOUT_S
     )
+
+    def stored_tokens() -> dict[str, str]:
+        return {
+            f"{name}/{key}": base64.b64decode(value).decode()
+            for name, secret in kubernetes.list_resources("secret").items()
+            for key, value in secret.get("data", {}).items()
+            if name != "database-key"
+        }
+
+    kubernetes.check_shell(SIDECAR_SETUP_SCRIPT)
+    kubernetes.spawn(["unshare", "--mount", "sh", "-c", SIDECAR_SCRIPT], "/mnt/sidecar.log")
+    tokens = {name: name for name in ("controller-tokens/controller", "host-tokens/node", "host-tokens/login")}
+    wait_until(lambda: stored_tokens() == tokens, TIMEOUT_S)
+    kubernetes.write("/mnt/tokens/host-tokens/node", "later\n")
+    wait_until(lambda: stored_tokens() == tokens | {"host-tokens/node": "later"}, TIMEOUT_S)
+    for account, action in (("default", "get secret/controller-tokens"), ("ctl", "patch secret/database-key")):
+        question = f"kubectl -n flurm auth can-i {action} --as system:serviceaccount:flurm:{account} || true"
+        assert kubernetes.check_shell(question) == "no\n"
 
     diff = kubernetes.check_shell("kubectl diff -k deploy")
     assert diff == ""

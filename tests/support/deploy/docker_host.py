@@ -18,11 +18,11 @@ EXPORTER = shutil.which("slurm_exporter")
 """The binary from the public exporter image. No package registry provides it."""
 
 
-def compose_config(*overrides: str) -> dict:
+def compose_config(*overrides: str, deploy: Path = DEPLOY) -> dict:
     """Return the project as the real Docker Compose resolves it from compose.yaml and `overrides`."""
-    files = [arg for name in ("compose.yaml", *overrides) for arg in ("-f", str(COMPOSE / name))]
+    files = [arg for name in ("compose.yaml", *overrides) for arg in ("-f", str(deploy / "compose" / name))]
     args = ["env", "FLURM_DATA=/mnt/alice", "docker-compose", *files, "config", "--format", "json"]
-    return json.loads(images.build_stand_in_images()["tools"].run(*args, bind_dir=images.PROJECT))
+    return json.loads(images.build_stand_in_images()["tools"].run(*args, bind_dir=deploy.parent))
 
 
 class DockerHost(Sandbox):
@@ -40,13 +40,19 @@ class DockerHost(Sandbox):
         super().__init__(munged=False)
         if EXPORTER is not None:
             available["sckyzo/slurm-exporter"] = self._make_exporter_image(available["flurm"], EXPORTER)
+        self._images = available
+        self.write("/mnt/bin/docker", f'#!/bin/sh\nexec {sys.executable} -IS {fake_docker.__file__} "$@"\n', mode=0o755)
+        self.set_project(project)
+
+    def set_project(self, project: dict, **other_images: Image) -> None:
+        """Replace the services, as editing the Compose files does. Containers and volumes remain."""
+        available = self._images | other_images
         base_names = {service["image"]: service["image"].partition(":")[0] for service in project["services"].values()}
         resolved = {
             image: dataclasses.asdict(available[name]) for image, name in base_names.items() if name in available
         }
         self.services = project["services"]
         self.write(f"{fake_docker.HOME}/project.json", json.dumps(project | {"images": resolved}))
-        self.write("/mnt/bin/docker", f'#!/bin/sh\nexec {sys.executable} -IS {fake_docker.__file__} "$@"\n', mode=0o755)
 
     def _make_exporter_image(self, base: Image, program: str) -> Image:
         """Build an equivalent of the exporter's image, with Slurm's commands and an unprivileged user."""

@@ -232,10 +232,10 @@ class Container:
         )
         check_call("mount", "--mkdir", "-t", "devpts", "-o", "newinstance,ptmxmode=666", "devpts", root / "dev/pts")
         (root / "dev/ptmx").symlink_to("pts/ptmx")
-        for entry in (*self.service.get("tmpfs", ()), "/dev/shm:mode=1777"):
+        for entry in (*self.service.get("tmpfs", ()), f"/dev/shm:mode=1777,size={self.service.get('shm_size', '64m')}"):
             target, _, options = entry.partition(":")
             check_call("mount", "--mkdir", "-t", "tmpfs", "-o", f"noexec,nosuid,{options}", "tmpfs", f"{root}{target}")
-        for volume in self.service.get("volumes", ()):
+        for volume in sorted(self.service.get("volumes", ()), key=lambda item: item["target"]):
             source = HOME / "volumes" / volume["source"] if volume["type"] == "volume" else volume["source"]
             mode = "ro" if volume.get("read_only") else "rw"
             check_call(
@@ -327,6 +327,7 @@ def main(subcommand: str, *args: str) -> None:
                 Container(project, name).stop(signal.SIGKILL if options.command == "kill" else signal.SIGTERM)
         case "start", names:
             for name in names:
+                Container(project, name).stop()
                 Container(project, name).start(keep_files=True)
         case _:
             sys.exit(f"not known here: {args}")

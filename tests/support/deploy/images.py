@@ -29,7 +29,7 @@ PROJECT = Path(__file__).parents[3]
 DEPLOY = PROJECT / "deploy"
 STORE = TRIXIE.directory().parent.with_name("images")
 BASE = "debian:trixie-slim"
-MAX_CACHED_LAYERS = 24
+MAX_CACHED_LAYERS = 32
 
 _CHROOT_SCRIPT = r"""
 set -e
@@ -92,7 +92,7 @@ def build_stand_in_images() -> dict[str, Image]:
 
 
 def build(dockerfile: Path) -> dict[str, Image]:
-    """Build a Dockerfile with the project as context and return its stages. An unnamed stage is "last"."""
+    """Build a Dockerfile with its source tree as context and return its stages. An unnamed stage is "last"."""
     with _store_lock():
         stages = {BASE: Image((_cached_layer("trixie", _bootstrap),))}
         name = BASE
@@ -137,12 +137,13 @@ def _context_files(dockerfile: Path, source: str) -> dict[str, Path]:
 
     The Dockerfile's ignore file excludes everything and then includes some paths again.
     """
+    context = next(parent for parent in dockerfile.parents if (parent / "pyproject.toml").exists())
     if source != ".":
-        return {Path(source).name: PROJECT / source}
+        return {Path(source).name: context / source}
     rules = dockerfile.with_name(f"{dockerfile.name}.dockerignore").read_text().splitlines()
-    included = [path for rule in rules if rule.startswith("!") for path in PROJECT.glob(rule[1:])]
+    included = [path for rule in rules if rule.startswith("!") for path in context.glob(rule[1:])]
     files = sorted(path for top in included for path in (top, *top.rglob("*")) if path.is_file())
-    return {str(path.relative_to(PROJECT)): path for path in files if "__pycache__" not in path.parts}
+    return {str(path.relative_to(context)): path for path in files if "__pycache__" not in path.parts}
 
 
 def _last_layer_files(stage: Image, directory: str) -> dict[str, Path]:

@@ -14,5 +14,3 @@ KUBERNETES_MARKS = [
 ]
 
 OLDEST_KUBERNETES = "1.31"
-SECRETS = {"cluster-key": "cluster", "controller-keys": "controllers", "database-key": "database"}
-"""The flurm-keys directory from which each secret is created."""
