@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterator
 
 from flurm.cli.common import remote_controller_host
+from flurm.cli.controller_problems import list_problems
 from flurm.cli.doctor.check_context import DoctorContext, PingResult
 from flurm.cli.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
 from flurm.cli.startup_advice import describe_wait
-from flurm.cli.status import list_problems
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import psutil
 
+from flurm.cli.controller_problems import web_ui_advice
 from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, failure, ok, warning
-from flurm.cli.status import web_ui_advice
 from flurm.config import Config
 from flurm.console.sanitize import sanitize_text
 from flurm.net.ports import listen_on
