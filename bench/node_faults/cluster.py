@@ -163,7 +163,10 @@ class Cluster:
             path := f"{_JOBS_DIR}/{job.name}.sh", _SCRIPT.format(job=job, side=self.side, launcher=launcher)
         )
         array = f"--array=1-{job.array_size}" if job.array_size else ""
-        self.run_client(f"sbatch -D {_JOBS_DIR} -p {partition} {array} {path}", job.user)
+        job_id = int(self.run_client(f"sbatch --parsable -D {_JOBS_DIR} -p {partition} {array} {path}", job.user))
+        # Without a fixed priority, Slurm 26.05 moves a requeued job to the end of the queue.
+        if partition == "work":
+            self.run_client(f"scontrol update JobId={job_id} Priority={1_000_000 - job_id}")
 
     def is_idle(self, partition: str) -> bool:
         """Return whether the controller answers and reports all nodes of a partition as idle."""

@@ -38,11 +38,11 @@ class Side(NamedTuple):
 SIDES = {
     "slurm-default": Side("Slurm 22.05, defaults"),
     "slurm": Side("Slurm 22.05, tuned", conf=f"{_TUNED_CONF}\nAuthInfo=cred_expire=5", on_failure=_REQUEUE_ON_FAILURE),
-    # With --requeue=expedite, the jobs that requeue themselves do not run again.
     "slurm-26.05": Side(
         "Slurm 26.05, tuned",
         release="26.05",
-        conf=f"{_TUNED_CONF},requeue_delay=1",
+        conf=f"{_TUNED_CONF},requeue_delay=1\nSlurmctldParameters=enable_expedited_requeue",
+        directives="#SBATCH --requeue=expedite",
         on_failure=_REQUEUE_ON_FAILURE,
     ),
     "flurm": Side("FLURM", is_flurm=True, directives=f"#FLURM --retries={RETRIES} --fence"),
