@@ -27,6 +27,7 @@ import msgspec
 import structlog
 
 from actors.tracer import TRACER, SpanBatch
+from flurm.bridge.cluster_config import may_have_stale_nodes
 from flurm.bridge.nodes.health_reports import nodes_to_check
 from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, launches_prologs
 from flurm.config.select_types import select_type_warning
@@ -161,6 +162,8 @@ class State(msgspec.Struct):
     """Launches that nodes have accepted within LAUNCH_GRACE_S."""
     peer_check: node_probes.PeerCheck = msgspec.field(default_factory=node_probes.PeerCheck)
     prober: FailureProber = msgspec.field(default_factory=FailureProber)
+    unnotified: set[str] = msgspec.field(default_factory=set)
+    """Nodes that may have missed a change of the managed configuration. They are notified when they next answer."""
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -190,6 +193,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.peer_check.survey = None
         state.signals = SignalQueues()
         state.prober = FailureProber()
+        may_be_stale = self._is_managed and may_have_stale_nodes(cluster, self.now_s())
+        state.unnotified = set(cluster.nodes if may_be_stale else ())
         state.time_limits = TimeLimitUpdates()
         effects: tuple[Effect, ...] = ()
         with self._failures.guard("resuming node requests after a leader change"):
@@ -209,6 +214,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _failures(self) -> FailureTracker:
         """The tracker that reports and skips controller tasks that keep raising exceptions."""
         return self.system.env.failures
+
+    @property
+    def _is_managed(self) -> bool:
+        return self.system.env.config.host_role is not None
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
         """Answer "status" with the RPC counts and the unresponsive nodes."""
@@ -317,7 +326,15 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Send a reconfigure RPC to every registered, monitored node."""
         for name, node in self._cluster().nodes.items():
             if node.facts is not None and liveness.is_monitored(node):
-                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.RECONFIGURE, name), state)
+                self._reconfigure_node(name, state)
+
+    def _reconfigure_node(self, name: str, state: State) -> None:
+        task = node_rpcs.AgentTask(node_rpcs.TaskKind.RECONFIGURE, name)
+        if task in state.in_flight and self._is_managed:  # That RPC may predate the change.
+            state.unnotified.add(name)
+        else:
+            state.unnotified.discard(name)
+            self._start_task(task, state)
 
     def _context(self) -> liveness.Context:
         """Return the cluster state, time and missed-heartbeat limit for deciding whether nodes are alive."""
@@ -549,6 +566,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
         context = self._context()
         if result.was_answered:  # The node must be marked as responding before the result's commands are applied.
             self._feed(name, events.RpcAnswered(), context, state)
+            if name in state.unnotified:
+                self._reconfigure_node(name, state)
+        elif not result.reached and result.task.kind is node_rpcs.TaskKind.RECONFIGURE and self._is_managed:
+            state.unnotified.add(name)
         if result.load is not None:
             self.system.env.published.loads[name] = result.load
         for command in result.commands:
@@ -628,6 +649,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         event = events.HeartbeatDue(register=state.heartbeats % HEARTBEATS_PER_REGISTRATION == 0)
         state.heartbeats += 1
         state.time_limits.prune(cluster)
+        state.unnotified = {name for name in state.unnotified if name in cluster.nodes}
         state.nodes = {name: record for name, record in state.nodes.items() if name in cluster.nodes}
         first, *later = split_heartbeat(event, list(cluster.nodes), list(cluster.active), self._heartbeat_interval_s())
         for position, part in enumerate(later, 1):

@@ -113,6 +113,11 @@ def dump_archive(cond: wire.DbArchiveCond, session: ClientSession) -> str:
                 requested if requested & PURGE_BASE else config.accounting_purge[kind] | requested & PurgeFlag.ARCHIVE
             )
     directory = restore_text(cond.archive_dir) or config.accounting_archive_dir
+    if config.host_role is not None and directory != config.accounting_archive_dir:
+        # Root on any host is an administrator, but must not place files on a host that holds the CA key.
+        raise PersistentRpcError(
+            Errno.ESLURM_ACCESS_DENIED, "choose the directory with `flurm config set accounting_archive_dir=PATH`"
+        )
     while session.backend.store.purge(ages, directory, session.txn.now_s, lowercase_names(jobs.cluster_list)):
         pass
     return _SUCCESS

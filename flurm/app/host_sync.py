@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import structlog
 
@@ -17,7 +17,7 @@ from flurm.app import client_conf
 from flurm.bridge.cluster_config import MANAGED_HOST_FLAG, MIN_POLL_INTERVAL_S, ConfigUpdate, decode_update
 from flurm.config import Config, ConfigError, create_signer, load
 from flurm.config.addresses import is_loopback
-from flurm.config.managed.cache import read_cache
+from flurm.config.managed.cache import ClusterConfig, read_cache
 from flurm.config.roles import ConfigRole
 from flurm.flurmd.controllers import describe_controller_error, return_code
 from flurm.flurmd.settings import PREFERRED_VERSION
@@ -92,7 +92,7 @@ class HostSync:
         config = self._config
         current = cached = read_cache(config.state_dir)
         if self._owns_files:
-            update = self._fetch()
+            self._preferred, update = fetch_update(config, self._addresses(cached))
             current, self._interval_s = update.cluster, update.interval_s
         if current != cached or (current.text, current.controllers) != (config.cluster_text, config.controllers):
             config = load(config.source, cluster=current, role=ConfigRole.NODE)
@@ -102,31 +102,34 @@ class HostSync:
         if (config.cluster_text, config.controllers) != (self._config.cluster_text, self._config.controllers):
             self._config = config
 
-    def _fetch(self) -> ConfigUpdate:
-        """Return the first verified answer of a controller. Raises UnreachableError or ConfigError."""
-        signer, failures = create_signer(self._config), []
-        for address in self._addresses():
-            try:
-                response = rpc.call(
-                    address, MessageType.REQUEST_CONFIG, ConfigRequest(flags=MANAGED_HOST_FLAG),
-                    version=PREFERRED_VERSION, signer=signer,
-                    timeout_s=TIMEOUT_S, connect_s=CONNECT_TIMEOUT_S, limit=MAX_RESPONSE_BYTES,
-                )  # fmt: skip
-                if not isinstance(response.body, ConfigResponse):
-                    raise ValueError(describe_controller_error(return_code(response)))
-                update = decode_update(response.body, signer, time.time(), self._config.munge_ttl)
-            except rpc.UnreachableError as error:
-                failures.append(str(error))
-            except (ProtocolError, ValueError) as error:
-                failures.append(f"{address[0]}:{address[1]}: {error}")
-            else:
-                self._preferred = address
-                return update
-        raise rpc.UnreachableError("; ".join(failures) or "no controller is known; run `flurm join` again")
-
-    def _addresses(self) -> Iterator[tuple[str, int]]:
+    def _addresses(self, cached: ClusterConfig) -> Iterator[tuple[str, int]]:
         """Yield the known controllers, then those in DNS, because all may have been replaced during an outage."""
-        known = [(entry.host, entry.port) for entry in (*self._config.controllers, *self._config.slurmd.controllers)]
+        entries = *cached.controllers, *self._config.controllers, *self._config.slurmd.controllers
+        known = dict.fromkeys((entry.host, entry.port) for entry in entries)
         yield from sorted(known, key=lambda address: address != self._preferred)
         if not known or not all(is_loopback(host) for host, _ in known):
             yield from (address for address in dns_srv.find_controllers() if address not in known)
+
+
+def fetch_update(config: Config, addresses: Iterable[tuple[str, int]]) -> tuple[tuple[str, int], ConfigUpdate]:
+    """Return the first controller that gives a verified answer, and that answer.
+
+    Raises UnreachableError or ConfigError.
+    """
+    signer, failures = create_signer(config), []
+    for address in addresses:
+        try:
+            response = rpc.call(
+                address, MessageType.REQUEST_CONFIG, ConfigRequest(flags=MANAGED_HOST_FLAG),
+                version=PREFERRED_VERSION, signer=signer,
+                timeout_s=TIMEOUT_S, connect_s=CONNECT_TIMEOUT_S, limit=MAX_RESPONSE_BYTES,
+            )  # fmt: skip
+            if not isinstance(response.body, ConfigResponse):
+                raise ValueError(describe_controller_error(return_code(response)))
+            return address, decode_update(response.body, signer, time.time(), config.munge_ttl)
+        except rpc.UnreachableError as error:
+            failures.append(str(error))
+        except (ProtocolError, ValueError) as error:
+            failures.append(f"{address[0]}:{address[1]}: {error}")
+    advice = "if the cluster has other controllers now, run `flurm join` with a new token"
+    raise rpc.UnreachableError(f"{'; '.join(failures) or 'no controller is known'}; {advice}")

@@ -17,7 +17,7 @@ import tomlkit
 
 from flurm.app import client_conf
 from flurm.config import Config, ConfigError, load
-from flurm.config.managed.cache import DEFAULT_TEXT, SOURCE_NAME, ClusterConfig, read_cache
+from flurm.config.managed.cache import DEFAULT_TEXT, SOURCE_NAME, ClusterConfig
 from flurm.config.managed.rules import FIXED_KEYS, HOST_KEYS, check_cluster_text, find_secrets
 from flurm.config.records import NodeConfig
 from flurm.config.toml_source import TomlSource
@@ -81,7 +81,8 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
     for key in ("controller_name", "state_dir", "log_dir", "spool_dir", "embedded_node"):
         local[key] = getattr(current, key)
     local |= host
-    document = tomlkit.parse(read_cache(current.state_dir).text if current.is_managed else DEFAULT_TEXT)
+    previous_text = current.cluster_text or DEFAULT_TEXT
+    document = tomlkit.parse(previous_text)
     table = document.setdefault("flurm", {})
     # The defaults of these keys would depend on the user who reads the configuration.
     table.update({key: getattr(current, key) for key in ("cluster_name", "slurm_user", "slurmd_user", "owner_only")})
@@ -98,7 +99,7 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
             table.setdefault("nodes", tomlkit.aot()).append(_node_table(node, local["slurmctld_host"]))
     text = tomlkit.dumps(document)
     check_cluster_text(text)
-    return install_host(path, local, ClusterConfig(text, is_seed=True))
+    return install_host(path, local, ClusterConfig(text, is_seed=True, previous_text=previous_text))
 
 
 def _take_host_keys(table: dict[str, Any], config: Config) -> dict[str, Any]:

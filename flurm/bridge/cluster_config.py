@@ -42,12 +42,23 @@ class ConfigUpdate(msgspec.Struct, frozen=True):
     interval_s: float
 
 
+def poll_interval_s(node_count: int) -> float:
+    """Return the average time between two polls of a host in a cluster of this size."""
+    return MIN_POLL_INTERVAL_S + node_count / MAX_POLLS_PER_S
+
+
+def may_have_stale_nodes(cluster: Cluster, now_s: float) -> bool:
+    """Return whether the latest revision is so recent that some nodes may not have polled since."""
+    history = cluster.config_history
+    return bool(history) and now_s - history[-1].time_s < 2 * poll_interval_s(len(cluster.nodes))
+
+
 def encode_update(current: ClusterConfig, node_count: int, now_s: int, signer: AnySigner) -> wire.ConfigResponse:
     """Build the response to a managed host's REQUEST_CONFIG.
 
     Slurm's responses carry no credential. This one names programs that run as root, so it includes a signature.
     """
-    update = ConfigUpdate(current, now_s, MIN_POLL_INTERVAL_S + node_count / MAX_POLLS_PER_S)
+    update = ConfigUpdate(current, now_s, poll_interval_s(node_count))
     text = msgspec.json.encode(update).decode()
     files = {"update.json": text, "update.sig": _sign(text, signer)}
     return wire.ConfigResponse(

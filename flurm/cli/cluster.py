@@ -76,9 +76,10 @@ def remove(config_path: Path | None, name: str) -> None:
     Example:
       flurm cluster remove ctl4
     """
-    evaluate_and_print(
-        read_config(config_path), f"consensus.remove_member({name!r})", False, timeout_s=CHANGE_TIMEOUT_S
-    )
+    config = read_config(config_path)
+    evaluate_and_print(config, f"consensus.remove_member({name!r})", False, timeout_s=CHANGE_TIMEOUT_S)
+    if config.host_role is not None:
+        click.echo(f"The keys on {name} stay valid; run `flurm leave --force` there, or erase its disk.", err=True)
 
 
 @command.command("transfer-leadership")

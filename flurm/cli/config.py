@@ -170,6 +170,11 @@ def rollback(config_path: Path | None, revision: int | None, **options: bool) ->
     config = _read_managed_config(config_path)
     base = _call(config, "show")
     target = _call(config, "show", revision=max(base["revision"] - 1, 0) if revision is None else revision)
+    if any(row["change"] == "init" and row["revision"] > target["revision"] for row in _call(config, "history")):
+        raise click.ClickException(
+            f"revision {target['revision']} is from before `flurm init`, and lacks settings that the other hosts need; "
+            "copy what you want from it with `flurm config show` and `flurm config edit`"
+        )
     _submit(config, base, target["text"], f"rollback to {target['revision']}", options)
 
 

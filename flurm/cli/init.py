@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-import time
+import re
 from pathlib import Path
 
 import click
 from msgspec.structs import replace
 
-from flurm import tls
 from flurm.app.managed_host import seed_cluster
-from flurm.cli.hosts import files, network, requests
+from flurm.cli.hosts import files, keys, network, requests
 from flurm.cli.hosts.service import Service, foreground_option
-from flurm.config import Config, munge_key_path
+from flurm.config import Config
 from flurm.config.addresses import is_loopback
-from flurm.config.discovery import find_shadowed_site, find_slurmctld_config
-from flurm.config.munge_key import load_or_create_munge_key
+from flurm.config.discovery import CONTROL_SOCKET, find_shadowed_site, find_slurmctld_config
+from flurm.config.load import SYSTEM_CONFIG_FILES
+from flurm.config.managed.cache import read_cache
+from flurm.config.munge_key import SYSTEM_KEY
 from flurm.controller.join.enrolment import listening_ports
 from flurm.controller.join.tokens import CONTROLLER, NODE
-from flurm.tls.renewal import AUTHORITY_DAYS, renew_if_due
+from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
 
 JOIN_PORT = 6815
@@ -32,7 +34,7 @@ TOKEN_USES = {NODE: 1000, CONTROLLER: 6}
 @click.option(
     "--advertise",
     metavar="ADDRESS",
-    help="Address at which other hosts reach this one (default: that of the default route's interface).",
+    help="Address at which other hosts reach this one (default: slurmctld_host, or that of the default route).",
 )
 @click.option("--cluster-name", metavar="NAME", help="Name of a new cluster (default: cluster).")
 @foreground_option
@@ -52,7 +54,8 @@ def command(config_path: Path | None, advertise: str | None, cluster_name: str |
     with files.changing_host(config_path) as (path, current):
         _check_request(current, advertise, cluster_name)
         if current.host_role is None:
-            service = _create_cluster(path, current, advertise or network.detect_address(), cluster_name, foreground)
+            service = _create_cluster(path, current, advertise or _default_address(current), cluster_name, foreground)
+            _warn_about_other_clusters(service.config)
         else:
             service = Service(current, foreground)
             service.start()
@@ -88,31 +91,43 @@ def _check_request(current: Config, advertise: str | None, cluster_name: str | N
     raise click.ClickException(problem)
 
 
+def _default_address(current: Config) -> str:
+    """Return the address that existing nodes and tokens already use, or else detect one."""
+    with contextlib.suppress(click.ClickException):
+        network.check_advertised(current.slurmctld_host)
+        if not is_loopback(current.slurmctld_host):
+            return current.slurmctld_host
+    return network.detect_address()
+
+
 def _create_cluster(path: Path, current: Config, address: str, cluster_name: str | None, foreground: bool) -> Service:
     """Write the host's files and start the controller. On failure, return to the previous files and controller."""
     network.check_advertised(address)
     Service(replace(current, host_role=CONTROLLER), foreground).check_unit()
     directory, previous = files.tls_directory(current), Service(current)
-    was_running = previous.pid is not None
+    was_running, converts = previous.pid is not None, files.has_controller_state(current)
     # A new controller runs no jobs, because any holder of the MUNGE key can run a job as root.
-    host = {"slurmctld_host": address, "embedded_node": current.embedded_node and files.has_controller_state(current)}
+    host = {"slurmctld_host": address, "embedded_node": current.embedded_node and converts}
     name = cluster_name or current.cluster_name
     shared = {"join_port": current.join_port or JOIN_PORT, "cluster_name": name}
     saved, service = files.SavedFiles(path, current), previous
     try:
         previous.remove()
-        load_or_create_munge_key(current)
-        authority = tls.new_authority(name, now_s=time.time(), days=AUTHORITY_DAYS)
-        tls.write_bundle(directory, tls.CertificateBundle.for_authority(authority), force=True)
-        renew_if_due(directory, current.controller_name, time.time())
-        config = seed_cluster(path, current, host | {"munge_key": munge_key_path(current)}, shared)
+        host["munge_key"] = keys.prepare_munge_key(current, converts)
+        keys.prepare_certificates(directory, replace(current, cluster_name=name), converts)
+        if path.exists():  # Its comments are not carried over.
+            write_atomically(path.with_name(f"{path.name}.before-init"), [path.read_bytes()], 0o600)
+        config = seed_cluster(path, current, host, shared)
         with network.listening(address, listening_ports(config, CONTROLLER)):
             service = Service(config, foreground)
         service.start()
-        # From here on the controller may commit the new configuration, so the old files no longer fit.
         service.wait_until_ready(lambda: requests.find_controller_obstacle(config, must_serve=False))
     except BaseException:
         with defer_signals():
+            # A controller that has started may have committed the new configuration, so the old files no longer fit.
+            if converts and service is not previous and (service.pid or not read_cache(current.state_dir).is_seed):
+                click.echo("The cluster has already been converted; run `flurm init` again to finish.", err=True)
+                raise
             service.remove()
             saved.restore()
             if was_running:
@@ -122,8 +137,29 @@ def _create_cluster(path: Path, current: Config, address: str, cluster_name: str
     return service
 
 
+def _warn_about_other_clusters(config: Config) -> None:
+    if config.munge_key == SYSTEM_KEY:
+        click.echo(
+            f"Warning: this cluster uses {SYSTEM_KEY}, and gives it to every host that joins. If another cluster uses "
+            "that key too, each can act as root on the other.",
+            err=True,
+        )
+    if config.source not in SYSTEM_CONFIG_FILES:
+        return
+    # The kernel's list shows a user's controller without any access to that user's files.
+    sockets = Path("/proc/net/unix").read_text(errors="replace")
+    if others := set(re.findall(rf" (/.*)/{re.escape(CONTROL_SOCKET)}$", sockets, re.M)) - {config.state_dir}:
+        click.echo(
+            f"Warning: the cluster in {min(others)!r} was not converted, and commands on this host now use the new "
+            "one. Its owner can still reach its jobs by setting FLURM_CONF to the slurm.conf in that directory.",
+            err=True,
+        )
+
+
 def _print_join_commands(config: Config) -> None:
     click.echo(f"{config.member_name} is a controller of cluster {config.cluster_name}, at {config.slurmctld_host}.")
+    if not config.embedded_node:
+        click.echo("A controller runs no jobs, so the cluster needs at least one compute node.")
     for role, hosts in ((NODE, "compute node"), (CONTROLLER, "further controller (three in all tolerate one failure)")):
         token = requests.call_console(config, f"join_tokens.create({TOKEN_TTL_S}, {TOKEN_USES[role]}, {role!r})")
         click.echo(f"\nRun this on each {hosts}:\n\n  flurm join {token}")

@@ -157,6 +157,8 @@ class _ConfigBuilder:
             state_dir = self._state_dir(table)
             may_exist = "host_role" in table or os.access(state_dir, os.X_OK)
             cluster = cache.read_cache(state_dir) if may_exist else cache.ClusterConfig()
+        if cluster.is_seed and "host_role" not in table:
+            cluster = cache.ClusterConfig(cluster.previous_text)
         cache.merge_into(self.file, cluster, self.machine.hostname)
         return {"cluster_text": cluster.text, "is_seed": cluster.is_seed}
 

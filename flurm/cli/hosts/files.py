@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import shutil
 import signal
 import tempfile
@@ -23,7 +24,7 @@ from flurm.config.local_host import TOKEN_NODE_FILE
 from flurm.config.managed.cache import CACHE_FILE
 from flurm.config.munge_key import KEY_FILE_NAME
 from flurm.controller.join.client import JoinError
-from flurm.controller.join.tokens import InvalidJoinTokenError
+from flurm.controller.join.tokens import STANDALONE_TLS_DIRECTORY, InvalidJoinTokenError
 from flurm.portable import IS_LINUX
 from flurm.storage import owner_lock, trusted_paths
 from flurm.storage.errors import StorageError
@@ -50,7 +51,8 @@ def changing_host(config_path: Path | None) -> Iterator[tuple[Path, Config]]:
         raise click.ClickException("a cluster of several hosts requires Linux; on this system, use `flurm start`")
     if config_path is None and os.geteuid() != 0:
         raise click.ClickException(
-            "run this command as root. For a cluster that serves only you, set FLURM_CONF to a file that it may create"
+            "run this command as root. To build or convert a personal cluster instead, which serves only you, set "
+            "FLURM_CONF to the path of this host's flurm.toml, which need not exist yet"
         )
     set_safe_umask()
     for number in (signal.SIGTERM, signal.SIGHUP):
@@ -58,6 +60,9 @@ def changing_host(config_path: Path | None) -> Iterator[tuple[Path, Config]]:
             signal.signal(number, signal.default_int_handler)
     path = Path(config_path or SYSTEM_CONFIG_FILES[0]).absolute()
     try:
+        # The file names the directories that root would write and empty, and the process that it would stop.
+        if os.geteuid() == 0 and os.path.lexists(path) and (owner := path.lstat().st_uid or path.stat().st_uid):
+            raise click.ClickException(f"{path} belongs to uid {owner}; run this command as that user")
         with _locked(path.with_name(f".{path.name}.lock")):
             yield path, load(path if path.exists() else None)
     except (ConfigError, StorageError, CertificateError, InvalidJoinTokenError, JoinError, RpcError) as error:
@@ -94,14 +99,8 @@ def tls_directory(config: Config) -> Path:
 def _membership_files(path: Path, config: Config) -> list[Path]:
     """Return the files that `init` and `join` write, starting with the one that marks the host as joined."""
     certificates = (Path(config.raft_certificate).with_name(name) for name in (CA, CA_KEY, CERTIFICATE, KEY))
-    return [
-        path,
-        *(
-            Path(config.state_dir, name)
-            for name in (CACHE_FILE, CLIENT_CONF, TOKEN_NODE_FILE, KEY_FILE_NAME, JWT_KEY_FILE)
-        ),
-        *certificates,
-    ]
+    names = CACHE_FILE, CLIENT_CONF, TOKEN_NODE_FILE, KEY_FILE_NAME, JWT_KEY_FILE, f"{STANDALONE_TLS_DIRECTORY}/{KEY}"
+    return [path, *(Path(config.state_dir, name) for name in names), *certificates]
 
 
 def has_controller_state(config: Config) -> bool:
@@ -148,6 +147,11 @@ def link_slurm_conf(config: Config) -> None:
     try:
         link.parent.mkdir(exist_ok=True)
         link.symlink_to(target)
+    except FileExistsError:
+        fix = f"ln -sb {shlex.quote(str(target))} {link}"
+        click.echo(
+            f"Warning: Slurm's own commands still use the old {link}. To replace it, run `{fix}`.", err=True
+        )
     except OSError as error:
         click.echo(f"Warning: cannot create {link}: {error.strerror}. {advice}", err=True)
 

@@ -18,11 +18,13 @@ import click
 import msgspec
 
 from flurm import tls
+from flurm.app import client_conf
+from flurm.app.host_sync import fetch_update
 from flurm.app.managed_host import install_host
 from flurm.cli.hosts import files, network, requests
 from flurm.cli.hosts.service import Service
 from flurm.client.errors import RpcError
-from flurm.config import Config
+from flurm.config import Config, load
 from flurm.config.auth import JWT_KEY_FILE
 from flurm.config.managed.rules import HOST_KEYS, find_secrets
 from flurm.config.munge_key import KEY_FILE_NAME, load_or_create_munge_key
@@ -33,6 +35,7 @@ from flurm.controller.join.client import Answer, JoinError
 from flurm.controller.join.enrolment import find_closed_port
 from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
 from flurm.controller.join.tokens import CONTROLLER, NODE, JoinClaims
+from flurm.net.rpc import UnreachableError
 from flurm.node.daemon_startup import is_flurmd_running
 from flurm.storage.files import write_atomically
 from flurm.tls.files import CA, CA_KEY
@@ -104,6 +107,8 @@ class Join:
             )
         if self._request.address not in ("", config.slurmctld_host):
             raise JoinError(f"this controller advertises {config.slurmctld_host}; run `flurm leave` to change that")
+        if role != CONTROLLER and self._claims.expires_s > time.time():
+            config = self._learn_controllers(config)
         service = Service(config, foreground)
         service.start()
         if role == CONTROLLER:
@@ -120,6 +125,20 @@ class Join:
         if not foreground:  # A restarted container must keep running while it waits for the others.
             service.wait_until_ready(lambda: requests.find_obstacle(config))
         return service
+
+    def _learn_controllers(self, config: Config) -> Config:
+        """Update the cache from the token's controllers that this host does not know, and return its configuration."""
+        known = {(entry.host, entry.port) for entry in config.controllers}
+        parts = (address.rpartition(":") for address in self._claims.controllers)
+        named = [(host.strip("[]"), int(port)) for host, _, port in parts]
+        try:
+            _, update = fetch_update(config, (address for address in named if address not in known))
+        except UnreachableError:  # The token may be older than the cache.
+            return config
+        config = load(config.source, cluster=update.cluster)
+        client_conf.write_cache(config.state_dir, update.cluster)
+        client_conf.write(config)
+        return config
 
     def _is_own_token(self, config: Config) -> bool:
         if self._claims.role == CONTROLLER:

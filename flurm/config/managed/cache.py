@@ -24,6 +24,8 @@ class ClusterConfig(msgspec.Struct, frozen=True):
     controllers: tuple[ControllerAddress, ...] = ()
     is_seed: bool = False
     """Whether the controller on this host has yet to commit `text` as a new revision."""
+    previous_text: str = DEFAULT_TEXT
+    """In a seed, the single machine's settings. They apply until `flurm init` has also written flurm.toml."""
 
 
 def read_cache(state_dir: str | Path) -> ClusterConfig:

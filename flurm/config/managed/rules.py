@@ -53,11 +53,11 @@ def check_cluster_text(text: str) -> None:
 
 
 def find_secrets(value: object, path: toml_lines.Path = ()) -> Iterator[toml_lines.Path]:
-    """Yield the path of each password within a TOML value. The URL of a webhook is usually a secret too."""
+    """Yield the path of each password within a TOML value."""
     if isinstance(value, dict | list):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
             yield from find_secrets(item, (*path, key))
-    elif path[0] == "webhooks" or _SECRET_KEY.search(str(path[-1])) or _URL_WITH_PASSWORD.search(str(value)):
+    elif _SECRET_KEY.search(str(path[-1])) or _URL_WITH_PASSWORD.search(str(value)):
         yield path
 
 

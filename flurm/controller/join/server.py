@@ -59,7 +59,7 @@ def ensure_join_certificate(config: Config) -> TlsFiles:
 
     The CA key is discarded, because it signs nothing else. Raises CertificateError.
     """
-    directory = Path(config.state_dir) / "join"
+    directory = Path(config.state_dir) / tokens.STANDALONE_TLS_DIRECTORY
     files = TlsFiles(*(str(directory / name) for name in (CA, CERTIFICATE, KEY)))
     if not _has_valid_certificate(directory, config.cluster_name):
         ca_pair = tls.new_authority(config.cluster_name, now_s=time.time(), days=CERTIFICATE_DAYS)
@@ -188,7 +188,7 @@ class JoinServer:
             claims = tokens.verify_token(self.signing_key(role), request.token, self._cluster, time.time())
             if claims.role != role:  # The key was chosen before the claims were verified.
                 raise InvalidJoinTokenError("invalid join token: its role is ambiguous")
-        except (InvalidJoinTokenError, msgspec.DecodeError) as error:
+        except (InvalidJoinTokenError, msgspec.DecodeError, UnicodeDecodeError) as error:
             log.warning("node join request failed", peer=peer, reason=str(error))
             return JoinResponse(error=str(error))
         self._slots.mark_authenticated(sock)
@@ -196,7 +196,11 @@ class JoinServer:
             response = self._redeem_token(claims.id, request)
         else:
             response = self._enrolment.handle(claims, request, peer)
-        if response.munge_key:
+        if response.authority:
+            log.info(
+                "sent the CA and MUNGE keys to a new controller", node=request.node, peer=peer, token=claims.id
+            )
+        elif response.munge_key:
             log.info("sent the MUNGE key to a joining node", node=request.node, peer=peer, token=claims.id)
         elif response.error:
             log.warning(

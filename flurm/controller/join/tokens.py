@@ -25,6 +25,8 @@ from protocol.auth.tokens import MAX_TOKEN_LENGTH, TokenKey, sign_jwt, verify_jw
 
 PURPOSE = "flurm join token"
 ROLES = NODE, CONTROLLER, LOGIN = "node", "controller", "login"
+STANDALONE_TLS_DIRECTORY = "join"
+"""The subdirectory of the state directory with the CA that tokens pin if the controller has no Raft certificate."""
 
 
 class InvalidJoinTokenError(Exception):

@@ -81,6 +81,11 @@ def test_dry_run_names_the_settings_that_need_a_restart(host):
     assert host.cache == before
 
 
+def test_webhook_can_be_set(host):
+    webhook = '{name = "ops", url = "http://127.0.0.1:1/", secret_file = "/none"}'
+    assert "The change is valid" in config(host, f"set --dry-run 'webhooks=[{webhook}]'")
+
+
 def test_file_from_windows_is_accepted(host):
     text = "# café\n" + host.cache.text
     config(host, "edit --file -", stdin=text.replace("\n", "\r\n").encode("utf-8-sig"))

@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import shlex
 
+import pytest
+
 from flurm.controller.join.tokens import decode_unverified
-from tests.support.hosts.network import TIMEOUT_S, JoinCommands, Network, needs_hosts
+from tests.support.hosts.network import TIMEOUT_S, JoinCommands, Network, needs_hosts, patched
 from tests.support.upgrade.releases import SECOND_RELEASE, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
-pytestmark = [thorough_only, needs_hosts]
+pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(600)]
 OLD_CONFIG = '[flurm]\ncluster_name = "lab"\nslurmctld_host = "10.0.0.1"\njoin_port = 7815\nmax_array_size = 77\n'
 
 
@@ -85,9 +87,9 @@ def test_ordinary_user_builds_a_personal_cluster():
 def test_configuration_and_tokens_of_an_earlier_release_keep_working(tmp_path):
     old = f"{shlex.join(pythonpath_prefix(unpack_release(tmp_path, SECOND_RELEASE)))} python -m"
     with Network(tmp_path) as network:
-        head, *nodes = (network.add(name) for name in ("head", "n1", "n2", "n3", "n4"))
+        head, *nodes = (network.add(name) for name in ("head", "n1", "n2", "n3", "n4", "n5", "n6"))
         head.check(f"mkdir /etc/flurm; echo '{OLD_CONFIG}' > /etc/flurm/flurm.toml; {old} flurm.cli.main start")
-        token = head.check("flurm nodes token create --uses 3").strip()
+        token = head.check("flurm nodes token create --uses 5").strip()
         assert "flurmd --token" in nodes[0].run(f"flurm join {token}").stderr
         nodes[0].check(f"flurmd --token {token}")
 
@@ -96,7 +98,50 @@ def test_configuration_and_tokens_of_an_earlier_release_keep_working(tmp_path):
         nodes[1].check(f"flurmd --token {token}")
         nodes[2].check(f"{old} flurm.cli.flurmd --token {token}")
 
-        nodes[3].check(f"{old} flurm.cli.flurmd --token {head.init().node.split()[-1]}")
-        head.check("until [ $(sinfo -hN -t idle | wc -l) = 5 ]; do sleep 0.2; done")
-        assert sorted(head.check("srun -N5 hostname").split()) == ["head", "n1", "n2", "n3", "n4"]
+        head.check("ip address add 10.0.1.1/24 dev eth0")  # The configured address must be preferred.
+        commands = head.init()
+        nodes[3].check(f"{old} flurm.cli.flurmd --token {commands.node.split()[-1]}")
+        nodes[4].check(f"{old} flurm.cli.flurmd --token {token}")
+        nodes[5].check(f"flurm join {token}")
+        network.add("second").check(commands.controller)
+        assert head.check("cat /etc/flurm/flurm.toml.before-init") == OLD_CONFIG + "\n"
+        head.check("until [ $(sinfo -hN -t idle | wc -l) = 7 ]; do sleep 0.2; done")
+        assert sorted(head.check("srun -N7 hostname").split()) == [host.name for host in (head, *nodes)]
         assert "max_array_size = 77" in head.check("flurm config show")
+
+
+def test_interrupted_conversion_keeps_the_running_job():
+    with Network() as network:
+        first = network.add("first")
+        first.check("flurm start; flurm config set kill_wait=7")
+        script = "touch runs; until [ -e go ]; do sleep 0.1; done"
+        first.check(f"sbatch --no-requeue --wrap '{script}'; until [ -e runs ]; do sleep 0.1; done", "alice")
+        kill = "import os, flurm.app.managed_host as m; m.write_atomically = lambda *_: os.kill(os.getpid(), 9)"
+        assert first.run(patched("flurm init", kill)).exit != 0
+        interrupt = (
+            "import signal, flurm.cli.hosts.requests as r; find = r.find_controller_obstacle\n"
+            "r.find_controller_obstacle = lambda *args, **kwargs: find(*args, **kwargs) or signal.raise_signal(15)"
+        )
+        assert "already been converted" in first.run(patched("flurm init", interrupt)).stderr
+        assert "this controller also runs jobs" in first.check("flurm init 2>&1")
+        first.check("touch go; flurm wait 1", "alice")
+        assert "from before `flurm init`" in first.run("flurm config rollback").stderr
+        assert "kill_wait = 7" in first.check("flurm config show")
+
+
+def test_new_cluster_leaves_the_other_clusters_of_its_host_alone():
+    with Network() as network:
+        first = network.add("first")
+        first.check("flurm start; flurm sbatch -H -J mine --wrap true; touch own.toml", "alice")
+        for command in ("init", "leave --force"):
+            assert "as that user" in first.run(f"flurm {command} --config /mnt/alice/own.toml").stderr
+        first.check("mkdir /etc/{munge,slurm} /{run,var/log,var/lib}/munge; echo ClusterName=x > /etc/slurm/slurm.conf")
+        first.check("umask 077; head -c 64 /dev/urandom > /etc/munge/munge.key; munged --force")
+
+        output = first.check("flurm init 2>&1")
+        assert first.run("cmp /etc/munge/munge.key /var/lib/flurm/munge.key").exit == 1
+        personal = re.search("the cluster in '(.*)' was not converted", output)[1]
+        assert first.check(f"FLURM_CONF={personal}/slurm.conf flurm squeue -ho %j", "alice") == "mine\n"
+        first.check(re.search("`(ln .*)`", output)[1])
+        assert first.check("cat /etc/slurm/slurm.conf~") == "ClusterName=x\n"
+        assert first.check("squeue -h; sacct -n", "bob") == ""

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.controller.join import tokens
-from tests.support.hosts.network import TIMEOUT_S, Host, JoinCommands, Network, needs_hosts
+from tests.support.hosts.network import TIMEOUT_S, Host, JoinCommands, Network, needs_hosts, patched
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -62,12 +62,6 @@ def host(site):
     host = site.network.add(f"new{len(site.network.hosts)}")
     yield host
     host.power_off()
-
-
-def patched(command: str, patch: str) -> str:
-    """Return a `flurm` command that first executes the Python statements in `patch`."""
-    script = f"{patch}\nfrom flurm.cli.main import main; raise SystemExit(main())"
-    return f"python -X utf8 -c {shlex.quote(script)} {command.removeprefix('flurm ')}"
 
 
 def test_bad_tokens_are_refused(site, host):
@@ -233,3 +227,8 @@ def test_only_installed_trigger_programs_are_accepted(site):
     site.node.check("mkdir /etc/flurm/triggers; cp /bin/true /etc/flurm/triggers/notify")
     site.node.check("strigger --set --reconfig --program '/etc/flurm/triggers/notify admin'")
     assert site.node.run("strigger --set --reconfig --program /etc/flurm/triggers/../../../bin/true").exit == 1
+
+
+def test_administrator_cannot_choose_where_a_controller_writes_archives(site):
+    result = site.node.run("sacctmgr -i archive dump Directory=/run Jobs PurgeJobAfter=1")
+    assert result.exit == 1 and "accounting_archive_dir" in result.stderr, result

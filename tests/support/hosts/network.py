@@ -14,6 +14,7 @@ The home directories of alice and bob are shared, as they would be over NFS.
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -51,6 +52,12 @@ mount -t proc proc /proc
 echo $pid > $disk.pid
 while :; do sleep infinity & wait $!; done
 """
+
+
+def patched(command: str, patch: str) -> str:
+    """Return a `flurm` command that first executes the Python statements in `patch`."""
+    script = f"{patch}\nfrom flurm.cli.main import main; raise SystemExit(main())"
+    return f"python -X utf8 -c {shlex.quote(script)} {command.removeprefix('flurm ')}"
 
 
 class JoinCommands(NamedTuple):

@@ -1,15 +1,20 @@
 """Editing, merging and signing of the managed configuration."""
 
+import threading
 import tomllib
+from types import SimpleNamespace
 
 import pytest
 
+from flurm.app.managed_config import ManagedConfig
 from flurm.app.managed_host import seed_cluster
-from flurm.bridge.cluster_config import decode_update, encode_update
+from flurm.bridge.cluster_config import decode_update, encode_update, may_have_stale_nodes
 from flurm.config import ConfigError, load
 from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.managed.editing import set_key, unset_key
+from flurm.core.records.cluster import Cluster, ConfigRevision
 from flurm.flurmd.memory_limits import memory_limit_settings
+from flurm.raft.records import Configuration
 from protocol.auth import MungeKey, Signer
 
 SIGNER = Signer(MungeKey(b"k" * 32), 0, 0)
@@ -94,3 +99,15 @@ def test_update_of_another_cluster_is_rejected():
 def test_old_update_is_rejected():
     with pytest.raises(ValueError, match="expired"):
         decode_update(encode_update(ClusterConfig(), 1, 0, SIGNER), SIGNER, 301, 300)
+
+
+def test_change_is_refused_under_machine_version_4():
+    published = SimpleNamespace(cluster=Cluster(machine_version=4), members=Configuration())
+    system = SimpleNamespace(env=SimpleNamespace(config=node_config(DEFAULT_TEXT), published=published))
+    with pytest.raises(ConfigError, match="finish upgrading"):
+        ManagedConfig(system, None, threading.Event()).change(ConfigRevision(1, "#"), dry_run=False, force=True)
+
+
+def test_new_leader_repeats_only_recent_notifications():
+    cluster = Cluster(config_history=(ConfigRevision(1, DEFAULT_TEXT, time_s=100),))
+    assert [may_have_stale_nodes(cluster, now_s) for now_s in (101, 200)] == [True, False]
