@@ -149,9 +149,7 @@ def link_slurm_conf(config: Config) -> None:
         link.symlink_to(target)
     except FileExistsError:
         fix = f"ln -sb {shlex.quote(str(target))} {link}"
-        click.echo(
-            f"Warning: Slurm's own commands still use the old {link}. To replace it, run `{fix}`.", err=True
-        )
+        click.echo(f"Warning: Slurm's own commands still use the old {link}. To replace it, run `{fix}`.", err=True)
     except OSError as error:
         click.echo(f"Warning: cannot create {link}: {error.strerror}. {advice}", err=True)
 

@@ -197,9 +197,7 @@ class JoinServer:
         else:
             response = self._enrolment.handle(claims, request, peer)
         if response.authority:
-            log.info(
-                "sent the CA and MUNGE keys to a new controller", node=request.node, peer=peer, token=claims.id
-            )
+            log.info("sent the CA and MUNGE keys to a new controller", node=request.node, peer=peer, token=claims.id)
         elif response.munge_key:
             log.info("sent the MUNGE key to a joining node", node=request.node, peer=peer, token=claims.id)
         elif response.error:
