@@ -1,4 +1,4 @@
-"""What a controller needs for OpenID Connect login: the optional packages and the client secret."""
+"""The prerequisites of OpenID Connect login: the optional packages and the client secret."""
 
 from __future__ import annotations
 
