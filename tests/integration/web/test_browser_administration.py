@@ -22,7 +22,7 @@ from tests.support.web.administration import (
 from tests.support.web.browser import chromium, open_tab
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
+pytestmark = [thorough_only, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
