@@ -41,7 +41,7 @@ class Fault(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """What happens on every side. `probe_delays_s` says how long each probe job runs before it loses a node."""
+    """The jobs and faults of all sides. `probe_delays_s` is how long each probe job runs before it loses a node."""
 
     seconds: int
     jobs: list[Job]
