@@ -112,6 +112,8 @@ def booted_hosts(*names: str) -> Iterator[DockerHost]:
     try:
         with DockerHost({"services": services, "networks": {"cluster": {}}}) as machine:
             machine.check_shell("docker compose up")
+            for name in names:  # This link comes from the container image. A newly installed host has none.
+                machine.exec_in(name, "rm /etc/slurm/slurm.conf")
             try:
                 yield machine
             finally:
