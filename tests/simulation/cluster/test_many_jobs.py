@@ -38,7 +38,7 @@ class SnapshotHarness:
             manager.system.info(manager.pid, result)
 
         monkeypatch.setattr(state_manager.StateManager, "_take_snapshot", fake_snapshot)
-        config = SimpleNamespace(raft_snapshot_interval=10, member_name="c1")
+        config = SimpleNamespace(raft_snapshot_interval=10, member_name="c1", webhooks=())
         self.system = Simulation(make_controller_env({"members": Configuration(voters=voters)}, config=config))
         self.system.spawn(Consensus, name="flurm_consensus")
         self._manager = self.system.spawn(state_manager.StateManager, name="flurm_state_manager")
