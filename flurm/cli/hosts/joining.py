@@ -24,7 +24,7 @@ from flurm.app.managed_host import install_host
 from flurm.cli.hosts import files, network, requests
 from flurm.cli.hosts.service import Service
 from flurm.client.errors import RpcError
-from flurm.config import Config, load
+from flurm.config import Config, builtin_munge_socket_path, load
 from flurm.config.auth import JWT_KEY_FILE
 from flurm.config.managed.rules import HOST_KEYS, find_secrets
 from flurm.config.munge_key import KEY_FILE_NAME, load_or_create_munge_key
@@ -36,6 +36,7 @@ from flurm.controller.join.enrolment import find_closed_port
 from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
 from flurm.controller.join.tokens import CONTROLLER, NODE, JoinClaims
 from flurm.net.rpc import UnreachableError
+from flurm.net.server.credential_socket import find_bind_problem
 from flurm.node.daemon_startup import is_flurmd_running
 from flurm.storage.files import write_atomically
 from flurm.tls.files import CA, CA_KEY
@@ -60,6 +61,16 @@ def check_clock(leader_s: float, sent_s: float, received_s: float) -> None:
         )
 
 
+def check_munge_socket(config: Config, role: str) -> None:
+    """Raise JoinError if flurmd could not serve the MUNGE socket. The daemon itself only logs that and continues."""
+    path = builtin_munge_socket_path(config)
+    if role != CONTROLLER and (problem := find_bind_problem(path)):
+        raise JoinError(
+            f"flurmd cannot serve the MUNGE socket {path}: {problem}; correct that, or set munge_socket to another "
+            "path in this host's flurm.toml"
+        )
+
+
 class Join:
     """One attempt to add this host to a cluster. Methods raise JoinError or ClickException."""
 
@@ -74,6 +85,7 @@ class Join:
         Service(msgspec.structs.replace(current, host_role=self._claims.role), foreground).check_unit()
         inspection = self._inspect()
         saved = files.SavedFiles(path, current)
+        check_munge_socket(current, self._claims.role)
         any_address = "::" if ":" in inspection.address else ""
         with network.listening(self._request.address or any_address, inspection.host_ports):
             response = self._call(Step.ENROL).response
@@ -109,6 +121,7 @@ class Join:
             raise JoinError(f"this controller advertises {config.slurmctld_host}; run `flurm leave` to change that")
         if role != CONTROLLER and self._claims.expires_s > time.time():
             config = self._learn_controllers(config)
+        check_munge_socket(config, role)
         service = Service(config, foreground)
         service.start()
         if role == CONTROLLER:

@@ -98,8 +98,10 @@ def find_obstacle(config: Config) -> str | None:
     if config.host_role == "controller":
         # Until a new controller has copied the history, losing the older controllers would lose it.
         return find_controller_obstacle(config) or call_console(config, "accounting.flush()")
-    if not (is_flurmd_running(config) and Path(builtin_munge_socket_path(config)).is_socket()):
+    if not is_flurmd_running(config):
         return "flurmd is starting"
+    if not (munge_socket := Path(builtin_munge_socket_path(config))).is_socket():
+        return f"flurmd has not created the MUNGE socket {munge_socket}; if this persists, read its log and restart it"
     try:
         node = find_node(config)
     except RpcError as error:

@@ -45,6 +45,7 @@ __all__ = [
     "SocketInUseError",
     "SocketPathTooLongError",
     "UnsafeSocketPathError",
+    "find_bind_problem",
 ]
 
 MAX_CONNECTIONS = 256
@@ -335,6 +336,16 @@ class CredentialSocket(ABC):
         if self._sessions.pop(session.socket.fileno(), None) is not None and session.future is None:
             self._selector.unregister(session.socket)
         session.socket.close()
+
+
+def find_bind_problem(path: str) -> str | None:
+    """Return why this user cannot serve a credential socket at `path`, or None if it can or a server is listening."""
+    try:
+        with contextlib.suppress(SocketInUseError), _bind(path):
+            Path(path).unlink()
+    except (NotASocketError, UnsafeSocketPathError, SocketPathTooLongError, OSError) as error:
+        return str(error)
+    return None
 
 
 def _bind(path: str) -> socket.socket:

@@ -108,6 +108,15 @@ def test_daemon_that_cannot_start_is_undone(site, host):
     site.assert_refused(host, site.commands.node, "mounted noexec")
 
 
+def test_unusable_munge_socket_is_named_before_the_token_is_used_and_when_joining_again(site, host):
+    host.check("""mkdir -m 777 /run/open; printf '[flurm]\\nmunge_socket = "/run/open/munge"' > /run/flurm.toml""")
+    command = f"flurm join --config /run/flurm.toml {site.token('--role login --uses 1')}"
+    cause = "cannot serve the MUNGE socket /run/open/munge: directory /run/open is world-writable"
+    site.assert_refused(host, command, cause)
+    host.check(f"chmod 755 /run/open && {command}")
+    assert cause in host.run(f"chmod 777 /run/open && {command}").stderr
+
+
 def test_controller_that_is_interrupted_after_its_admission_is_removed(site, host):
     patch = "import signal, flurm.cli.hosts.requests as r; r.find_obstacle = lambda _: signal.raise_signal(15)"
     assert host.run(patched(site.commands.controller, patch)).exit == 130
