@@ -32,6 +32,7 @@ x-flurm: &flurm
   image: ${FLURM_IMAGE:-flurm:local}
   pull_policy: never
   init: true
+  environment: { FLURM_CONF: /var/lib/flurm/etc/flurm.toml } # written by `flurm init` or `flurm join`
   extra_hosts: *hosts
 
 x-confined: &confined

@@ -23,7 +23,7 @@ RUN apt-get update \
 # Install dependencies in a separate layer, which stays cached when only FLURM's code changes.
 COPY pyproject.toml /usr/src/flurm/
 RUN python3 -c "import tomllib; p = tomllib.load(open('/usr/src/flurm/pyproject.toml', 'rb'))['project']; \
-        extras = [each for name in ('mariadb', 'otel') for each in p['optional-dependencies'][name]]; \
+        extras = [each for name in ('mariadb', 'oidc', 'otel') for each in p['optional-dependencies'][name]]; \
         print(*p['dependencies'], *extras, sep='\n')" > /usr/src/flurm/requirements.txt \
     && /opt/flurm/bin/pip install --no-cache-dir -r /usr/src/flurm/requirements.txt
 
@@ -31,7 +31,8 @@ RUN python3 -c "import tomllib; p = tomllib.load(open('/usr/src/flurm/pyproject.
 # New volumes inherit the ownership of these directories.
 RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash user \
     && install -d -o slurm -g slurm /var/lib/flurm /var/lib/flurm-dbd \
-        /keys/database /join /tokens/controller-tokens /tokens/host-tokens \
+        /keys/cluster /keys/controllers /keys/database /keys/authority \
+        /join /tokens/controller-tokens /tokens/host-tokens \
     && mkdir -p /etc/slurm && ln -s /var/lib/flurm/slurm.conf /etc/slurm/
 
 COPY --from=wheel /made/ /usr/src/flurm/
@@ -41,8 +42,8 @@ RUN /opt/flurm/bin/pip install --no-cache-dir --no-deps /usr/src/flurm/*.whl \
     && install -m 755 /usr/src/flurm/flurm-* /usr/local/bin/ \
     && rm -r /usr/src/flurm
 
-# `flurm init` and `flurm join` write this file, and a controller can write only to its volume.
-ENV FLURM_CONF=/var/lib/flurm/etc/flurm.toml
+# The manifests of earlier releases rely on this default. The current ones set a path that controllers can write.
+ENV FLURM_CONF=/etc/slurm/flurm.toml
 USER 64030:64030
 ENTRYPOINT ["flurm-service"]
 CMD ["controller"]

@@ -25,6 +25,7 @@ spec:
         - name: accounting
           image: flurm
           args: [accounting]
+          env: [{ name: FLURM_CONF, value: /var/lib/flurm/etc/flurm.toml }]
           securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           resources: { requests: { cpu: 100m, memory: 256Mi }, limits: { memory: 512Mi } }
           readinessProbe: { exec: { command: [flurm-health, accounting] }, timeoutSeconds: 10 }

@@ -26,6 +26,7 @@ spec:
         - name: controller
           image: flurm
           args: [controller]
+          env: [{ name: FLURM_CONF, value: /var/lib/flurm/etc/flurm.toml }]
           securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           resources: { requests: { cpu: 250m, memory: 512Mi }, limits: { memory: 1Gi } }
           startupProbe: { httpGet: { path: /health/live, port: 9090 }, timeoutSeconds: 10, failureThreshold: 60 }

@@ -21,6 +21,7 @@ spec:
         - name: node
           image: flurm
           args: [node]
+          env: [{ name: FLURM_CONF, value: /var/lib/flurm/etc/flurm.toml }]
           securityContext: { runAsUser: 0, runAsGroup: 0, allowPrivilegeEscalation: false }
           # At a memory limit, Kubernetes kills all processes of the container. flurmd limits each job instead.
           resources: { requests: { cpu: 2, memory: 2Gi } }
@@ -71,6 +72,7 @@ spec:
         - name: login
           image: flurm
           args: [login]
+          env: [{ name: FLURM_CONF, value: /var/lib/flurm/etc/flurm.toml }]
           securityContext: { runAsUser: 0, runAsGroup: 0, allowPrivilegeEscalation: false }
           resources: { requests: { cpu: 100m, memory: 128Mi }, limits: { memory: 1Gi } }
           readinessProbe: { exec: { command: [flurm-health, login] }, timeoutSeconds: 10 }

@@ -157,6 +157,10 @@ def test_image_has_native_components_but_no_compiler():
     assert image.run("sh", "-c", "command -v cc gcc || true") == ""
 
 
+def test_image_has_the_oidc_extra():
+    images.build_flurm_image().run("/opt/flurm/bin/python", "-c", "import authlib, requests")
+
+
 def test_rolling_service_replacement_fails_no_request_or_job(cluster):
     services = ("dbd-1", "dbd-2", *CONTROLLERS, "node-1", "node-2")
     before = {name: cluster.read(f"/mnt/docker/containers/{name}/holder") for name in services}

@@ -1,4 +1,4 @@
-"""The documented upgrade of a Compose deployment that was configured with slurm.conf and key volumes."""
+"""The documented ways to upgrade a Compose deployment that was configured with slurm.conf and key volumes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import subprocess
+from collections.abc import Iterator
 
 import pytest
 
@@ -24,36 +25,83 @@ pytestmark = [
 UP = "docker compose up --detach --wait login node-1 node-2 dbd-2"
 
 
-def test_upgrade_and_later_restart_keep_jobs_history_accounts_and_homes(tmp_path):
+@pytest.fixture
+def old_project(tmp_path) -> dict:
+    """The release's unchanged Compose project, whose source is extracted into `tmp_path`."""
     archive = subprocess.check_output(["git", "-C", images.PROJECT, "archive", SECOND_RELEASE])
     subprocess.run(["tar", "-xC", tmp_path], input=archive, check=True)
-    old = json.dumps(compose_config(deploy=tmp_path / "deploy")).replace(str(tmp_path), "/mnt/old")
+    return json.loads(json.dumps(compose_config(deploy=tmp_path / "deploy")).replace(str(tmp_path), "/mnt/old"))
+
+
+@pytest.fixture
+def machine(old_project, tmp_path) -> Iterator[DockerHost]:
+    """A host that runs the release's project with the release's image."""
+    with DockerHost(old_project) as host:
+        shutil.copytree(tmp_path / "deploy", host.host_path("/mnt/old/deploy"))
+        host.set_project(old_project, flurm=images.build(tmp_path / "deploy/container/Dockerfile")["last"])
+        host.check_shell(UP)
+        yield host
+
+
+def test_new_image_with_old_manifests_keeps_keys_rest_tokens_and_data(machine, old_project):
+    key_volumes = [machine.volume(name) for name in ("authority", "cluster-key", "controller-keys", "database-key")]
+
+    def read_keys():
+        return {path: path.read_bytes() for volume in key_volumes for path in volume.rglob("*") if path.is_file()}
+
+    machine.exec_in("login", "sacctmgr -i add account physics")
+    machine.exec_in("login", "sbatch --wait -o first --wrap 'echo before'", "user")
+    held = machine.exec_in("login", "sbatch --parsable --hold -N2 -o second --wrap 'flurm srun echo after'", "user")
+    token = machine.exec_in("login", "scontrol token lifespan=3600", "user").strip().removeprefix("SLURM_JWT=")
+    keys = read_keys()
+
+    machine.set_project(old_project)
+    services = "keys dbd-1 dbd-2 ctl-1 ctl-2 ctl-3 node-1 node-2 login"
+    machine.check_shell(f"sh /mnt/old/deploy/compose/update --restart {services}")
+
+    assert read_keys() == keys
+    for name in ("ctl-1", "ctl-2", "ctl-3"):
+        machine.exec_in(name, "command -v flurm-legacy-service")
+        machine.exec_in("login", f"curl -fsS -H X-SLURM-USER-TOKEN:{token} {name}:9090/slurm/v0.0.41/jobs", "user")
+    machine.exec_in("login", f"flurm scontrol release {held}", "user")
+    wait_until(lambda: machine.exec_in("login", "sacct -aS now-1day -nXPo state") == "COMPLETED\n" * 2, 300)
+    assert machine.exec_in("login", "cat first second", "user").split() == ["before", "after", "after"]
+    assert "physics" in machine.exec_in("login", "sacctmgr -nP list account")
+    assert machine.exec_in("ctl-3", "flurm cluster status").count("voter") == 2
+    assert "this deployment uses slurm.conf" in machine.try_shell("./update").stderr
+
+
+def test_new_image_with_old_manifests_creates_keys_in_new_volumes(old_project, tmp_path):
+    with DockerHost(old_project) as host:
+        shutil.copytree(tmp_path / "deploy", host.host_path("/mnt/old/deploy"))
+        host.check_shell("docker compose run keys")
+        assert (host.volume("cluster-key") / "jwt.key").exists()
+        assert (host.volume("controller-keys") / "ctl-3.pem").exists()
+
+
+def test_upgrade_and_later_restart_keep_jobs_history_accounts_and_homes(machine):
     new = json.dumps(compose_config()).replace(str(images.DEPLOY), "/mnt/new")
     page = (images.PROJECT / "docs/administration/deployment.md").read_text()
-    with DockerHost(json.loads(new)) as machine:
-        shutil.copytree(tmp_path / "deploy", machine.host_path("/mnt/old/deploy"))
-        shutil.copytree(images.DEPLOY, machine.host_path("/mnt/new"))
-        machine.set_project(json.loads(old), flurm=images.build(tmp_path / "deploy/container/Dockerfile")["last"])
-        machine.check_shell(UP)
-        machine.exec_in("login", "sacctmgr -i add account physics")
-        machine.exec_in("login", "sbatch --wait -o first --wrap 'echo before'", "user")
-        held = machine.exec_in("login", "sbatch --parsable --hold -N2 -o second --wrap 'srun echo after'", "user")
-        assert "this deployment uses slurm.conf" in machine.try_shell("./update").stderr
-        machine.check_shell("set -e\n" + re.search(r"# before the upgrade\n(.*?)```", page, re.DOTALL)[1])
+    shutil.copytree(images.DEPLOY, machine.host_path("/mnt/new"))
+    machine.exec_in("login", "sacctmgr -i add account physics")
+    machine.exec_in("login", "sbatch --wait -o first --wrap 'echo before'", "user")
+    held = machine.exec_in("login", "sbatch --parsable --hold -N2 -o second --wrap 'srun echo after'", "user")
+    assert "this deployment uses slurm.conf" in machine.try_shell("./update").stderr
+    machine.check_shell("set -e\n" + re.search(r"# before the upgrade\n(.*?)```", page, re.DOTALL)[1])
 
-        machine.set_project(json.loads(new))
-        marker = machine.volume("ctl-1") / "upgrade"
-        marker.unlink()
-        assert "may lack the cluster's latest changes" in machine.try_shell("docker compose up ctl-1").stderr
-        marker.touch()
-        machine.check_shell("sed -i s/batch/other/ /mnt/new/shared/cluster.toml")
-        assert "lack PartitionName=batch, so" in machine.try_shell("docker compose up ctl-1").stderr
-        machine.check_shell(f"cp {images.DEPLOY}/shared/cluster.toml /mnt/new/shared && {UP}")
-        wait_until(lambda: all("is now a controller" in machine.log(name) for name in ("ctl-2", "ctl-3")), 300)
+    machine.set_project(json.loads(new))
+    marker = machine.volume("ctl-1") / "upgrade"
+    marker.unlink()
+    assert "may lack the cluster's latest changes" in machine.try_shell("docker compose up ctl-1").stderr
+    marker.touch()
+    machine.check_shell("sed -i s/batch/other/ /mnt/new/shared/cluster.toml")
+    assert "lack PartitionName=batch, so" in machine.try_shell("docker compose up ctl-1").stderr
+    machine.check_shell(f"cp {images.DEPLOY}/shared/cluster.toml /mnt/new/shared && {UP}")
+    wait_until(lambda: all("is now a controller" in machine.log(name) for name in ("ctl-2", "ctl-3")), 300)
 
-        machine.check_shell(f"docker compose stop && {UP}")
-        machine.exec_in("login", f"scontrol release {held}", "user")
-        wait_until(lambda: machine.exec_in("login", "sacct -aS now-1day -nXPo state") == "COMPLETED\n" * 2, 300)
-        assert machine.exec_in("login", "cat first second", "user").split() == ["before", "after", "after"]
-        assert "physics" in machine.exec_in("login", "sacctmgr -nP list account")
-        assert machine.exec_in("ctl-3", "flurm cluster status").count("voter") == 2
+    machine.check_shell(f"docker compose stop && {UP}")
+    machine.exec_in("login", f"scontrol release {held}", "user")
+    wait_until(lambda: machine.exec_in("login", "sacct -aS now-1day -nXPo state") == "COMPLETED\n" * 2, 300)
+    assert machine.exec_in("login", "cat first second", "user").split() == ["before", "after", "after"]
+    assert "physics" in machine.exec_in("login", "sacctmgr -nP list account")
+    assert machine.exec_in("ctl-3", "flurm cluster status").count("voter") == 2
