@@ -128,8 +128,9 @@ PARTS = {
     "faults": SuitePart(
         "killed daemons, full disks, network partitions, membership changes; storage and backups",
         6,
-        "faults fault_tolerance storage",
+        "faults storage",
     ),
+    "recovery": SuitePart("job retries, fencing, stalls, quarantine and failure history", 7, "fault_tolerance"),
     "training": SuitePart("the torchrun example under power loss, partitions, reboots and stalls", 7, "training"),
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",

@@ -189,6 +189,8 @@ class HaCluster:
     def kill(self, name: str, signum: int = signal.SIGKILL) -> None:
         """Signal a daemon and, except for SIGSTOP and SIGCONT, wait for it to exit."""
         os.kill(self.pid_of(name), signum)
+        if signum != signal.SIGSTOP:
+            self.daemons[name].send_signal(signal.SIGCONT)  # nsenter stops itself whenever its child is stopped.
         if signum not in (signal.SIGSTOP, signal.SIGCONT):
             self.daemons[name].wait(TIMEOUT_S)
 
