@@ -533,9 +533,9 @@ def _is_unregistered_since_import(cluster: Cluster, node: Node, env: BaseEnviron
 
 def _may_supervise(cluster: Cluster, node: Node, env: BaseEnvironment) -> bool:
     """Return whether a flurmd may have reported its support for fencing only to a release that ignored it."""
-    if node.name in env.published.registered_s or not capabilities.supports_fault_tolerance(cluster):
+    if node.facts is None or not node.facts.is_flurm or not node.lacks_supervision:
         return False
-    return node.facts is not None and node.facts.is_flurm and node.lacks_supervision
+    return node.name not in env.published.registered_s and capabilities.supports_fault_tolerance(cluster)
 
 
 def _needs_revalidation(cluster: Cluster, node: Node, env: BaseEnvironment) -> bool:

@@ -6,4 +6,5 @@ from flurm.config.show import config_fields
 
 def test_gpus_are_tracked_by_default_without_slurm_conf(tmp_path):
     (tmp_path / "flurm.toml").write_text('[flurm]\ncluster_name = "here"\n')
-    assert config_fields(load(tmp_path / "flurm.toml"))["accounting_storage_tres"].endswith(",pages,gres/gpu")
+    tracked = config_fields(load(tmp_path / "flurm.toml"))["accounting_storage_tres"]
+    assert tracked.endswith(",pages,gres/gpu,gres/gpumem,gres/gpuutil")
