@@ -7,6 +7,7 @@ The process-wide logging configuration is restored after each test. Every test m
 tests/thorough.py).
 """
 
+import fcntl
 import gc
 import os
 import signal
@@ -68,6 +69,17 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Have one worker rewrite a module's assertions, and the others load its cached bytecode."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as file, pytest.MonkeyPatch.context() as patch:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        patch.setattr(sys, "dont_write_bytecode", False)
+        return (yield)
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ import pytest
 from tests.support.accounting.sandbox import accounting_skip_reason
 from tests.support.slurm.flurm_cluster import spawn_daemon
 from tests.support.slurm.sandbox import CLUSTER_DIR
-from tests.support.upgrade.frozen import directory_of, frozen_versions
+from tests.support.upgrade.frozen import directory_of, frozen_versions, is_intermediate
 from tests.support.upgrade.frozen.installation import (
     BACKENDS,
     BACKUP,
@@ -14,11 +14,15 @@ from tests.support.upgrade.frozen.installation import (
     UNREPORTED_JOB,
     ReopenedInstallation,
 )
+from tests.thorough import THOROUGH
 
 pytestmark = [
     pytest.mark.slurm,
     pytest.mark.skipif(accounting_skip_reason("22.05") is not None, reason=str(accounting_skip_reason("22.05"))),
     pytest.mark.parametrize("version", frozen_versions()),
+    pytest.mark.deselect(
+        when=lambda version, database=None: is_intermediate(version) and database != "sqlite" and not THOROUGH
+    ),
     pytest.mark.timeout(300),
 ]
 

@@ -8,7 +8,8 @@ import pytest
 from flurm.core import apply, commands, versions
 from flurm.core.effects import Rejected
 from flurm.core.outcome import Outcome
-from tests.support.upgrade.frozen import corpus, directory_of, frozen_versions
+from tests.support.upgrade.frozen import corpus, directory_of, frozen_versions, is_intermediate
+from tests.thorough import THOROUGH
 
 
 @functools.lru_cache(maxsize=1)
@@ -24,7 +25,8 @@ def test_every_machine_version_is_frozen():
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("version", frozen_versions())
 def test_replay_gives_the_recorded_replies_and_states(version):
-    differences = [diff for log in load_logs(version) if (diff := corpus.first_difference(log, version))]
+    logs = load_logs(version)[:: 4 if is_intermediate(version) and not THOROUGH else 1]
+    differences = [diff for log in logs if (diff := corpus.first_difference(log, version))]
     advice = f"{len(differences)} logs replay differently. A change to `apply` needs a new machine version."
     assert not differences, "\n".join([advice, *differences[:5]])
 

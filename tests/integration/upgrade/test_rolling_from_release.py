@@ -18,6 +18,7 @@ from tests.support.upgrade.releases import (
     pythonpath_prefix,
     unpack_release,
 )
+from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))]
 
@@ -93,7 +94,10 @@ class UpgradingCluster(HaCluster):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(("release", "old_version"), [(SECOND_RELEASE, 2), (LAST_WITHOUT_FAULT_TOLERANCE, 4)])
+@pytest.mark.parametrize(
+    ("release", "old_version"),
+    [(SECOND_RELEASE, 2), pytest.param(LAST_WITHOUT_FAULT_TOLERANCE, 4, marks=thorough_only)],
+)
 def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path, release, old_version):
     old, newest = unpack_release(tmp_path, release), versions.supported_range()[1]
     with UpgradingCluster(old) as cluster:

@@ -50,7 +50,8 @@ def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
 
 def pythonpath_prefix(source_dir: Path | str) -> tuple[str, ...]:
     """Return a command prefix that runs the packages in `source_dir` instead of the installed ones."""
-    return ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={source_dir}")
+    # Without cached bytecode, every daemon and command of an unpacked release would spend seconds compiling it.
+    return ("env", "PYTHONDONTWRITEBYTECODE=", "PYTHONSAFEPATH=1", f"PYTHONPATH={source_dir}")
 
 
 class MixedCluster(Daemons):

@@ -13,5 +13,10 @@ def frozen_versions() -> list[int]:
     return sorted(int(path.name.removeprefix("v")) for path in DATA.glob("v*"))
 
 
+def is_intermediate(version: int) -> bool:
+    """Return whether a version is neither the oldest nor the newest one. `make test` only samples such versions."""
+    return version in frozen_versions()[1:-1]
+
+
 def directory_of(version: int) -> Path:
     return DATA / f"v{version}"
