@@ -13,8 +13,9 @@ import msgspec
 from flurm.config.records import NodeConfig, PartitionConfig
 from flurm.core.commands import Configure
 from flurm.core.records.burst_buffer import BurstBufferSettings
-from flurm.core.records.cluster import AccountingSettings, Settings
+from flurm.core.records.cluster import AccountingSettings, ConfigRevision, Settings
 from flurm.core.records.mcs import Mcs
+from flurm.core.records.node_health import QuarantineSettings
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, SuspendExclusions
 from flurm.core.records.record import stored_names
@@ -89,6 +90,12 @@ _VERSION_4 = _VERSION_3 | {
         {_VERSION_3[BackfillSettings]} interval_s max_time_s max_job_assoc max_job_user_part max_backfill_starts
         max_array_reservations one_reservation_per_job reserves_licenses prefers_busy_nodes hetjob_priority"""
 }
+_VERSION_5 = _VERSION_4 | {
+    Configure: f"{_VERSION_4[Configure]} revision",
+    ConfigRevision: "number text user_id author time_s summary",
+    Settings: f"{_VERSION_4[Settings]} nodes_enforce_time_limits accounts_output_positions quarantine fence_lease_s",
+    QuarantineSettings: "min_users max_fraction hold_s",
+}
 
 
 def _attributes(record: type, stored_fields: str) -> dict[str, str]:
@@ -100,7 +107,7 @@ def _attributes(record: type, stored_fields: str) -> dict[str, str]:
 KNOWN_FIELDS = {
     version: {record: _attributes(record, names) for record, names in table.items()}
     # Only controllers that also support version 2 share a log of version 1.
-    for version, table in {1: _VERSION_2, 2: _VERSION_2, 3: _VERSION_3, 4: _VERSION_4}.items()
+    for version, table in {1: _VERSION_2, 2: _VERSION_2, 3: _VERSION_3, 4: _VERSION_4, 5: _VERSION_5}.items()
 }
 """For each machine version except the newest, the attribute names of each record by stored name."""
 

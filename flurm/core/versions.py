@@ -43,6 +43,7 @@ VERSIONS: dict[int, MachineVersion] = {
     3: MachineVersion(),
     4: MachineVersion(),
     5: MachineVersion(),
+    6: MachineVersion(),
 }
 """The supported versions, numbered without gaps. Clusters older than the first one are refused."""
 NEWEST_VERSION = max(VERSIONS)

@@ -213,5 +213,7 @@ VERSION_4 = rule_table(
     replace(run_reports.record_peak_memory, v4.record_peak_memory),
 )
 
-OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}
+VERSION_5 = rule_table()
+
+OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5}
 """The table of each supported version except the newest."""
