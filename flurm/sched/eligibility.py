@@ -83,7 +83,9 @@ class EligibilityChecker:
         ):
             return PendingReason(Reason.RESERVATION, start_s=opens_s or 0, reservation=reservation)
         context = self._limit_context(spec, partition)
-        shape = self.shape_of(spec, partition, context, reservation, self._max_switches(job) if spec.req_switch else 0)
+        shape = self.shape_of(
+            spec, partition, context, reservation, self._max_switches(job, partition) if spec.req_switch else 0
+        )
         if spec.time_min_min:
             shape = self.shorten_to_limits(spec, shape, context)
         if job.runs or spec.user_id in self._cluster.avoided_nodes:
@@ -209,10 +211,10 @@ class EligibilityChecker:
             by_user = self._node_users.closed_to(shape.user_id, exclusive=shape.is_user_exclusive)
         return self._labels.closed_to(shape.mcs_label, by_user)
 
-    def _max_switches(self, job: Job) -> int:
+    def _max_switches(self, job: Job, partition: Partition) -> int:
         """Return how many leaf switches a job may span now (--switches=count@max-time); 0 means any number."""
         spec = job.spec
-        if not self._layout.switches:
+        if not self._layout.topology(partition.topology).switches:
             return 0
         until_s = max(job.eligible_s, job.submit_s) + spec.wait_for_switch_s
         if until_s <= self._now_s:

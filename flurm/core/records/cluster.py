@@ -34,6 +34,7 @@ from flurm.core.records.reservations import Reservation
 from flurm.core.records.scheduling import LimitKey, PriorityState, SchedulingSettings, SubmittedCount
 from flurm.core.records.singleton_index import SingletonIndex
 from flurm.core.records.steps import JobSteps
+from flurm.core.records.topology import Topology
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
 
@@ -121,6 +122,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     quarantine: QuarantineSettings | None = None
     """None if quarantine is off, and before machine version 5."""
     fence_lease_s: int = 10
+    topologies: tuple[Topology, ...] = ()
+    """The named topologies, default first. They replace `switches`; see `flurm.core.select.topologies`."""
 
 
 class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):

@@ -138,6 +138,8 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     """The node's state in the last configuration read, or None if unknown."""
     stays_drained: bool = False
     """With INVALID_REG, whether the node is also drained for a reason that a valid registration does not clear."""
+    topology: str | None = None
+    """The node's `Topology=`, such as "fabric:leaf1,racks:b2". None leaves it where the topology file puts it."""
 
     def __post_init__(self) -> None:
         """Convert the node's core sets to `Mask` if they were given as plain integers."""
@@ -305,6 +307,8 @@ class Partition(Record, frozen=True):
     resume_timeout_s: int | None = None
     """For these three fields, None uses the cluster setting."""
     powers_down_on_idle: bool = False
+    topology: str | None = None
+    """The name of the topology that the partition's jobs use. None selects the cluster's default."""
 
     def __post_init__(self) -> None:
         """Convert `node_mask` to a `Mask` if it was given as a plain integer."""

@@ -76,6 +76,8 @@ class Demand(msgspec.Struct, frozen=True):
     features: str | None = None
     required: int = 0
     excluded: int = 0
+    topology: str | None = None
+    """The name of the partition's topology, for `NodeLayout.topology`."""
     max_switches: int = 0
     """Leaf switches that the nodes may be spread over; 0: any number."""
     jobs_per_core: int = 1
@@ -161,6 +163,7 @@ def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) 
     demand = msgspec.structs.replace(
         demand,
         quota=quota,
+        topology=partition.topology,
         specialized_cores=specialized or 0,
         fills_sockets=fills,
         is_cyclic=not fills and (request.cpus_per_task or 1) == 1,

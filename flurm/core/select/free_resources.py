@@ -23,7 +23,8 @@ from flurm.core.select import gres_select
 from flurm.core.select.gres_request import GresRequest
 from flurm.core.select.oversubscription import SharedCores
 from flurm.core.select.partition_cpu_limits import CpuQuota, held_allocation, quota_of
-from flurm.core.select.topology_tree import ResolvedSwitch, find_islands, resolve_switches
+from flurm.core.select.topologies import as_switches, effective_topologies
+from flurm.core.select.topology_tree import ResolvedSwitch, ResolvedTopology, find_islands, resolve_switches
 
 MAX_MEMORY_MASKS, MAX_GRES_MASKS = 256, 64
 """The numbers of memory sizes and of GRES counts whose node masks are cached."""
@@ -299,16 +300,15 @@ class NodeLayout:
 
     __slots__ = (
         "_by_size",
+        "_topologies",
         "all_cores",
         "all_memory",
         "by_weight",
-        "islands",
         "max_cores",
         "max_threads",
         "node_types",
         "nodes",
         "owned",
-        "switches",
         "type_of",
         "without_memory",
     )  # fmt: skip
@@ -318,9 +318,7 @@ class NodeLayout:
         self.nodes: tuple[Node, ...] = tuple([cluster.nodes[name] for name in cluster.node_order])
         self.owned = mask_of([node.index for node in self.nodes if node.owner is not None])
         """The mask of the nodes that one user holds exclusively."""
-        switches = cluster.settings.switches
-        self.switches = resolve_switches(switches, cluster.node_order) if switches else ()
-        self.islands = find_islands(confining_switches(cluster, self.switches))
+        self._topologies = _resolve_topologies(cluster)
         members: dict[tuple[object, ...], list[int]] = {}
         for index, node in enumerate(self.nodes):
             members.setdefault(_NODE_TYPE(node), []).append(index)
@@ -338,6 +336,10 @@ class NodeLayout:
             weight = node.sleep << 32 | node.weight  # Nodes that need powering up sort last.
             masks[weight] = masks.get(weight, 0) | mask
         self.by_weight = tuple([masks[weight] for weight in sorted(masks)])
+
+    def topology(self, name: str | None) -> ResolvedTopology:
+        """Return the named topology, or the cluster's default for None or an unknown name."""
+        return self._topologies.get(name) or self._topologies[None]
 
     def with_nodes(self, changed: list[Node]) -> NodeLayout:
         """Return a copy with newer records for nodes whose configuration and power state are unchanged."""
@@ -361,6 +363,16 @@ class NodeLayout:
     def names_in(self, mask: int) -> list[str]:
         """Return the names of the nodes in a mask, in index order."""
         return [self.nodes[index].name for index in bit_indexes(mask)]
+
+
+def _resolve_topologies(cluster: Cluster) -> dict[str | None, ResolvedTopology]:
+    """Resolve the topologies in effect to node masks. The default one is also listed under None."""
+    resolved: dict[str | None, ResolvedTopology] = {}
+    for name, topology in effective_topologies(cluster).items():
+        switches = resolve_switches(as_switches(topology), cluster.node_order) if topology.units else ()
+        resolved[name] = ResolvedTopology(topology, switches, find_islands(confining_switches(cluster, switches)))
+        resolved.setdefault(None, resolved[name])
+    return resolved
 
 
 @versioned

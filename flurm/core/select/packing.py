@@ -80,7 +80,8 @@ def fits(demand: Demand, free: FreeResources, candidates: int) -> bool:
     is_constrained = (
         demand.gres or demand.quota or demand.shared_in or demand.max_nodes < UNLIMITED or not demand.is_simple
     )
-    if is_constrained or demand.cpus <= demand.min_node_cpus or free.layout.switches or free.layout.max_threads > 1:
+    switches = free.layout.topology(demand.topology).switches
+    if is_constrained or demand.cpus <= demand.min_node_cpus or switches or free.layout.max_threads > 1:
         return select_nodes(demand, free, candidates) is not None
     nodes, capacities = bit_indexes(_viable_nodes(demand, free, candidates)), NodeCapacities(demand, free)
     return any(cpus >= demand.cpus for cpus in accumulate(map(capacities.__getitem__, nodes)))
@@ -88,13 +89,13 @@ def fits(demand: Demand, free: FreeResources, candidates: int) -> bool:
 
 def _select_with_topology(demand: Demand, free: FreeResources, candidates: int) -> Allocation | None:
     """Select nodes using only the cores in `free`, preferring low weight over network proximity."""
-    if not free.layout.switches:
+    if not (switches := free.layout.topology(demand.topology).switches):
         return _select_with_affinity(demand, free, candidates)
     if not (viable := _viable_nodes(demand, free, candidates)):
         return None
     usable = candidates & free.usable & free.nodes_with_cores(-(-demand.min_node_cpus // free.layout.max_threads))
     nodes = demand.min_nodes
-    if free.layout.switches[0].block_size:
+    if switches[0].block_size:
         largest = max(
             (idle_capacity(demand, node) for node, type_mask in free.layout.node_types if type_mask & candidates),
             default=0,
@@ -120,7 +121,7 @@ def _select_under_switch(
 
     The `usable` nodes rank the switches, but only the `viable` ones can be selected.
     """
-    switches = free.layout.switches
+    switches = free.layout.topology(demand.topology).switches
     series = candidate_masks(switches, usable, demand.required, nodes, demand.max_switches)
     if demand.least_loaded and not demand.max_switches and not switches[0].block_size:
         series = chain([(usable & max(switches).nodes,)], series)  # They may be under any leaf switch.
@@ -196,7 +197,9 @@ def fits_when_idle(demand: Demand, layout: NodeLayout, candidates: int) -> bool:
     variants = features.variants(demand.features)
     if demand.required or demand.contiguous or demand.gres or len(variants) > 1 or variants[0].counts:
         return select_nodes(demand, _idle_resources(layout).copy(), candidates) is not None
-    return any(has_enough_capacity(demand, layout, candidates & island) for island in layout.islands)
+    return any(
+        has_enough_capacity(demand, layout, candidates & island) for island in layout.topology(demand.topology).islands
+    )
 
 
 def has_enough_capacity(demand: Demand, layout: NodeLayout, candidates: int) -> bool:

@@ -164,7 +164,9 @@ def _fits_without_supervision(demand: Demand, layout: NodeLayout, partition: Par
 
 def _spans_islands(demand: Demand, layout: NodeLayout, eligible: int) -> bool:
     """Return whether there are enough nodes, including required ones, but no switch connects them."""
-    connected = (eligible & island for island in layout.islands if not demand.required & ~island)
+    connected = (
+        eligible & island for island in layout.topology(demand.topology).islands if not demand.required & ~island
+    )
     return has_enough_capacity(demand, layout, eligible) and not any(
         has_enough_capacity(demand, layout, mask) for mask in connected
     )

@@ -14,6 +14,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from flurm.core.records.nodes import Switch
+from flurm.core.records.topology import Topology
 from flurm.core.select.node_names import NodeListError, expand
 
 
@@ -26,7 +27,15 @@ class ResolvedSwitch(NamedTuple):
     block_size: int = 0
 
 
-@lru_cache(maxsize=4)
+class ResolvedTopology(NamedTuple):
+    """A topology in effect, its non-empty switches or blocks as node masks, and the node sets that a job may span."""
+
+    record: Topology
+    switches: tuple[ResolvedSwitch, ...]
+    islands: tuple[int, ...]
+
+
+@lru_cache(maxsize=64)
 def resolve_switches(switches: tuple[Switch, ...], node_order: tuple[str, ...]) -> tuple[ResolvedSwitch, ...]:
     """Return the switches that connect any of these nodes, with node masks, in configuration order."""
     index = {name: number for number, name in enumerate(node_order)}
@@ -44,7 +53,7 @@ def resolve_switches(switches: tuple[Switch, ...], node_order: tuple[str, ...]) 
     )
 
 
-@lru_cache(maxsize=4)
+@lru_cache(maxsize=64)
 def find_islands(switches: tuple[ResolvedSwitch, ...]) -> tuple[int, ...]:
     """Return the node sets that a job may span: one mask per top switch, and one for unconnected nodes."""
     tops: list[int] = []

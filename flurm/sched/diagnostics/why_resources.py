@@ -18,6 +18,7 @@ from flurm.core.select.gres_budget import cpus_for_gres
 from flurm.core.select.gres_request import GresRequest, InvalidGresError
 from flurm.core.select.node_names import NodeListError
 from flurm.core.select.request import resource_request_of, takes_whole_nodes
+from flurm.core.select.topologies import as_switches, topology_of
 from flurm.core.select.topology_tree import resolve_switches
 from flurm.sched.reservations import ReservationCalendar
 
@@ -152,7 +153,7 @@ def _describe_node_constraints(spec: JobSpec, partition: Partition) -> str:
 
 def _describe_topology(cluster: Cluster, job: Job, partition: Partition, nodes: list[Node], now_s: int) -> str:
     """Describe the topology constraint on a multi-node job, or return "" if there is none."""
-    spec, switches = job.spec, cluster.settings.switches
+    spec, switches = job.spec, as_switches(topology_of(cluster, partition))
     if not switches or (spec.min_nodes == 1 and all(spec.cpus <= node.cpus for node in nodes)):
         return ""
     if switches[0].block_size:
