@@ -83,7 +83,7 @@ class BenchCluster:
         try:
             self._controller = self.start()
             self._wait_until_ready()
-            self.pid = self._find_controller_pid()
+            self.pid = self.find_pid(self._controller, self.program)
         except BaseException:
             self.sandbox.close()
             raise
@@ -144,19 +144,19 @@ class BenchCluster:
                 raise BenchError(f"{self.name} did not become ready: {result.stdout}{result.stderr}\n{self.log_tail()}")
             time.sleep(0.1)
 
-    def _find_controller_pid(self) -> int:
-        """Return the controller's own PID, searching down from the sandbox process that wraps it.
+    def find_pid(self, wrapper: subprocess.Popen[bytes], program: str) -> int:
+        """Return a daemon's own PID, searching down from the sandbox process that wraps it.
 
-        It is the first process whose command line names `self.program`. Raises `BenchError` if there is none.
+        It is the first process whose command line names `program`. Raises `BenchError` if there is none.
         """
-        queue = [self._controller.pid]
+        queue = [wrapper.pid]
         while queue:
             pid = queue.pop(0)
             argv = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-            if self.program in argv[:4]:
+            if program in argv[:4]:
                 return pid
             queue += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
-        raise BenchError(f"{self.name}: no {self.program} process is running\n{self.log_tail()}")
+        raise BenchError(f"{self.name}: no {program} process is running\n{self.log_tail()}")
 
 
 class SlurmCluster(BenchCluster):

@@ -80,11 +80,7 @@ raft_key = "{directory}/tls/{name}/key.pem"
 controllers = [
 {controllers}]
 
-[[flurm.nodes]]
-name = "n1"
-cpus = 2
-memory = 1000
-"""
+{nodes}"""
 _SLURM_CONF = (
     "ClusterName=bench\n{hosts}SlurmctldPort=6817\nSlurmUser=root\nNodeName=n1\nPartitionName=debug Nodes=n1\n"
     "MessageTimeout=100\n"
@@ -99,6 +95,7 @@ class ControllerCluster(BenchCluster):
     """
 
     program = "flurm.cli.main"
+    nodes_toml = '[[flurm.nodes]]\nname = "n1"\ncpus = 2\nmemory = 1000\n'
 
     def __init__(
         self,
@@ -248,6 +245,7 @@ class ControllerCluster(BenchCluster):
             munge_key=MUNGE_KEY,
             directory=self.directory,
             controllers=controllers,
+            nodes=self.nodes_toml,
         )
 
 
