@@ -22,7 +22,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference lint fmt types otp sim sim-raft bench bench-site bench-faults slurm failover roots fuzz tla clean
+.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-site bench-faults soak slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -102,6 +102,9 @@ docs: $(DOCS) ## build the manual as a searchable site in build/docs/site (OFFLI
 reference: $(READY) ## regenerate the pages in docs/reference from the code
 	$(PY) -m docs.tools.reference
 
+dist: $(RUNS) ## build the sdist and a manylinux wheel with the native code in dist/ (Linux only)
+	@.ci/build-dist $(PY) dist
+
 lint: $(READY) ## check formatting, style, types, import layers and known vulnerabilities in dependencies
 	$(VENV)/bin/ruff format --check $(CHECKED)
 	$(VENV)/bin/ruff check $(CHECKED)
@@ -129,6 +132,9 @@ bench-site: compiled slurm ## run the headline benchmark, a busy site against sl
 
 bench-faults: compiled slurm ## play the same jobs and node faults on FLURM and Slurm (needs root; e.g. ARGS='--seed 2')
 	$(PY) -m bench.node_faults $(ARGS)
+
+soak: compiled slurm ## load three controllers for an hour and check that memory, descriptors and threads level off (needs root)
+	$(PY) -m bench.soak $(ARGS)
 
 bench: compiled slurm ## run the benchmarks of single operations, including comparisons with Slurm and HyperQueue
 	$(PY) -m bench

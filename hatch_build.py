@@ -1,11 +1,13 @@
 """Hatch build hook that lays out the wheel and compiles FLURM's optional native code.
 
 A wheel gets the nested package layout from `flurm/nesting.py`, plus the native core, the starter and SPANK support if
-they can be built. An editable install uses the source tree unchanged and builds them in place.
+they can be built. An editable install uses the source tree unchanged and builds them in place. If the
+environment variable FLURM_REQUIRE_NATIVE is set, a component that cannot be compiled fails the build.
 """
 
 from __future__ import annotations
 
+import os
 import runpy
 import shutil
 import tempfile
@@ -38,18 +40,17 @@ class FlurmBuildHook(BuildHookInterface):
     def _build_native(self, native: Path, node: Path) -> bool:
         """Build each native component, warn about failures, and return whether any was built."""
         builder, built = runpy.run_path(str(native / "build.py")), []
-        for component, function_name, directory in (
-            ("native core", "build", native),
-            ("starter", "build_starter", node),
+        for function_name, directory, consequence in (
+            ("build", native, "cannot build the native core; FLURM will use the Python implementation"),
+            ("build_starter", node, "cannot build the starter; FLURM will use the Python implementation"),
+            ("build_spank", node / "spank", "cannot build SPANK support, so no SPANK plugins can be loaded"),
         ):
             try:
                 built.append(builder[function_name](directory))
             except builder["BuildError"] as error:
-                self.app.display_warning(f"no {component}, its work will be done in Python: {error}")
-        try:
-            built.append(builder["build_spank"](node / "spank"))
-        except builder["BuildError"] as error:
-            self.app.display_warning(f"no SPANK plugins can be loaded: {error}")
+                if os.environ.get("FLURM_REQUIRE_NATIVE"):
+                    self.app.abort(f"cannot build FLURM's native code: {error}")
+                self.app.display_warning(f"{consequence}: {error}")
         return any(built)
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:

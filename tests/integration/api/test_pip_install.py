@@ -1,6 +1,6 @@
 """Tests of FLURM installed with pip in its own environment and used from an empty directory.
 
-They need a package index.
+They need a package index. Set FLURM_TEST_PYTHON to build and install with another Python interpreter.
 """
 
 import os
@@ -22,6 +22,7 @@ from tests.thorough import thorough_only
 
 pytestmark = thorough_only
 
+PYTHON = os.environ.get("FLURM_TEST_PYTHON", sys.executable)
 START_CLUSTER = "flurm start > /dev/null; trap 'flurm stop > /dev/null' EXIT"
 HELLO_SCRIPT = f"""
 {START_CLUSTER}
@@ -57,11 +58,11 @@ class VirtualEnv:
 
     def __init__(self, directory):
         self.directory, self.installed_source = directory, None
-        check_output(sys.executable, "-m", "venv", "--without-pip", directory / "venv")
+        check_output(PYTHON, "-m", "venv", directory / "venv")
         (self.packages,) = directory.glob("venv/lib/*/site-packages")
 
     def pip(self, *args):
-        check_output(sys.executable, "-m", "pip", "--python", self.directory / "venv/bin/python", *args)
+        check_output(self.directory / "venv/bin/pip", *args)
 
     def install(self, source):
         """Install FLURM from `source`, replacing any installation from another source."""
@@ -92,7 +93,7 @@ class VirtualEnv:
 def distributions(tmp_path_factory):
     """Build the sdist, and the wheel from it, and return the pip sources by kind."""
     directory = tmp_path_factory.mktemp("dist")
-    check_output(sys.executable, "-m", "build", "--outdir", directory, CURRENT_SOURCE)
+    check_output(CURRENT_SOURCE / ".ci/build-dist", PYTHON, directory)
     return {
         "wheel": next(directory.glob("*.whl")),
         "sdist": next(directory.glob("*.tar.gz")),
@@ -162,7 +163,7 @@ def test_hello_job_runs_from_empty_directory(environment, distributions, source,
 def test_wheel_includes_native_core_and_controller_uses_it(distributions, installed, tmp_path):
     names = zipfile.ZipFile(distributions["wheel"]).namelist()
     assert len([name for name in names if "/_core." in name and name.endswith(".so")]) == 1
-    assert "none-any" not in distributions["wheel"].name
+    assert "manylinux" in distributions["wheel"].name
     assert os.access(installed.packages / "flurm/node/_starter", os.X_OK)
     assert (installed.packages / "flurm/node/spank/libspank.so").exists()
     assert "\nnative core in use\n" in installed.run_script(f"{START_CLUSTER}; flurm status", tmp_path / "work")
@@ -182,6 +183,13 @@ def test_build_without_compiler_falls_back_to_python(environment, tmp_path):
     environment.install(next(tmp_path.glob("*-py3-none-any.whl")))
     output = environment.run_script(f"{HELLO_SCRIPT}\nflurm status", tmp_path / "work")
     assert output.startswith("Hello FLURM\n") and "\nnative core not built" in output
+
+
+def test_release_build_fails_without_compiler(tmp_path):
+    args = [sys.executable, "-m", "build", "--wheel", "--outdir", tmp_path, CURRENT_SOURCE]
+    env = os.environ | {"CC": "no-such-cc", "FLURM_REQUIRE_NATIVE": "1"}
+    result = subprocess.run(args, env=env, capture_output=True, text=True, check=False)
+    assert result.returncode != 0 and "cannot build FLURM's native code" in result.stdout + result.stderr
 
 
 def test_documented_imports_alias_same_modules_and_load_lazily(installed, tmp_path):
@@ -240,6 +248,7 @@ def test_installed_controller_upgrades_to_checkout_and_rolls_back(installed, tmp
     assert "\nflurm.actors.net " in output
 
 
+@pytest.mark.skipif(sys.executable != PYTHON, reason="the wheel was built for another Python than the checkout's")
 def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
     check_output(
         sys.executable,

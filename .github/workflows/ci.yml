@@ -1,0 +1,34 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: debian:12
+      # The tests create namespaces, mounts and cgroups, and need a PID 1 that reaps orphaned processes.
+      # Their overlay mounts need directories that are not on the container's own overlay file system.
+      options: --privileged --init --volume /tmp --volume /var/tmp
+    steps:
+      - name: Install Git and Python
+        run: |
+          apt-get -qq update
+          apt-get -qq install -y --no-install-recommends ca-certificates git python3
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # The upgrade tests run earlier commits.
+          persist-credentials: false
+      - run: .ci/run
