@@ -216,7 +216,7 @@ for each in pkgutil.walk_packages(flurm.__path__, "flurm.", lambda name: None):
         if ".migrations" not in each.name and not each.name.endswith(".libspank"):
             importlib.import_module(each.name)
     except ModuleNotFoundError as error:
-        assert error.name in ("textual", "greenlet", "pytest", "opentelemetry"), error
+        assert error.name in ("textual", "greenlet", "pytest", "opentelemetry", "authlib", "requests", "urllib3"), error
 print([flurm.map(it.whose, [1])[0] for it in (protocol, actors.tracer, supervisors.flurm_sup)])
 """
     try:
