@@ -265,7 +265,7 @@ class Errno(IntEnum):
     ESLURM_RES_CORES_PER_GPU_TOPO = 2175, ""
     ESLURM_RES_CORES_PER_GPU_NO = 2176, ""
     ESLURM_MAX_POWERED_NODES = 2177, "More nodes would be powered up than max_powered_nodes allows"
-    ESLURM_REQUESTED_TOPO_CONFIG_UNAVAILABLE = 2178, ""
+    ESLURM_REQUESTED_TOPO_CONFIG_UNAVAILABLE = 2178, "Requested topology configuration is not available"
     ESLURM_PREEMPTION_REQUIRED = 2179, ""
     ESLURM_INVALID_NODE_STATE_TRANSITION = 2180, ""
     ESLURM_INVALID_JOB_STATE = 2181, ""

@@ -10,6 +10,7 @@ from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import PARTITION_MANAGER, Action, ManagerCall, to_job_manager
 from flurm.bridge.nodes.node_sets import expand_node_sets, node_set_changes
+from flurm.bridge.nodes.topology import check_partition_topology, resolve_node_topology
 from flurm.config import ConfigError
 from flurm.config.cpu_bind import has_conflicting_bindings
 from flurm.config.debug_levels import from_slurm_level
@@ -110,13 +111,16 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Action:
         return Rejected(Refusal.ACTIVE_FEATURE_NOT_SUBSET)
     if record.gres and (shortage := _find_gres_shortage(record.gres, names, context)):
         return Rejected(Refusal.INVALID_GRES, f"{shortage}; the node daemon must report the additional devices first")
+    changes = _node_changes(record) | _resume_after_change(record.resume_after, state, context.now_s)
+    if isinstance(topology := resolve_node_topology(context.cluster, record.topology_str), Rejected):
+        return topology
     command = UpdateNode(
         now_s=context.now_s,
         user_id=context.uid,
         names=names,
         state=state,
         reason=record.reason,
-        changes=_node_changes(record) | _resume_after_change(record.resume_after, state, context.now_s),
+        changes=changes if topology is None else changes | {"topology": topology},
     )
     return to_job_manager(command)
 
@@ -222,6 +226,9 @@ def create_nodes(record: wire.NodeUpdate, context: Context) -> Action:
     if any(node_config.state.upper() not in ("FUTURE", "CLOUD") for node_config in node_configs):
         return invalid_state
     nodes = tuple(_build_dynamic_node(node_config, context.now_s) for node_config in node_configs)
+    if isinstance(topology := resolve_node_topology(context.cluster, nodes[0].topology if nodes else None), Rejected):
+        return topology
+    nodes = tuple(node.with_(topology=topology, configured_topology=None) for node in nodes)
     return to_job_manager(CreateNodes(now_s=context.now_s, user_id=context.uid, nodes=nodes))
 
 
@@ -287,6 +294,7 @@ _PARTITION_STRINGS = {
     "alternate": "alternate",
     "billing_weights_str": "billing_weights",
     "qos_char": "qos",
+    "topology_name": "topology",
 }
 
 _PARTITION_NUMBERS = {
@@ -321,6 +329,8 @@ def _validate_partition(record: wire.PartitionUpdate, context: Context) -> Rejec
     """Return a rejection if the request has an invalid or unsupported setting, otherwise None."""
     if has_conflicting_bindings(record.cpu_bind):
         return _CONFLICTING_CPU_BIND
+    if refusal := check_partition_topology(context.cluster, record.topology_name):
+        return refusal
     defaults = filter(None, (record.job_defaults_str or "").lower().replace("(null)", "").split(","))
     if not all(map(_JOB_DEFAULT.fullmatch, defaults)):
         return Rejected(Refusal.INVALID_JOB_DEFAULTS)

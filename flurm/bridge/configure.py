@@ -138,6 +138,7 @@ def _build_settings(config: Config) -> Settings:
         takes_any_license_count=config.allow_zero_lic,
         licenses=config.licenses or None,
         switches=config.switches,
+        topologies=config.topologies,
         prolog_slurmctld=config.prolog_slurmctld,
         epilog_slurmctld=config.epilog_slurmctld,
         awaits_prologs=awaits_prologs(config),
@@ -204,6 +205,8 @@ def node_from_config(node: NodeConfig, index: int, now_s: int) -> Node:
         flags=flags,
         reason=reason,
         system_memory_mib=node.mem_spec_limit_mib,
+        topology=node.topology or None,
+        configured_topology=node.topology or None,
     )
     return with_system_cores(record, node.core_spec_count, node.cpu_spec_list)
 
@@ -280,6 +283,7 @@ def _partition_from_config(partition: PartitionConfig, config: Config) -> Partit
         suspend_timeout_s=partition.suspend_timeout,
         resume_timeout_s=partition.resume_timeout,
         powers_down_on_idle=partition.power_down_on_idle,
+        topology=partition.topology,
         **copied_fields,
     )
 

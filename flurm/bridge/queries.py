@@ -21,6 +21,7 @@ from flurm.bridge.info import topology as show_topology
 from flurm.bridge.nodes.power_saving import effective_config
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, rc_response
 from flurm.core.outcome import is_operator
+from flurm.core.select.topologies import effective_topologies
 from protocol import messages as wire
 from protocol.constants import ConfigRequestFlag, MessageType
 from protocol.errno import Errno
@@ -164,9 +165,16 @@ def license_info(request: wire.LicenseInfoRequest, context: Context) -> RpcRespo
 
 def topology_info(request: wire.TopologyInfoRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_TOPO_INFO (`scontrol show topology`)."""
+    if request.request and request.request not in effective_topologies(context.cluster):
+        return rc_response(Errno.ESLURM_REQUESTED_TOPO_CONFIG_UNAVAILABLE)
     return MessageType.RESPONSE_TOPO_INFO, show_topology.topology_response(
-        context.cluster, context.config.topology_plugin
+        context.cluster, context.config.topology_plugin, request.request, context.version
     )
+
+
+def topology_config(request: object, context: Context) -> RpcResponse:
+    """Handle REQUEST_TOPO_CONFIG (`scontrol show topoconf`)."""
+    return MessageType.RESPONSE_TOPO_CONFIG, wire.TopoConfig(show_topology.format_topology_yaml(context.cluster))
 
 
 def expand_hostlist(request: wire.HostlistExpansionRequest, context: Context) -> RpcResponse:
@@ -188,7 +196,6 @@ def _make_empty_handler(
 front_end_info = _make_empty_handler(
     MessageType.RESPONSE_FRONT_END_INFO, lambda now_s: wire.FrontEndInfoResponse(0, now_s, [])
 )
-topology_config = _make_empty_handler(MessageType.RESPONSE_TOPO_CONFIG, lambda now_s: wire.TopoConfig())
 burst_buffer_status = _make_empty_handler(
     MessageType.RESPONSE_BURST_BUFFER_STATUS, lambda now_s: wire.BurstBufferStatusResponse()
 )

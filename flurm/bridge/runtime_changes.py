@@ -27,7 +27,7 @@ R = TypeVar("R", Node, Partition)
 _IGNORED_BY_FIRST_RELEASE = frozenset({
     "bcast_address", "cpu_bind", "system_cores", "system_memory_mib", "max_cpus_per_socket", "node_sets",
     "cpus_per_gpu", "memory_per_gpu_mib", "suspend_time_s", "suspend_timeout_s", "resume_timeout_s",
-    "powers_down_on_idle",
+    "powers_down_on_idle", "topology", "configured_topology",
 })  # fmt: skip
 """The configured fields of nodes and partitions that 13b9d49 did not store."""
 

@@ -71,17 +71,13 @@ UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
     wire.NodeUpdate: (
         UnsupportedOption("cert_token", "CertToken"),
         _POWER_ACTION,
-        UnsupportedOption("topology_str", "setting the Topology of a node"),
     ),
     wire.RebootRequest: (
         UnsupportedOption("features", "changing node features on reboot"),
         UnsupportedOption("flags", "forced reboots", int(RebootFlag.FORCE)),
         _POWER_ACTION,
     ),
-    wire.PartitionUpdate: (
-        UnsupportedOption("flags", "ExclusiveTopo", int(PartitionFlag.EXCLUSIVE_TOPO)),
-        UnsupportedOption("topology_name", "setting the Topology of a partition"),
-    ),
+    wire.PartitionUpdate: (UnsupportedOption("flags", "ExclusiveTopo", int(PartitionFlag.EXCLUSIVE_TOPO)),),
 }
 
 

@@ -21,7 +21,7 @@ DEFERRED_MODULES = {
     "flurm": ("config",),
     "flurm.bridge": ("name_service",),
     "flurm.config": ("auth", "burst_buffer", "lint", "mcs", "suggestions", "toml_lines"),
-    "flurm.core": ("policy.tres", "records.cluster", "records.nodes", "select.licenses"),
+    "flurm.core": ("policy.tres", "records.cluster", "records.nodes", "records.topology", "select.licenses"),
     "flurm.node": ("daemon_startup", "launch.spec"),
     "protocol": (
         "auth", "compiler", "credential", "messages", "auth.authenticator", "auth.jwt", "auth.slurm_token",

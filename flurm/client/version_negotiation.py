@@ -287,6 +287,8 @@ def _without_owner(record: Record | None) -> Record | None:
 def _min_version_for(record: Record | None) -> int:
     """Return the oldest protocol version in use that can encode the request without loss."""
     match record:
+        case NodeUpdate(topology_str=str()):
+            return Version.V25_05
         case NodeUpdate() if (record.resume_after, record.instance_id, record.instance_type) != _UNSET_NODE_FIELDS:
             return Version.V23_11
         case JobDescriptionList():
@@ -303,6 +305,8 @@ def _min_version_for(record: Record | None) -> int:
             return Version.V24_11
         case PartitionUpdate() if record.flags & PartitionFlag.EXC_TOPO_CLR:
             return Version.V26_05
+        case PartitionUpdate(topology_name=str()):
+            return Version.V25_05
         case PartitionUpdate() if record.max_cpus_per_socket != NO_VAL or record.flags & _POWER_DOWN_ON_IDLE:
             return Version.V23_11
     return VERSION

@@ -22,7 +22,6 @@ from flurm.config.slurm_values import parse_key_settings, parse_key_value, slurm
 from flurm.config.slurmconf import SLURM_CONF, ParsedFile, Record, Setting, parse_slurm_conf, read_slurm_conf
 from flurm.config.slurmconf.keys import Key
 from flurm.config.slurmconf.value_types import port_range
-from flurm.config.topology import load_switches
 from flurm.config.values import Parser, port, strings
 from protocol.hostlist import expand, fold, sort_hostnames
 
@@ -83,13 +82,11 @@ def build_site_config(
         )
         for item in conf.records["NodeSet"]
     }
-    with errors:
-        plugin = (
-            effective["TopologyPlugin"].value
-            if "TopologyPlugin" in effective and role is not ConfigRole.COMMAND
-            else None
-        )
-        values["switches"] = load_switches(conf.path, plugin, [item.name for item in site_nodes], warnings)
+    if role is not ConfigRole.COMMAND:
+        from flurm.config.topology import load_topology_settings
+
+        with errors:
+            values |= load_topology_settings(conf, site_nodes, warnings)
     values["cgroup"] = read_cgroup_settings(conf.path, warnings)
     texts = raw_settings(conf)
     if "SuspendExcNodes" in effective and conf.records["NodeSet"]:

@@ -17,7 +17,6 @@ from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import RESTART_SETTINGS
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.lexer import Lexer
-from flurm.config.topology import FILE as TOPOLOGY_CONF
 
 _UNREPORTED_KEYS = (
     frozenset({"source", "warnings", "cluster_text", "is_seed", *SiteSettings.__struct_fields__}) - RESTART_SETTINGS
@@ -103,7 +102,8 @@ def config_mtime_s(config: Config) -> int:
         lexer = Lexer()
         for _ in lexer.lines(config.slurm_conf):
             pass
-        paths += [*lexer.included, str(Path(config.slurm_conf).with_name(TOPOLOGY_CONF))]
+        paths += lexer.included
+        paths += [str(Path(config.slurm_conf).with_name(name)) for name in ("topology.conf", "topology.yaml")]
     return max((int(Path(path).stat().st_mtime) for path in paths if Path(path).exists()), default=0)
 
 

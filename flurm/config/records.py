@@ -11,6 +11,7 @@ from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import parse_site_settings
 from flurm.config.values import WebhookConfig
 from flurm.core.records import nodes as node_records
+from flurm.core.records import topology as topology_records
 from flurm.core.records.burst_buffer import BurstBufferSettings
 
 
@@ -49,6 +50,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     cpu_bind: str | None = None
     tres_weights: str | None = None
     restricted_cores_per_gpu: int | None = None
+    topology: str | None = None
 
 
 class NodeSetConfig(msgspec.Struct, frozen=True):
@@ -299,6 +301,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     return_to_service: int = 1
     licenses: str | None = None
     switches: "tuple[node_records.Switch, ...]" = ()
+    topologies: "tuple[topology_records.Topology, ...]" = ()
     cgroup: dict[str, str] = {}
     burst_buffer: BurstBufferSettings = BurstBufferSettings()
     job_submit_plugins: tuple[str, ...] = ()

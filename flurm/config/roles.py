@@ -11,7 +11,7 @@ __all__ = ["ConfigRole"]
 class ConfigRole(enum.Enum):
     """The kind of program that loads the configuration.
 
-    Controllers read topology.conf and burst_buffer.conf, nodes only topology.conf, and commands neither.
+    Controllers read the topology and burst_buffer.conf, nodes only the topology, and commands neither.
     """
 
     CONTROLLER = enum.auto()

@@ -1,4 +1,4 @@
-"""Reads the switch hierarchy from topology.conf, for topology/tree and topology/block.
+"""Builds the network topologies from topology.yaml, or the switch hierarchy from topology.conf.
 
 As in slurmctld, switches that do not form a tree are an error. Unknown nodes, and nodes on no leaf switch or on
 several, only cause warnings.
@@ -7,19 +7,120 @@ several, only cause warnings.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
-from flurm.config.errors import ConfigError
+from flurm.config.errors import ConfigError, closest_match
+from flurm.config.records import Config, NodeConfig
 from flurm.config.slurmconf.companions import TOPOLOGY_CONF
-from flurm.config.slurmconf.parser import Record, Setting, parse_file
+from flurm.config.slurmconf.parser import ParsedFile, Record, Setting, parse_file
 from flurm.core.records import nodes as node_records
-from flurm.core.records.record import UNLIMITED
+from flurm.core.records.topology import BLOCK, TREE, Topology
+from flurm.core.select.topologies import as_switches, configured_topologies
+from flurm.core.select.topology_units import UnitAssignment
 from protocol.hostlist import HostlistError, expand, fold, sort_hostnames
 
-__all__ = ["FILE", "load_switches", "topology_address_env"]
+__all__ = ["load_topology_settings", "node_topology_env", "topology_address_env"]
 
-FILE = "topology.conf"
+FILE, YAML_FILE = "topology.conf", "topology.yaml"
+MAX_LEVELS = 64
 _TREE, _BLOCK = "topology/tree", "topology/block"
+
+
+def load_topology_settings(conf: ParsedFile, nodes: Sequence[NodeConfig], warnings: list[str]) -> dict[str, object]:
+    """Return `Config.switches` and `Config.topologies` from the files next to a slurm.conf. Raises ConfigError."""
+    path, names = Path(conf.path).with_name(YAML_FILE), [node.name for node in nodes]
+    setting = conf.effective_settings().get("TopologyPlugin")
+    plugin = setting.value if setting else None
+    switches: tuple[node_records.Switch, ...] = ()
+    topologies: tuple[Topology, ...] = ()
+    if path.is_file():
+        topologies = _load_topologies(path, names, warnings)
+        # topology.conf then applies only during a rolling upgrade from a release that does not read topology.yaml.
+        with suppress(ConfigError):
+            switches = load_switches(conf.path, plugin, names, [])
+    else:
+        switches = load_switches(conf.path, plugin, names, warnings)
+    errors = _find_invalid_references(conf, nodes, configured_topologies(topologies, switches))
+    if errors and topologies:
+        raise ConfigError.combine(errors)
+    warnings += [f"{error}; the setting is ignored" for error in errors]
+    return {"switches": switches, "topologies": topologies}
+
+
+def _load_topologies(path: Path, nodes: list[str], warnings: list[str]) -> tuple[Topology, ...]:
+    """Return the topologies of a topology.yaml, starting with the default."""
+    from flurm.config.topology_yaml import parse_topology_yaml
+
+    topologies = []
+    for name, kind, is_default, records, sizes in parse_topology_yaml(path, warnings):
+        topology, source = Topology(name.value, kind, is_default), f"{YAML_FILE}: topology {name.value}"
+        if kind == TREE:
+            switches = _SwitchTreeBuilder(records, nodes, warnings, source).build()
+            topology = topology.with_(units=tuple(switch.with_(link_speed=0) for switch in switches))
+        elif kind == BLOCK:
+            members = _distinct_blocks(records)
+            topology = _with_blocks(topology, members, _yaml_block_sizes(name, members, sizes))
+            if unknown := {node for block in members.values() for node in block}.difference(nodes):
+                warnings.append(f"{source}: nodes not defined in slurm.conf: {fold(sort_hostnames(list(unknown)))}")
+        topologies.append(topology)
+    return tuple(sorted(topologies, key=lambda topology: not topology.is_default))
+
+
+def _distinct_blocks(records: list[Record]) -> dict[str, list[str]]:
+    """Return the nodes of each block. Raises ConfigError for a repeated block, or a node in two blocks."""
+    members: dict[str, list[str]] = {}
+    block_of: dict[str, str] = {}
+    for record in records:
+        if (name := record.name.value) in members:
+            raise record.name.error("this block is defined more than once")
+        members[name] = _expand_hostlist(record.text("Nodes") or "", record)
+        for node in members[name]:
+            if block_of.setdefault(node, name) != name:
+                raise record.settings["Nodes"].error(f"node {node} is already in block {block_of[node]}")
+    return members
+
+
+def _yaml_block_sizes(name: Setting, members: dict[str, list[str]], setting: Setting | None) -> list[int]:
+    """Return the given block sizes, or else the first block's size, doubled until it covers all blocks."""
+    if setting is None:
+        if not (base := next(filter(None, map(len, members.values())), 0)):
+            raise name.error("expected block_sizes, because no block has nodes")
+        return [base << power for power in range((len(members) - 1).bit_length() + 1)]
+    sizes = _parse_block_sizes(setting)
+    if any((size // sizes[0]).bit_count() != 1 for size in sizes):
+        raise setting.error("each block size must be the smallest one times a power of two")
+    return sorted(set(sizes))
+
+
+def _parse_block_sizes(setting: Setting) -> list[int]:
+    sizes = sorted(int(item) if item.isdecimal() and len(item) < 10 else 0 for item in setting.value.split(","))
+    if not sizes[0] or any(size % sizes[0] for size in sizes):
+        raise setting.error("the block sizes must be positive numbers, and multiples of the smallest one")
+    return sizes
+
+
+def _with_blocks(topology: Topology, members: dict[str, list[str]], sizes: list[int]) -> Topology:
+    blocks = tuple(node_records.Switch(name, 0, fold(nodes), block_size=sizes[0]) for name, nodes in members.items())
+    return topology.with_(units=blocks, block_sizes=tuple(sizes))
+
+
+def _find_invalid_references(
+    conf: ParsedFile, nodes: Sequence[NodeConfig], topologies: tuple[Topology, ...]
+) -> list[ConfigError]:
+    """Return an error for each `Topology=` of a node or partition that does not fit the topologies."""
+    settings = {node.name: node.topology for node in nodes if node.topology}
+    problems = UnitAssignment(topologies, settings).errors if settings else {}
+    names = [topology.name for topology in topologies]
+    errors = []
+    for record in conf.records["NodeName"]:
+        if (setting := record.settings.get("Topology")) and setting.value in problems:
+            errors.append(setting.error(problems[setting.value]))
+    for record in conf.records["PartitionName"]:
+        if (setting := record.settings.get("Topology")) and setting.value not in ("", *names):
+            errors.append(setting.error(f"{YAML_FILE} defines no such topology", closest_match(setting.value, names)))
+    return errors
 
 
 def load_switches(
@@ -53,6 +154,14 @@ def load_switches(
     return _SwitchTreeBuilder(parsed.records["SwitchName"], nodes, warnings).build()
 
 
+def node_topology_env(config: Config, name: str, setting: str | None) -> dict[str, str]:
+    """Return a node's SLURM_TOPOLOGY_ADDR variables in the default topology. `setting` is from its `--conf`."""
+    settings = {node.name: node.topology for node in config.nodes if node.topology}
+    settings |= {name: setting} if setting else {}
+    assignment = UnitAssignment(configured_topologies(config.topologies, config.switches), settings)
+    return topology_address_env(as_switches(assignment.topologies({name})[0]), name)
+
+
 def topology_address_env(switches: tuple[node_records.Switch, ...], node: str) -> dict[str, str]:
     """Return the SLURM_TOPOLOGY_ADDR variables for a node, or {} if it is not in the topology.
 
@@ -70,48 +179,27 @@ def topology_address_env(switches: tuple[node_records.Switch, ...], node: str) -
 
 
 def _blocks_as_switches(records: list[Record], block_sizes: Setting | None) -> tuple[node_records.Switch, ...]:
-    """Convert BlockName records into a switch hierarchy.
-
-    Each block is a leaf, adjacent blocks combine into the larger BlockSizes, and one root switch covers all of them.
-    """
+    """Convert the BlockName records of topology.conf into a switch hierarchy."""
     members = {item.name.value: _expand_hostlist(item.text("Nodes") or "", item) for item in records}
-    if not any(members.values()):
+    smallest = min(filter(None, map(len, members.values())), default=0)
+    if not members or not (smallest or block_sizes):
         return ()
-    smallest = min(filter(None, map(len, members.values())))
-    sizes = [smallest << power for power in range(len(members).bit_length())]
-    if block_sizes is not None:
-        sizes = sorted(int(item) if item.isdecimal() else 0 for item in block_sizes.value.split(","))
-        if not 0 < sizes[0] <= smallest or any(item % sizes[0] for item in sizes):
-            raise block_sizes.error(
-                f"the smallest block size must be from 1 to {smallest} nodes, and the other sizes must be multiples "
-                "of it"
-            )
-    switches, names = [], list(members)
-    for level, size in enumerate(sizes):
-        for group in (names[first : first + size // sizes[0]] for first in range(0, len(names), size // sizes[0])):
-            if len(group) > 1 or not level:
-                switches.append(
-                    node_records.Switch(
-                        fold(group), level, fold([n for item in group for n in members[item]]), block_size=size
-                    )
-                )
-    return (
-        *switches,
-        node_records.Switch("", len(sizes), fold([n for item in members.values() for n in item]), block_size=UNLIMITED),
-    )
+    doubled = [smallest << power for power in range(len(members).bit_length())]
+    sizes = doubled if block_sizes is None else _parse_block_sizes(block_sizes)
+    return as_switches(_with_blocks(Topology(kind=BLOCK), members, sizes))
 
 
 class _SwitchTreeBuilder:
     """A single-use builder that validates SwitchName records and converts them to switches."""
 
-    def __init__(self, records: list[Record], nodes: list[str], warnings: list[str]) -> None:
+    def __init__(self, records: list[Record], nodes: list[str], warnings: list[str], source: str = FILE) -> None:
         """Index topology.conf's SwitchName records by name. Raises ConfigError for a duplicate.
 
         `nodes` lists all configured node names in order. Later problems that are not fatal are appended to `warnings`.
         """
         self._records: dict[str, Record] = {}
         self._node_order = {name: index for index, name in enumerate(nodes)}
-        self._warnings = warnings
+        self._warnings, self._source = warnings, source
         self._subtrees: dict[str, tuple[int, set[str]]] = {}
         for record in records:
             if record.name.value in self._records:
@@ -145,13 +233,13 @@ class _SwitchTreeBuilder:
         record = self._records[name]
         nodes, children = record.settings.get("Nodes"), record.settings.get("Switches")
         if nodes is not None and children is not None:
-            raise record.name.error("expected Nodes or Switches, found both")
+            raise record.name.error(f"expected {nodes.key} or {children.key}, found both")
         if nodes is not None:
             subtree = 0, {node for node in _expand_hostlist(nodes.value, record) if node in self._node_order}
         elif children is not None:
             subtree = self._merge_children(record, _expand_hostlist(children.value, record), (*ancestors, name))
         else:
-            raise record.name.error("expected Nodes or Switches")
+            subtree = 0, set()  # Nodes can join it with Topology=.
         self._subtrees[name] = subtree
         return subtree
 
@@ -165,6 +253,8 @@ class _SwitchTreeBuilder:
                 raise record.settings["Switches"].error(
                     f"the switches must form a tree, but {child} is part of a cycle"
                 )
+            if len(path) + self._subtrees.get(child, (0,))[0] >= MAX_LEVELS:
+                raise record.settings["Switches"].error(f"expected at most {MAX_LEVELS} levels of switches")
             child_level, child_nodes = self._resolve_subtree(child, path)
             level, nodes = max(level, child_level + 1), nodes | child_nodes
         return level, nodes
@@ -183,7 +273,7 @@ class _SwitchTreeBuilder:
             ("not connected to any switch", missing),
         ):
             if names:
-                self._warnings.append(f"{FILE}: nodes {problem}: {fold(names)}")
+                self._warnings.append(f"{self._source}: nodes {problem}: {fold(names)}")
 
 
 def _expand_hostlist(text: str, record: Record) -> list[str]:

@@ -525,6 +525,10 @@ class RegisterNode(Command, frozen=True):
     """Whether the daemon registers only because no controller has contacted it. Never written to the log."""
     sender: str = ""
     """The source address of such a registration. Never written to the log."""
+    topology: str | None = None
+    """The node's new `Topology=`, from the daemon's --conf option."""
+    topology_fault: str | None = None
+    """Set instead if that option is invalid. The node is then drained with INVALID_REG."""
 
 
 class ClaimFutureNode(Command, frozen=True, tag="TakeFutureNode"):

@@ -35,7 +35,7 @@ _ADDRESS_FIELDS = ("hostname", "address")
 _DEFINITION_FIELDS = (
     "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
     "real_memory_mib", "tmp_disk_mib", "weight", "features", "active_features", "gres", "system_cores",
-    "system_memory_mib", "cpu_bind", "bcast_address",
+    "system_memory_mib", "cpu_bind", "bcast_address", "configured_topology",
 )  # fmt: skip
 CONFIGURED_NODE_FIELDS = _DEFINITION_FIELDS + _ADDRESS_FIELDS
 """The fields of a node that a changed configuration overwrites."""
@@ -234,7 +234,9 @@ def _merge_configured_node(cluster: Cluster, node: Node, index: int, changed: bo
         flags = existing.flags & ~NodeFlag.DYNAMIC_NORM
         existing, changed = existing.with_(flags=flags, declared=None, partitions=()), True
     if changed:
-        # The daemon or ResumeProgram may have set a CLOUD node's address.
+        if existing.topology == existing.configured_topology or not node.flags & NodeFlag.CLOUD:
+            existing = existing.with_(topology=node.topology)
+        # The daemon or ResumeProgram may have set a CLOUD node's topology (above) and address.
         is_moved = existing.configured_address is not None and node.flags & NodeFlag.CLOUD
         existing = existing.with_(configured_address=(node.address, node.hostname) if is_moved else None)
         keep_address = is_moved or (

@@ -16,7 +16,7 @@ from flurm.config.addresses import wildcard_address
 from flurm.config.dynamic_node import DynamicNode, parse_dynamic_node
 from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import CGROUP_CONF
-from flurm.config.topology import topology_address_env
+from flurm.config.topology import node_topology_env
 from flurm.core.records.gres import GPU
 from flurm.flurmd.job_container import private_dir_bases
 from flurm.flurmd.memory_limits import memory_limit_settings
@@ -135,7 +135,7 @@ def build_flurmd_settings(
         shuts_down_on_reboot=config.shutdown_on_reboot,
         has_extern_steps=has_extern_steps(config),
         programs=program_settings(config),
-        topology=topology_address_env(config.switches, name),
+        topology=node_topology_env(config, name, dynamic.node.topology),
         node_addresses={
             entry.name: (entry.address or entry.hostname or entry.name, entry.port) for entry in config.nodes
         },

@@ -324,6 +324,7 @@ def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: C
         extra=node.extra,
         instance_id=node.instance_id,
         instance_type=node.instance_type,
+        topology_str=node.topology or None,
         ext_sensors=_NO_SENSORS,
         power=NO_VAL,
         tres_fmt_str=format_tres_amounts(cluster, tres.tres_of_node(cluster, node), NODE),

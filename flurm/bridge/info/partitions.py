@@ -110,6 +110,7 @@ def partition_info(cluster: Cluster, partition: Partition, version: int = Versio
         allow_qos=partition.allow_qos,
         qos_char=partition.qos,
         alternate=partition.alternate,
+        topology_name=partition.topology,
         deny_accounts=partition.deny_accounts,
         deny_qos=partition.deny_qos,
         nodes=node_list(cluster, partition.node_mask),

@@ -9,6 +9,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.nodes import gres as node_gres
 from flurm.bridge.nodes.run_options import gpu_usage_tres
+from flurm.bridge.nodes.topology import with_reported_topology
 from flurm.config import ConfigError
 from flurm.config.cpu_bind import format_cpu_bind_flags
 from flurm.config.dynamic_node import dynamic_node_defaults
@@ -114,29 +115,28 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
     jobs = tuple(sorted({step.job_id for step in record.step_id if _proves_job_present(step, name, context)}))
     lost_contact = bool(record.flags & FLURMD_FLAG and record.flags & NO_CONTACT_FLAG)
     new_node, reason = _dynamic_node(name, record, context), _explicit_reason(cluster.nodes.get(name)) or PROLOG_ERROR
-    return to_job_manager(
-        RegisterNode(
-            now_s=context.now_s,
-            name=name,
-            facts=_apply_config_overrides(
-                _parse_registration(name, record, context), new_node or context.cluster.nodes.get(name), context
-            ),
-            jobs=jobs,
-            steps=_reported_steps(record) if capabilities.supports_steps(context.cluster) else (),
-            since_s=_lost_job_cutoff_s(name, record, context),
-            startup=bool(record.flags & RegistrationFlag.RESP),
-            no_controller_contact=lost_contact,
-            sender=context.peer[0] if lost_contact else "",
-            dynamic_node=new_node,
-            reached_at=_registered_address(name, record, context),
-            labels=_startup_labels(record) if capabilities.supports_node_labels(cluster) else {},
-            drain_reason=reason if record.status in _PROLOG_FAULTS else None,
-            min_memory_percent=_min_memory_percent(name, context),
-            reported_gres=node_gres.parse_registered_devices(record.gres_info, context.version)
-            if capabilities.supports_reported_gres(context.cluster)
-            else None,
-        )
+    command = RegisterNode(
+        now_s=context.now_s,
+        name=name,
+        facts=_apply_config_overrides(
+            _parse_registration(name, record, context), new_node or context.cluster.nodes.get(name), context
+        ),
+        jobs=jobs,
+        steps=_reported_steps(record) if capabilities.supports_steps(context.cluster) else (),
+        since_s=_lost_job_cutoff_s(name, record, context),
+        startup=bool(record.flags & RegistrationFlag.RESP),
+        no_controller_contact=lost_contact,
+        sender=context.peer[0] if lost_contact else "",
+        dynamic_node=new_node,
+        reached_at=_registered_address(name, record, context),
+        labels=_startup_labels(record) if capabilities.supports_node_labels(cluster) else {},
+        drain_reason=reason if record.status in _PROLOG_FAULTS else None,
+        min_memory_percent=_min_memory_percent(name, context),
+        reported_gres=node_gres.parse_registered_devices(record.gres_info, context.version)
+        if capabilities.supports_reported_gres(context.cluster)
+        else None,
     )
+    return to_job_manager(with_reported_topology(command, record.dynamic_conf, cluster))
 
 
 def _min_memory_percent(name: str, context: Context) -> float:

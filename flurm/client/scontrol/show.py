@@ -59,9 +59,9 @@ def show(args: list[str], settings: ShowOptions, controller: ControllerFactory) 
     """Run `scontrol show` and return the exit status."""
     if not args:
         raise CommandError("too few arguments for keyword:show")
-    if variadic := lookup_keyword(args[0], _VARIADIC_ENTITIES):
-        return variadic[1](args[1:], settings, controller())
     name, equals, value = args[0].partition("=")
+    if variadic := lookup_keyword(name, _VARIADIC_ENTITIES):
+        return variadic[1]([value, *args[1:]] if equals else args[1:], settings, controller())
     if len(args) > (1 if equals else 2):
         raise CommandError("too many arguments for keyword:show")
     target = value if equals else args[1] if len(args) > 1 else None
@@ -190,7 +190,9 @@ def _show_nodes(target: str | None, settings: ShowOptions, controller: Controlle
     """Run `scontrol show node` for the hostlist `target` or all nodes; return 1 if any is unknown."""
     try:
         future = ShowFlag.FUTURE if "future" in settings.options else 0
-        records = load_nodes(controller(), _query_flags(settings) | ShowFlag.ALL | future)
+        client = controller()
+        show_license_topology.request_topology_fields(client)
+        records = load_nodes(client, _query_flags(settings) | ShowFlag.ALL | future)
         partitions = _load_partitions(controller(), show_all=settings.all)
     except RpcError as error:
         raise CommandError(f"slurm_load_node error: {error}") from error
@@ -224,6 +226,7 @@ def _show_partitions(target: str | None, settings: ShowOptions, controller: Cont
     """Run `scontrol show partition` for the one named `target`, or all; return the exit status."""
     try:
         client = controller()
+        show_license_topology.request_topology_fields(client)
         records = _load_partitions(client, show_all=settings.all or target is not None)
         inherit_preempt_mode(records, client)
     except RpcError as error:
@@ -343,9 +346,22 @@ def _show_burst_buffers(target: str | None, settings: ShowOptions, controller: C
     return show_burst_buffers.show_buffer_info(controller(), one_line=settings.one_line, verbose=settings.verbose)
 
 
-def _show_topology(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
-    """Run `scontrol show topology`, limited to the switch, block or node `target` if given."""
-    return show_license_topology.show_topology(target, controller())
+def _show_topology(args: list[str], settings: ShowOptions, controller: ControllerClient) -> int:
+    """Run `scontrol show topology [NAME] [unit=NAME] [node=HOSTLIST]`."""
+    name, unit, nodes = None, None, None
+    for arg in args:
+        key, equals, value = arg.partition("=")
+        if not equals and name is not None:
+            raise CommandError(f"Too many arguments ({arg}), the topology name ({name}) is already defined")
+        if not equals:
+            name = arg
+        elif key.lower() in ("unit", "switch", "block"):
+            unit = value
+        elif key.lower() in ("node", "nodes"):
+            nodes = value
+        else:
+            raise CommandError(f"Unknown argument {arg}")
+    return show_license_topology.show_topology(name, controller, unit, nodes)
 
 
 def _show_reservations(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
@@ -372,11 +388,12 @@ _ENTITIES: dict[str, Callable[[str | None, ShowOptions, ControllerFactory], int]
     "f[ederation]": lambda target, settings, controller: federation.show_federation(controller()),
     "l[icenses]": _show_licenses,
     "r[eservations] reservationname": _show_reservations,
-    "t[opology]": _show_topology,
+    "topoc[onf]": lambda target, settings, controller: show_license_topology.show_topoconf(controller()),
 }
 _VARIADIC_ENTITIES: dict[str, Callable[[list[str], ShowOptions, ControllerClient], int]] = {
     "as[soc_mgr] ca[che]": _show_assoc_mgr,
     "bb[stat] dw[stat]": lambda args, settings, controller: show_burst_buffers.show_bbstat(args, controller),
+    "t[opology]": _show_topology,
 }
 """Entities that take any number of arguments."""
 ENTITIES = primary_keywords(_ENTITIES, _OFFLINE_ENTITIES, _VARIADIC_ENTITIES)

@@ -1,19 +1,27 @@
-"""`scontrol show licenses` and `show topology`."""
+"""`scontrol show licenses`, `show topology` and `show topoconf`."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from protocol.constants import MessageType, ShowFlag
+from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand
 from protocol.messages.stats import LicenseInfo, LicenseInfoRequest, LicenseInfoResponse
-from protocol.messages.topology import TopologyBlock, TopologyInfoRequest, TopologyInfoResponse, TopologySwitch
+from protocol.messages.topology import (
+    TopoConfig,
+    TopologyBlock,
+    TopologyInfoRequest,
+    TopologyInfoResponse,
+    TopologySwitch,
+)
 from protocol.versions import Version
 
-__all__ = ["show_licenses", "show_topology"]
+__all__ = ["request_topology_fields", "show_licenses", "show_topoconf", "show_topology"]
 
 
 def show_licenses(name: str | None, controller: ControllerClient, *, one_line: bool) -> int:
@@ -40,24 +48,65 @@ def _license_lines(entry: LicenseInfo) -> Iterator[str]:
     yield f"Total={total} Used={used} Free={free} Reserved={reserved} Remote={remote}"
 
 
-def show_topology(name: str | None, controller: ControllerClient) -> int:
-    """Print all switches or blocks, the named one, or those containing the named node, and return 0."""
-    controller.prefer_version(Version.V24_11)  # 22.05 has no blocks.
+def request_topology_fields(controller: ControllerClient) -> None:
+    """Prefer a protocol version that has the Topology of nodes and partitions, if the site has a topology."""
+    path, names = controller.config.slurm_conf, ("topology.yaml", "topology.conf")
+    if path and any(Path(path).with_name(name).is_file() for name in names):
+        controller.prefer_version(Version.V25_05)
+
+
+def show_topoconf(controller: ControllerClient) -> int:
+    """Print the topologies in effect as a topology.yaml, and return 0."""
     try:
-        response = controller.fetch(TopologyInfoResponse, MessageType.REQUEST_TOPO_INFO, TopologyInfoRequest())
+        sys.stdout.write(controller.fetch(TopoConfig, MessageType.REQUEST_TOPO_CONFIG, None).config or "")
     except RpcError as error:
-        raise CommandError(f"slurm_load_topo error: {error}") from error
-    entries = _switches_and_blocks(response)
+        raise CommandError(f"slurm_load_topo_config error: {error}") from error
+    return 0
+
+
+def show_topology(
+    name: str | None, controller: ControllerClient, unit: str | None = None, nodes: str | None = None
+) -> int:
+    """Print the switches or blocks of a topology that are named `unit` and contain all `nodes`, and return 0.
+
+    If `name` is not a topology, it selects a switch, block or node of the default one, as it did up to Slurm 24.11.
+    """
+    controller.prefer_version(Version.V25_05)
+    controller.prefer_version(Version.V24_11)  # 22.05 has no blocks.
+    entries = _fetch_units(name, controller)
+    is_topology = entries is not None
+    entries = _fetch_units(None, controller) if entries is None else entries
     if not entries:
         print("scontrol: error: No topology information available", file=sys.stderr)
         return 0
-    matches = [entry for entry in entries if name in (None, entry.name)]
-    matches = matches or [entry for entry in entries if name in _node_names(entry)]
-    for entry in matches:
+    wanted = "block" if isinstance(entries[0], TopologyBlock) else "switch"
+    # An older controller ignores the name, which shows in that it also accepts one that no topology has.
+    if name and (not is_topology or _fetch_units(" ", controller) is not None):
+        named = [entry for entry in entries if entry.name == name]
+        entries = named or [entry for entry in entries if name in _node_names(entry.nodes)]
+        wanted = f"switch or node named {name}"
+    if unit:
+        entries, wanted = [entry for entry in entries if entry.name == unit], f"{wanted} named {unit}"
+    if nodes:
+        required = set(_node_names(nodes))
+        entries = [entry for entry in entries if required and required.issubset(_node_names(entry.nodes))]
+        wanted += f" with nodes {nodes}"
+    for entry in entries:
         print(_block_line(entry) if isinstance(entry, TopologyBlock) else _switch_line(entry))
-    if not matches:
-        print(f"scontrol: error: Topology information contains no switch or node named {name}", file=sys.stderr)
+    if not entries:
+        print(f"scontrol: error: Topology information contains no {wanted}", file=sys.stderr)
     return 0
+
+
+def _fetch_units(name: str | None, controller: ControllerClient) -> list[TopologySwitch | TopologyBlock] | None:
+    """Return the units of the named or default topology, or None if the controller has no such topology."""
+    try:
+        response = controller.fetch(TopologyInfoResponse, MessageType.REQUEST_TOPO_INFO, TopologyInfoRequest(name))
+    except RpcError as error:
+        if error.number == Errno.ESLURM_REQUESTED_TOPO_CONFIG_UNAVAILABLE:
+            return None
+        raise CommandError(f"slurm_load_topo error: {error}") from error
+    return _switches_and_blocks(response)
 
 
 def _switches_and_blocks(response: TopologyInfoResponse) -> list[TopologySwitch | TopologyBlock]:
@@ -71,10 +120,10 @@ def _switches_and_blocks(response: TopologyInfoResponse) -> list[TopologySwitch 
     return [*old, *response.topo_info.switches, *response.topo_info.blocks]
 
 
-def _node_names(entry: TopologySwitch | TopologyBlock) -> list[str]:
-    """Return the nodes under a topology switch or block, or [] if its hostlist is invalid."""
+def _node_names(hostlist: str | None) -> list[str]:
+    """Return the nodes of a hostlist, or [] if it is invalid."""
     try:
-        return expand(entry.nodes or "")
+        return expand(hostlist or "")
     except HostlistError:
         return []
 
@@ -82,11 +131,15 @@ def _node_names(entry: TopologySwitch | TopologyBlock) -> list[str]:
 def _block_line(block: TopologyBlock) -> str:
     """Format a block's line of `scontrol show topology`."""
     line = f"{'AggregatedBlock' if block.aggregated else 'BlockName'}={block.name} BlockIndex={block.block_index}"
-    return line + (f" Nodes={block.nodes}" if block.nodes else "") + (f" BlockSize={block.size}" if block.size else "")
+    return (
+        line
+        + (f" Nodes={block.nodes}" if block.nodes is not None else "")
+        + (f" BlockSize={block.size}" if block.size else "")
+    )
 
 
 def _switch_line(switch: TopologySwitch) -> str:
     """Format a switch's line of `scontrol show topology`."""
     line = f"SwitchName={switch.name} Level={switch.level} LinkSpeed={switch.link_speed}"
-    line += f" Nodes={switch.nodes}" if switch.nodes else ""
+    line += f" Nodes={switch.nodes}" if switch.nodes is not None else ""
     return line + (f" Switches={switch.switches}" if switch.switches else "")

@@ -113,6 +113,8 @@ def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
         yield f"Comment={node.comment}"
     if node.extra:
         yield f"Extra={node.extra}"
+    if node.topology_str:
+        yield f"Topology={node.topology_str}"
 
 
 def _format_watts(value: int) -> str:
@@ -171,6 +173,8 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
     )
     over_time = {NO_VAL16: "NONE", 0xFFFF: "UNLIMITED"}.get(part.over_time_limit, str(part.over_time_limit))
     yield f"OverTimeLimit={over_time} PreemptMode={format_preempt_mode(part.preempt_mode)}"
+    if part.topology_name:
+        yield f"Topology={part.topology_name}"
     yield (
         f"State={format_partition_state(part.state_up)} TotalCPUs={part.total_cpus} TotalNodes={part.total_nodes}"
         f" SelectTypeParameters={_format_select_type(part.cr_type)}"

@@ -70,6 +70,7 @@ _KEYS: dict[str, Setter] = {
     "R[eason]": _set_reason,
     "Res[umeAfter]": _set_resume_after,
     "S[tate]": _set_state,
+    "Topo[logy]": text_setter("topology_str"),
     "W[eight]": int_setter("weight", NO_VAL - 1),
 }
 

@@ -157,6 +157,7 @@ _KEYS: dict[str, Setter] = {
     "AllowG[roups]": text_setter("allow_groups"),
     "AllowQ[OS]": text_setter("allow_qos"),
     "Alt[ernate]": text_setter("alternate"),
+    "Topo[logy]": text_setter("topology_name"),
     "CpuB[ind]": set_cpu_bind,
     "Default": _flag_setter(PartitionFlag.DEFAULT, PartitionFlag.DEFAULT_CLR),
     "DefaultT[ime]": _minutes_setter("default_time"),

@@ -144,6 +144,5 @@ COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CON
 UNSUPPORTED_FILES = {
     "namespace.yaml": "flurmd supports only namespace/tmpfs, configured in job_container.conf",
     "resources.yaml": "FLURM does not support hierarchical resources",
-    "topology.yaml": "FLURM reads the network topology only from topology.conf",
 }
 """The files that Slurm reads and FLURM ignores, each with an explanation."""

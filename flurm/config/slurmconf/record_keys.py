@@ -52,6 +52,7 @@ NODE_NAME = RecordKind("NodeName", (
     _supported("State", NODE_STATE, setting="state", export=ALWAYS),
     _supported("Reason", TEXT, setting="reason"),
     _supported("CpuBind", TEXT, setting="cpu_bind"),
+    _supported("Topology", TEXT, setting="topology", since="25.05"),
     _passed_on("TRESWeights", TEXT, setting="tres_weights"),
     _differs("RestrictedCoresPerGPU", U16, setting="restricted_cores_per_gpu", since="23.11",
         note="FLURM does not reserve cores for GPU jobs, so jobs without GPUs can use every core"),
@@ -107,9 +108,7 @@ PARTITION_NAME = RecordKind("PartitionName", (
     )),
     _supported("SuspendTime", TEXT, setting="suspend_time"),
     _supported("SuspendTimeout", U16, setting="suspend_timeout"),
-    _differs("Topology", TEXT, setting="topology", since="25.05", note=(
-        "the topology in topology.conf applies to all partitions"
-    )),
+    _supported("Topology", TEXT, setting="topology", since="25.05"),
 ), has_defaults=True)  # fmt: skip
 
 NODE_SET = RecordKind("NodeSet", (

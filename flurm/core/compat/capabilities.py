@@ -121,6 +121,11 @@ def supports_fault_tolerance(cluster: Cluster) -> bool:
     return cluster.machine_version >= 5
 
 
+def supports_named_topologies(cluster: Cluster) -> bool:
+    """Return whether nodes and partitions can have a `Topology=`."""
+    return cluster.machine_version >= 6
+
+
 def supports_managed_config(cluster: Cluster) -> bool:
     """Return whether the state can store revisions of the configuration."""
     return cluster.machine_version >= 5

@@ -82,8 +82,9 @@ def recompute_partitions(cluster: Cluster, now_s: int) -> Cluster:
 
 
 def put_node_with_features(cluster: Cluster, node: Node, now_s: int) -> Cluster:
-    """Store a node, and invalidate the scheduler's node layout if its active features changed."""
-    is_same = node.active_features == cluster.nodes[node.name].active_features
+    """Store a node, and invalidate the scheduler's node layout if its active features or topology changed."""
+    before = cluster.nodes[node.name]
+    is_same = node.active_features == before.active_features and node.topology == before.topology
     cluster = put_node(cluster, node)
     return cluster if is_same else cluster.with_(shape_version=cluster.shape_version + 1, nodes_changed_s=now_s)
 

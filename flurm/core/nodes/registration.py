@@ -55,8 +55,10 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         return rejected(cluster, Refusal.NO_SUCH_NODE)
     before, cluster = cluster.nodes.get(command.name), joined
     has_powered_up, node = bool(node.sleep), _with_reported_facts(node, command)
+    if command.topology not in (None, node.topology):
+        node, cluster = node.with_(topology=command.topology), cluster.with_(shape_version=cluster.shape_version + 1)
     fault, drain_reason = (
-        _check_resources(node.with_(used_gres=()) if has_powered_up else node, command),
+        command.topology_fault or _check_resources(node.with_(used_gres=()) if has_powered_up else node, command),
         command.drain_reason,
     )
     if (

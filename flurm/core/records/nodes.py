@@ -140,6 +140,8 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     """With INVALID_REG, whether the node is also drained for a reason that a valid registration does not clear."""
     topology: str | None = None
     """The node's `Topology=`, such as "fabric:leaf1,racks:b2". None leaves it where the topology file puts it."""
+    configured_topology: str | None = None
+    """The `Topology=` in slurm.conf, to which a static node returns when it powers down."""
 
     def __post_init__(self) -> None:
         """Convert the node's core sets to `Mask` if they were given as plain integers."""

@@ -13,6 +13,7 @@ class Topology(Record, frozen=True):
 
     name: str = DEFAULT_NAME
     kind: str = FLAT
+    """The unsupported kinds "ring" and "torus3d" have no units, and therefore behave like a flat network."""
     is_default: bool = False
     """The value of `cluster_default`."""
     units: tuple[Switch, ...] = ()

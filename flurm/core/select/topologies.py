@@ -10,8 +10,10 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.records.state_cache import StateCache
 from flurm.core.records.topology import BLOCK, TREE, Topology
 from flurm.core.select.node_names import compress, expand
+from flurm.core.select.topology_units import UnitAssignment
 
 _CACHE: StateCache[None, dict[str, Topology]] = StateCache("settings node_order shape_version")
+_ASSIGNMENTS: StateCache[None, UnitAssignment] = StateCache("settings node_order shape_version")
 
 
 def topology_of(cluster: Cluster, partition: Partition | None) -> Topology:
@@ -25,8 +27,30 @@ def effective_topologies(cluster: Cluster) -> dict[str, Topology]:
     cache = _CACHE.for_state(cluster)
     if None not in cache:
         configured = configured_topologies(cluster.settings.topologies, cluster.settings.switches)
+        if cluster.settings.topologies or (cluster.settings.switches and _node_settings(cluster)):
+            configured = unit_assignment(cluster).topologies(cluster.nodes)
         cache[None] = {topology.name: topology for topology in configured}
     return cache[None]
+
+
+def unit_assignment(cluster: Cluster) -> UnitAssignment:
+    """Return the nodes' units. A node whose `Topology=` has become invalid stays where the topology file puts it."""
+    cache = _ASSIGNMENTS.for_state(cluster)
+    if None not in cache:
+        configured = configured_topologies(cluster.settings.topologies, cluster.settings.switches)
+        settings = _node_settings(cluster)
+        assignment = UnitAssignment(configured, settings)
+        if assignment.errors:
+            valid = {node: setting for node, setting in settings.items() if setting not in assignment.errors}
+            assignment = UnitAssignment(configured, valid)
+        cache[None] = assignment
+    return cache[None]
+
+
+def _node_settings(cluster: Cluster) -> dict[str, str]:
+    """Return the `Topology=` of each node that has one, in index order."""
+    nodes = map(cluster.nodes.__getitem__, cluster.node_order)
+    return {node.name: node.topology for node in nodes if node.topology is not None}
 
 
 def configured_topologies(topologies: tuple[Topology, ...], switches: tuple[Switch, ...]) -> tuple[Topology, ...]:

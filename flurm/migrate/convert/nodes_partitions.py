@@ -69,6 +69,7 @@ def convert_node(info: NodeInfo, node: Node, cluster: Cluster) -> Node:
         extra=info.extra or None,
         instance_id=info.instance_id or None,
         instance_type=info.instance_type or None,
+        topology=info.topology_str or node.topology,
         resume_s=info.resume_after,
         last_busy_s=info.last_busy,
         facts=_registration_info(info),
@@ -382,6 +383,7 @@ _PARTITION_FIELDS: dict[str, dict[str, Converter]] = {
     "deny_qos": {"deny_qos": _text("deny_qos")},
     "qos_char": {"qos": _text("qos_char")},
     "alternate": {"alternate": _text("alternate")},
+    "topology_name": {"topology": _text("topology_name")},
     "billing_weights_str": {"billing_weights": _text("billing_weights_str")},
 }
 """For each wire field, the `Partition` fields that it determines and their converters."""

@@ -9,7 +9,9 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from flurm.bridge.nodes.topology import resolve_node_topology
 from flurm.bridge.unsupported import find_unsupported_options
+from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 from flurm.migrate.convert import job_state_file
 from flurm.migrate.convert.jobs import job_id_of
@@ -34,6 +36,8 @@ def _iter_unsupported(cluster: Cluster, snapshot: SlurmSnapshot) -> Iterator[tup
     settings = cluster.settings
     nodes: dict[str, list[str]] = {}
     for node in snapshot.nodes:
+        if isinstance(refusal := resolve_node_topology(cluster, node.topology_str or None), Rejected):
+            nodes.setdefault(f"Topology={node.topology_str} ({refusal.text})", []).append(node.name or "")
         for option in find_unsupported_options(NodeUpdate, node, settings):
             nodes.setdefault(option, []).append(node.name or "")
     for option, names in nodes.items():

@@ -99,7 +99,7 @@ def test_unsupported_options_are_noted():
     assert unsupported_notes(
         jobs=[*jobs, ended], nodes=nodes, partitions=[partition], saved=make_saved_jobs(resv_port_cnt=2)
     ) == [
-        "node n[1-2]: FLURM does not support setting the Topology of a node",
+        "node n[1-2]: FLURM does not support Topology=a:b (topology a is not defined)",
         "partition debug: FLURM does not support ExclusiveTopo",
         "job 70000: FLURM does not support --resv-ports",
         "job 70001: FLURM does not support --mem-update, --reboot",

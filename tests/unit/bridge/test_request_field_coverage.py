@@ -124,7 +124,7 @@ JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQU
         (JOB, make_job_description(bitflags=JobFlag.EXTERNAL_JOB, script=None), "--external"),
         (JOB, make_job_description(resv_port_cnt=2), "--resv-ports"),
         (M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=1, reboot=1), "--reboot"),
-        (NODE, wire.NodeUpdate(node_names="n1", topology_str="a:b"), "Topology"),
+        (NODE, wire.NodeUpdate(node_names="n1", cert_token="a"), "CertToken"),
         (M.REQUEST_REBOOT_NODES, wire.RebootRequest(node_list="n1", flags=2), "force"),
         (PARTITION, wire.PartitionUpdate(name="debug", flags=PartitionFlag.EXCLUSIVE_TOPO, max_share=0), "Topo"),
     ],

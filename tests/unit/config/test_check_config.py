@@ -36,7 +36,7 @@ from tests.support.config.config_files import run_check
         ("cgroup.conf", "ConstrainCores=no"),
         ("job_container.conf", "NodeName=a InitScript=/etc/mounts"),
         ("oci.conf", "RunTimeCreate=make"),
-        ("topology.yaml", "- topology: racks"),
+        ("resources.yaml", "- resource: power"),
     ],
 )
 def test_setting_that_behaves_differently_is_reported(tmp_path, file, line):

@@ -205,7 +205,8 @@ def test_check_config_reports_errors_and_differences():
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "slurm.conf"
         path.write_text(
-            "KilWait=3\nPrEpPlugins=/x.sh\nPrivateData=none\nSlurmdDebug=info\nPartitionName=a Topology=t\n"
+            "KilWait=3\nPrEpPlugins=/x.sh\nPrivateData=none\nSlurmdDebug=info\n"
+            "PartitionName=a SelectTypeParameters=CR_Core\n"
         )
         (path.parent / "cgroup.conf").write_text("ConstrainCore=yes\n")
         result = CliRunner().invoke(command, [str(path)])
@@ -213,7 +214,7 @@ def test_check_config_reports_errors_and_differences():
     assert result.exit_code == 1
     assert "Errors (2):\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in output
     assert "slurm.conf:2: PrEpPlugins = '/x.sh': FLURM runs prolog and epilog scripts" in output
-    assert "slurm.conf:5: PartitionName Topology = 't'" in output and "PrivateData" not in output
+    assert "slurm.conf:5: PartitionName SelectTypeParameters = 'CR_Core'" in output and "PrivateData" not in output
 
 
 def test_check_config_warns_about_gres_conf_that_flurmd_rejects(tmp_path):

@@ -66,7 +66,6 @@ def test_without_the_file_there_are_no_switches_and_a_warning(load_topology):
     [
         ("SwitchName=top Switches=s2,s1\nSwitchName=s1 Nodes=n1\n", 1, "switch s2 is not defined"),
         ("SwitchName=s2 Nodes=n1\nSwitchName=s1 Nodes=n2 Switches=s2\n", 2, "Nodes or Switches, found both"),
-        ("SwitchName=s1\n", 1, "expected Nodes or Switches"),
         ("SwitchName=s1 Switches=s2\nSwitchName=s2 Switches=s1\n", 2, "a tree, but s1 is part of a cycle"),
         ("SwitchName=s1 Nodes=n1\nSwitchName=s1 Nodes=n2\n", 2, "defined more than once"),
         ("SwitchName=s1 Nodes=n[1\n", 1, "n[1"),
@@ -79,6 +78,11 @@ def test_invalid_tree_is_rejected_with_line_number(load_topology, topology, line
     assert error.value.file.endswith("topology.conf")
     assert error.value.line == line
     assert message in str(error.value)
+
+
+def test_switches_and_blocks_may_be_empty_until_nodes_join_them(load_topology):
+    assert load_topology("SwitchName=s1\n").switches == (Switch("s1"),)
+    assert load_topology("BlockName=b\nBlockSizes=2\n", "topology/block").switches[0] == Switch("b", block_size=2)
 
 
 def test_topology_address_variables_match_slurmd():

@@ -44,8 +44,10 @@ def mark_powered_down(node: Node) -> Node:
 def without_instance(node: Node) -> Node:
     """Mark a node powered down and clear its instance id, instance type and active features.
 
-    The caller must update `Cluster.shape_version`.
+    A static node also returns to its configured topology. The caller must update `Cluster.shape_version`.
     """
+    if node.declared is None:
+        node = node.with_(topology=node.configured_topology)
     return mark_powered_down(node).with_(instance_id=None, instance_type=None, active_features=None)
 
 
