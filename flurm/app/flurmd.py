@@ -90,19 +90,21 @@ class NodeDaemon:
         log_file: str | None = None,
         replace: bool = False,
         joins_with: str | None = None,
+        node_conf: str = "",
         save_files: Callable[[ConfigResponse], None] | None = None,
     ) -> None:
         """Create the node daemon without reading its configuration or starting anything.
 
         `bind` is the address to listen on, and `replace` takes over from a flurmd that holds the spool. `joins_with` is
         the definition with which it registers as a dynamic node. `save_files` stores the files sent with a reconfigure
-        before they are read.
+        before they are read. `node_conf` is the --conf option, from which a configured node takes its Topology.
         """
         self._read_config = read_config
         self._bind = bind
         self._log_file = log_file
         self._replace = replace
         self._joins_with = joins_with
+        self._node_conf = node_conf
         self._save_files = save_files
         self._stop = threading.Event()
         self._plugins = SlurmdPlugins()
@@ -307,7 +309,12 @@ class NodeDaemon:
     def _build_settings(self, config: Config) -> FlurmdSettings:
         """Derive the node daemon's settings from `config` and the options that it was created with."""
         return build_flurmd_settings(
-            config, own_uid=os.getuid(), bind=self._bind, log_file=self._log_file, joins_with=self._joins_with
+            config,
+            own_uid=os.getuid(),
+            bind=self._bind,
+            log_file=self._log_file,
+            joins_with=self._joins_with,
+            node_conf=self._node_conf,
         )
 
     def _reloaded_settings(self, running: FlurmdSettings, config: Config) -> FlurmdSettings:

@@ -72,7 +72,7 @@ class _FlurmdCommand(click.Command):
     "--conf",
     default="",
     metavar="LINE",
-    help="Definition of a dynamic node in slurm.conf syntax, e.g. 'Feature=x Weight=7'.",
+    help="Definition of a dynamic node in slurm.conf syntax, e.g. 'Feature=x Weight=7'. Any node can set Topology.",
 )
 @click.option(
     "--replace", is_flag=True, help="Stop the flurmd that uses the same spool directory and take over its jobs."
@@ -127,7 +127,12 @@ def main(
             serve_login_host(LoginDaemon(config, replace=replace), streams, notify_ready)
             return
         daemon = NodeDaemon(
-            read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
+            read_config,
+            bind=bind,
+            log_file=log_file,
+            replace=replace,
+            joins_with=conf if dynamic else None,
+            node_conf=conf,
         )
         sys.exit(serve_node(daemon, streams, notify_ready))
     except SpoolLockedError as lock_error:
@@ -143,14 +148,13 @@ def main(
 
 
 def _validate_conf_option(conf: str, is_dynamic: bool) -> None:
-    """Raise UsageError if --conf is invalid or is given for a node that is not dynamic."""
+    """Raise UsageError if --conf is invalid or sets more than Topology for a node that is not dynamic."""
     from flurm.config import ConfigError
     from flurm.config.dynamic_node import parse_dynamic_node
 
-    if conf and not is_dynamic:
-        raise click.UsageError("--conf defines a dynamic node, so it needs -Z or --token")
     try:
-        parse_dynamic_node(conf)
+        if parse_dynamic_node(conf).keys - {"Topology"} and not is_dynamic:
+            raise click.UsageError("--conf needs -Z or --token, unless it sets only Topology")
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
 

@@ -30,7 +30,7 @@ Usage: slurmd [OPTIONS]
   -b                        Accepted but ignored: reboots are detected from the node's boot time.
   -c, -M                    Accepted but ignored: there is no shared memory to clean or lock.
   -C                        Print this machine's hardware as a slurm.conf line and exit.
-  --conf LINE               Definition of the dynamic node (with -Z), e.g. 'Feature=x Weight=7'.
+  --conf LINE               Definition of the node, e.g. 'Feature=x Weight=7'. Only Topology works without -Z.
   --conf-server HOST[:PORT] Fetch the configuration from a controller. Separate several with commas.
   -d PROGRAM                Accepted but ignored: FLURM uses its own step daemon instead of slurmstepd.
   -D                        Stay in the foreground and log to standard error as well.
@@ -75,10 +75,8 @@ def main(argv: list[str] | None = None) -> int:
 def _build_options(parsed: list[tuple[str, str]]) -> SlurmdOptions:
     """Convert getopt's (flag, value) pairs to slurmd's options. Raises DaemonUsageError."""
     flags, values = [flag for flag, _ in parsed], dict(parsed)
-    if "--conf" in values and "-Z" not in values:
-        raise DaemonUsageError("--conf defines a dynamic node, so it needs -Z")
     if "--conf" in values:
-        _validate_conf_option(values["--conf"])
+        _validate_conf_option(values["--conf"], "-Z" in values)
     return SlurmdOptions(
         slurm_conf=values.get("-f"),
         conf_server=values.get("--conf-server"),
@@ -94,13 +92,14 @@ def _build_options(parsed: list[tuple[str, str]]) -> SlurmdOptions:
     )
 
 
-def _validate_conf_option(line: str) -> None:
+def _validate_conf_option(line: str, is_dynamic: bool) -> None:
     """Validate --conf early, before the previous daemon is stopped. Raises `DaemonUsageError`."""
     from flurm.config import ConfigError
     from flurm.config.dynamic_node import parse_dynamic_node
 
     try:
-        parse_dynamic_node(line)
+        if parse_dynamic_node(line).keys - {"Topology"} and not is_dynamic:
+            raise DaemonUsageError("--conf needs -Z, unless it sets only Topology")
     except ConfigError as error:
         raise DaemonUsageError(str(error)) from error
 

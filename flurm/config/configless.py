@@ -79,10 +79,12 @@ class ConfigFiles(msgspec.Struct, frozen=True):
 
     def for_version(self, version: int, *, for_client: bool) -> tuple[ServedFile, ...]:
         """Return the files to serve for a protocol version, starting with slurm.conf and its includes."""
-        files = [file for file in self.files if file.since <= version < file.before]
+        # FLURM's own programs read topology.yaml, but ask in an older protocol version. Older Slurm ignores the file.
+        extra = [file.name for file in self.files if file.name == "topology.yaml" and file.text is not None]
+        files = [file for file in self.files if file.since <= version < file.before or file.name in extra]
         if not for_client:
             return tuple(files)
-        client_names = [name for name, since in _CLIENT_FILES.items() if version >= since]
+        client_names = [name for name, since in _CLIENT_FILES.items() if version >= since or name in extra]
         by_name = {file.name: file for file in files if file.name in client_names}
         files = [file for file in files if file.is_main] + [by_name[name] for name in client_names if name in by_name]
         if self.client_conf is not None:

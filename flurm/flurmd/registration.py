@@ -100,7 +100,7 @@ def build_registration(
         gres_info=gres,
         version=release_text(version),
         dynamic_type=DynamicNode.NONE if line is None else DynamicNode.NORM,
-        dynamic_conf=line,
+        dynamic_conf=line or settings.topology_conf,
         dynamic_feature=f"{PARTITIONS_KEY}={','.join(settings.partitions)}" if line and settings.partitions else None,
     )
 

@@ -84,10 +84,18 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The environment variables that give the node's position in the switch tree."""
     shuts_down_on_reboot: bool = False
     has_extern_steps: bool = False
+    topology_conf: str | None = None
+    """The `Topology=` item of the --conf option, which every registration repeats."""
 
 
 def build_flurmd_settings(
-    config: Config, *, own_uid: int, bind: str = "", log_file: str | None = None, joins_with: str | None = None
+    config: Config,
+    *,
+    own_uid: int,
+    bind: str = "",
+    log_file: str | None = None,
+    joins_with: str | None = None,
+    node_conf: str = "",
 ) -> FlurmdSettings:
     """Build the settings for flurmd on this host. Raises ConfigError for an invalid node definition.
 
@@ -99,7 +107,7 @@ def build_flurmd_settings(
     name = config.slurmd.node_name or hostname
     if joins_with is None and config.host_role and config.node(name) is None:
         joins_with = ""
-    dynamic = parse_dynamic_node(joins_with or "")
+    dynamic = parse_dynamic_node(joins_with or node_conf)
     slurmd = _with_dynamic_definition(_with_node_definition(config, name), dynamic, config.config_overrides)
     default_gres = config.node_defaults.get("Gres") if joins_with is not None and config.node(name) is None else None
     controllers = slurmd.controllers or config.all_controllers
@@ -136,6 +144,7 @@ def build_flurmd_settings(
         has_extern_steps=has_extern_steps(config),
         programs=program_settings(config),
         topology=node_topology_env(config, name, dynamic.node.topology),
+        topology_conf=f"Topology={dynamic.node.topology}" if dynamic.node.topology else None,
         node_addresses={
             entry.name: (entry.address or entry.hostname or entry.name, entry.port) for entry in config.nodes
         },

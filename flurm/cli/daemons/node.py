@@ -111,6 +111,7 @@ def _run_daemon(options: SlurmdOptions) -> int:
         log_file=str(log_file.path) if log_file is not None else None,
         replace=True,
         joins_with=options.dynamic_conf if options.is_dynamic else None,
+        node_conf=options.dynamic_conf,
         save_files=config_cache.store_pushed if config_cache is not None else None,
     )
     pid_file = PidFile(pid_path(config, "SlurmdPidFile", name, hostname))
