@@ -66,6 +66,7 @@ nav:
       - Nodes:
           - administration/compute-nodes.md
           - administration/resources.md
+          - administration/topology.md
           - administration/dynamic-nodes.md
           - administration/power-saving.md
           - administration/quarantine.md

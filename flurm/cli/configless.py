@@ -152,6 +152,8 @@ def _write_files(response: ConfigResponse, directory: Path) -> Path:
         if name and file.exists:
             content = (file.file_content or "").encode("utf-8", "surrogateescape")
             atomic_write.replace_file(directory / name, content, 0o755 if file.execute else 0o644)
+    if not any(file.exists and file.file_name == "topology.yaml" for file in response.config_files or ()):
+        (directory / "topology.yaml").unlink(missing_ok=True)  # A stale copy would override topology.conf.
     if not (directory / "slurm.conf").exists():
         raise DaemonError("the configuration files sent by the controller do not include slurm.conf")
     return directory / "slurm.conf"

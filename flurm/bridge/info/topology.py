@@ -8,6 +8,7 @@ from flurm.core.records import topology as records
 from flurm.core.records.cluster import Cluster
 from flurm.core.select.topologies import as_switches, effective_topologies, topology_of
 from protocol.constants import TopologyPlugin
+from protocol.hostlist import expand, fold, sort_hostnames
 from protocol.messages import (
     Topology,
     TopologyBlock,
@@ -43,6 +44,7 @@ def topology_response(
     plugin = f"topology/{topology.kind}" if is_loaded else (configured or "").lower()
     info = Topology(plugin_id=_PLUGINS.get(plugin, TopologyPlugin.FLAT))
     if topology.kind == records.BLOCK:
+        switches = [e.with_(nodes=fold(sort_hostnames(expand(e.nodes)))) if e.level else e for e in switches]
         info.blocks = [TopologyBlock(e.level > 0, i, e.name, e.nodes, e.block_size) for i, e in enumerate(switches)]
     else:
         info.switches = [TopologySwitch(e.level, e.link_speed, e.name, e.nodes, e.switches) for e in switches]

@@ -185,10 +185,12 @@ def _try_select(cluster: Cluster, reservation: Reservation, now_s: int, keep: in
         free = _free_resources(layout, reservation, reserved, occupied, keep)
         if reservation.gres:
             _mark_devices_used(cluster, reservation, now_s, free, include_jobs=bool(occupied))
-            if selected := _select_with_gres(cluster, reservation, free, candidates):
+            if selected := _select_with_gres(cluster, reservation, free, candidates, partition.topology):
                 return selected
-        elif cores := (_select_cores if reservation.core_counts else _select_whole_nodes)(
-            reservation, free, candidates, keep & candidates
+        elif cores := (
+            _select_cores(reservation, free, candidates, keep & candidates)
+            if reservation.core_counts
+            else _select_whole_nodes(reservation, free, candidates, keep & candidates, partition.topology)
         ):
             by_name = {cluster.node_order[node]: as_mask(cores[node]) for node in sorted(cores)}
             return reservation.with_(nodes=tuple(by_name), cores=by_name if reservation.core_counts else {})
@@ -223,7 +225,7 @@ def _mark_devices_used(
 
 
 def _select_with_gres(
-    cluster: Cluster, reservation: Reservation, free: FreeResources, candidates: int
+    cluster: Cluster, reservation: Reservation, free: FreeResources, candidates: int, topology: str | None = None
 ) -> Reservation | None:
     """Select resources as for a job with the same GRES and at least one CPU per GPU, or return None."""
     cpus, nodes, is_per_node = sum(reservation.core_counts), reservation.node_count or 1, reservation.has_gres_per_node
@@ -240,6 +242,7 @@ def _select_with_gres(
         max_nodes=reservation.node_count or UNLIMITED,
         target_nodes=nodes,
         gres=requests,
+        topology=topology,
         features=reservation.features,
         min_node_cpus=max(1, cpus // nodes * is_per_node, sum(e.per_node * e.cpus_per_gres for e in requests)),
     )
@@ -253,7 +256,9 @@ def _select_with_gres(
     return reservation.with_(nodes=tuple(shares), cores=cores, grants=grants)
 
 
-def _select_whole_nodes(reservation: Reservation, free: FreeResources, candidates: int, keep: int) -> dict[int, int]:
+def _select_whole_nodes(
+    reservation: Reservation, free: FreeResources, candidates: int, keep: int, topology: str | None
+) -> dict[int, int]:
     """Select a reservation's whole nodes from the mask `candidates`, retaining those in `keep`.
 
     Return their core masks by node index, or an empty dict on failure.
@@ -261,7 +266,7 @@ def _select_whole_nodes(reservation: Reservation, free: FreeResources, candidate
     count = reservation.node_count or candidates.bit_count()
     demand = Demand(
         count, min_nodes=count, max_nodes=count, target_nodes=count, whole_nodes=True, features=reservation.features,
-        required=lowest_bits(keep, count),
+        required=lowest_bits(keep, count), topology=topology,
     )  # fmt: skip
     selected = select_nodes(demand, free, candidates) if count else None
     return {share.node: share.cores for share in selected.shares} if selected else {}

@@ -10,7 +10,7 @@ from tests.support.config.topologies import TOPOLOGY_YAML
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmCluster, start_flurm
 from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import start_real_slurmd
-from tests.support.slurm.sandbox import CLUSTER_DIR
+from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 
@@ -31,6 +31,7 @@ class TopologyCluster(FlurmCluster):
 
     def start(self) -> None:
         self.sandbox.write(FILE, TOPOLOGY_YAML)
+        self.sandbox.run(f"mount -t tmpfs tmpfs /etc/munge && cp {MUNGE_KEY} /etc/munge/munge.key")
         self.flurm = start_flurm(self.sandbox, CONF, nodes=())
         for node in ("n1", "n3"):
             start_real_slurmd(self.sandbox, node, CONF, foreign=True)

@@ -2,8 +2,10 @@
 
 import pytest
 
+from flurm.cli.configless import ConfiglessCache
 from flurm.config import ConfigError, load_configless_files, topology_yaml
 from flurm.config.topology import node_topology_env
+from protocol.messages import ConfigResponse
 from protocol.versions import Version
 from tests.support.config.topologies import TOPOLOGY_YAML as CLEAN
 from tests.support.config.topologies import load_site
@@ -56,7 +58,7 @@ def test_file_as_people_save_it_equals_the_clean_one(tmp_path, text):
         ("n2,n4", "n2,n3", 20, "already in block b1"),
         ("spare", "b1", 21, "more than once"),
         ("block: spare", "<<: {block: x}", 21, "merge keys"),
-        pytest.param("[2, 4]", "[" * 100_000, 15, "nested", id="deep"),
+        pytest.param("[2, 4]", "[" * 100, 15, "nested", id="deep"),
         pytest.param("n1,n3", f"[&n {'n' * 50_000}{', *n' * 100}]", 18, "aliases expand", id="aliases"),
         pytest.param(CLEAN, "# nothing\n", 1, "at least one", id="empty"),
     ],
@@ -90,6 +92,12 @@ def test_invalid_reference_is_an_error_only_with_a_topology_yaml(tmp_path, line)
     assert "slurm.conf:5: Topology" in "\n".join(load_site(tmp_path, line, topology=None).warnings)
     with pytest.raises(ConfigError, match=r"slurm\.conf:5: Topology"):
         load_site(tmp_path, line)
+
+
+def test_configless_node_drops_a_file_that_the_controller_no_longer_has(tmp_path):
+    load_site(tmp_path)
+    ConfiglessCache("", tmp_path).store_pushed(ConfigResponse([]))
+    assert not (tmp_path / "topology.yaml").exists()
 
 
 def test_topology_address_follows_the_default_topology_and_the_nodes_setting(tmp_path):

@@ -78,6 +78,12 @@ def test_jobs_use_the_topology_of_their_partition(site):
     assert [site.partner_of_n1("gpu"), site.partner_of_n1("new")] == ["n2", "n3"]
 
 
+def test_reservation_uses_the_topology_of_its_partition(site):
+    request = wire.ReservationUpdate(name="r", start_time=NOW_S, duration=5, users="root", partition="gpu", node_cnt=2)
+    site.send(M.REQUEST_CREATE_RESERVATION, request)
+    assert site.cluster.reservations["r"].nodes in (("n1", "n3"), ("n2", "n4"))
+
+
 def test_moved_nodes_create_switches_and_leave_the_other_topologies(site):
     assert site.move("n[1,4]", "fabric:root:spine:s3") == Done()
     assert site.units() == {"root": "n[1-4]", "s1": "n2", "s2": "n3", "spine": "n[1,4]", "s3": "n[1,4]"}
@@ -142,6 +148,8 @@ def test_power_down_restores_the_topology_of_only_configured_nodes(site):
     site.do(c.UpdateNode(0, "cloud,d", "power_down_force", now_s=NOW_S))
     for delay_s in (1, 100):
         site.do(c.PowerSaveTick(now_s=NOW_S + delay_s))
+        for run_id in site.cluster.programs:
+            site.do(c.ProgramDone(run_id, now_s=NOW_S + delay_s))
     assert (site.units()["s1"], site.units("racks")["spare"]) == ("d,n[1-2]", "cloud")
 
 
