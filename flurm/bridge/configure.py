@@ -10,6 +10,7 @@ import msgspec
 from flurm.bridge import name_service
 from flurm.bridge.fingerprints import compute_fingerprint, is_same_config
 from flurm.bridge.nodes.prologs_health_checks import awaits_prologs
+from flurm.bridge.released_fields import newer_fields_in
 from flurm.config import ConfigFiles, config_mtime_s, effective_config, load_configless_files
 from flurm.config.accounting import build_accounting_settings
 from flurm.config.burst_buffer import burst_buffer_settings
@@ -76,6 +77,7 @@ def build_configure_command(config: Config, *, now_s: int, keep_changes: bool) -
             for node, entry in zip(nodes, config.nodes, strict=True)
         )
     partitions = tuple(_partition_from_config(entry, config) for entry in config.partitions)
+    settings = settings.with_(newer_fields=tuple(sorted(newer_fields_in(nodes) | newer_fields_in(partitions))))
     unstamped = Configure(
         now_s=now_s,
         settings=settings,

@@ -120,6 +120,15 @@ def for_machine_version(command: Configure, version: int) -> Configure:
     return _without_later_fields(command, KNOWN_FIELDS[version]) if version in KNOWN_FIELDS else command
 
 
+def newer_fields_in(records: tuple[Node, ...] | tuple[Partition, ...]) -> set[str]:
+    """Return the fields that are set in some of these records, and that version 5 does not know."""
+    if not records:
+        return set()
+    known = KNOWN_FIELDS[5][type(records[0])].values()
+    newer = [field for field in msgspec.structs.fields(records[0]) if field.name not in known]
+    return {field.name for field in newer if any(getattr(record, field.name) != field.default for record in records)}
+
+
 def as_encoded_by_version_2(value: Any) -> Any:
     """Convert records to the lists and dictionaries that FLURM release 95a7e4d2 would encode."""
     return _keep_version_2_fields(value, msgspec.to_builtins(value))

@@ -60,7 +60,7 @@ def _load_topologies(path: Path, nodes: list[str], warnings: list[str]) -> tuple
             switches = _SwitchTreeBuilder(records, nodes, warnings, source).build()
             topology = topology.with_(units=tuple(switch.with_(link_speed=0) for switch in switches))
         elif kind == BLOCK:
-            members = _distinct_blocks(records)
+            members = _block_members(records, warnings)
             topology = _with_blocks(topology, members, _yaml_block_sizes(name, members, sizes))
             if unknown := {node for block in members.values() for node in block}.difference(nodes):
                 warnings.append(f"{source}: nodes not defined in slurm.conf: {fold(sort_hostnames(list(unknown)))}")
@@ -68,17 +68,16 @@ def _load_topologies(path: Path, nodes: list[str], warnings: list[str]) -> tuple
     return tuple(sorted(topologies, key=lambda topology: not topology.is_default))
 
 
-def _distinct_blocks(records: list[Record]) -> dict[str, list[str]]:
-    """Return the nodes of each block. Raises ConfigError for a repeated block, or a node in two blocks."""
+def _block_members(records: list[Record], warnings: list[str]) -> dict[str, list[str]]:
+    """Return the nodes of each block. Raises ConfigError for a repeated block."""
     members: dict[str, list[str]] = {}
     block_of: dict[str, str] = {}
     for record in records:
         if (name := record.name.value) in members:
             raise record.name.error("this block is defined more than once")
         members[name] = _expand_hostlist(record.text("Nodes") or "", record)
-        for node in members[name]:
-            if block_of.setdefault(node, name) != name:
-                raise record.settings["Nodes"].error(f"node {node} is already in block {block_of[node]}")
+        if shared := [node for node in members[name] if block_of.setdefault(node, name) != name]:
+            warnings.append(str(record.name.error(f"nodes that are also in an earlier block: {fold(shared)}")))
     return members
 
 

@@ -66,11 +66,13 @@ def _compose(text: str, file: str) -> yaml.Node:
             depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
             if depth > MAX_DEPTH or count > MAX_VALUES:
                 expected = f"expected at most {MAX_VALUES} values, nested at most {MAX_DEPTH} levels deep"
-                raise ConfigError(expected, file=file, line=event.start_mark.line + 1)
+                raise ConfigError(expected, file=file, line=event.start_mark.line + 1 if event.start_mark else 1)
         root: yaml.Node | None = yaml.compose(text, _LOADER)
     except yaml.MarkedYAMLError as error:
         problem = ", ".join(filter(None, (error.context, error.problem)))
         line = error.problem_mark.line + 1 if error.problem_mark else 1
+        if (index := text.find("\N{NO-BREAK SPACE}")) >= 0:
+            problem += f"; note the no-break space in line {len(text[: index + 1].splitlines())}"
         raise ConfigError(f"invalid YAML: {problem}", file=file, line=line) from None
     if root is None or _is_empty(root):
         raise ConfigError("expected at least one topology; remove the file if there is none", file=file, line=1)

@@ -105,6 +105,8 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
         or not command.keep_changes
     )
     cluster, effects = _remove_unconfigured_nodes(cluster, command)
+    if not changed:
+        cluster = config_changes.adopt_newer_fields(cluster, command)
     power_before, mcs_before = cluster.settings.power, cluster.settings.mcs
     if command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
         cluster = config_changes.allocate_running_memory(cluster)

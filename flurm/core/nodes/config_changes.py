@@ -1,5 +1,10 @@
 """Adjust nodes in use when their definition changes or memory becomes a consumable resource."""
 
+from typing import TypeVar
+
+from immutables import Map
+
+from flurm.core.commands import Configure
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect
 from flurm.core.nodes import reboots, registration
@@ -7,12 +12,34 @@ from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import JobSpec, NodeShare
-from flurm.core.records.nodes import OUT_OF_SERVICE, Node
+from flurm.core.records.nodes import OUT_OF_SERVICE, Node, Partition
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_job, put_node
 from flurm.core.select.gres_request import valid_gres_requests_of
 
 _REASON = "Set in the configuration"
+R = TypeVar("R", Node, Partition)
+
+
+def adopt_newer_fields(cluster: Cluster, command: Configure) -> Cluster:
+    """Complete nodes and partitions with the configured fields that an older machine version could not store.
+
+    This also concerns a new cluster, which is first configured under version 1.
+    """
+    if not (fields := set(command.settings.newer_fields) - set(cluster.settings.newer_fields)):
+        return cluster
+    return cluster.with_(
+        nodes=_copy_fields(fields, command.nodes, cluster.nodes),
+        partitions=_copy_fields(fields, command.partitions, cluster.partitions),
+    )
+
+
+def _copy_fields(fields: set[str], configured: tuple[R, ...], table: Map[str, R]) -> Map[str, R]:
+    for record in configured:
+        if record.name in table:
+            values = {name: getattr(record, name) for name in record.__struct_fields__ if name in fields}
+            table = table.set(record.name, table[record.name].with_(**values))
+    return table
 
 
 def apply_configured_state(cluster: Cluster, configured: Node, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:

@@ -84,6 +84,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """The configured licenses in slurm.conf syntax; see `flurm.core.select.licenses`."""
     switches: tuple[Switch, ...] = ()
     """In topology.conf order. Empty for a flat topology."""
+    newer_fields: tuple[str, ...] = ()
+    """The fields of nodes and partitions that the configuration sets, but that machine version 5 does not know."""
     prolog_slurmctld: tuple[str, ...] = ()
     epilog_slurmctld: tuple[str, ...] = ()
     prolog_limit_s: int = 0

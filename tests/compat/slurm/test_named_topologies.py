@@ -69,6 +69,7 @@ def test_both_clients_show_the_same_topology(site: TopologyCluster, args: str, e
 
 
 def test_jobs_stay_in_a_block_and_get_their_topology_address(site: TopologyCluster) -> None:
+    assert "Topology=racks" in site.scontrol(False, "show partition gpu")
     result = site.client("srun -p gpu -N2 -w n1 printenv SLURM_TOPOLOGY_ADDR")
     assert sorted(result.stdout.split()) == ["root.s1.n1", "root.s2.n3"], result
     assert site.client("srun -w n4 printenv SLURM_TOPOLOGY_ADDR").stdout == "root.s3.n4\n"

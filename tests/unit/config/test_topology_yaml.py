@@ -55,7 +55,7 @@ def test_file_as_people_save_it_equals_the_clean_one(tmp_path, text):
         ("[2, 4]", "[2, 6]", 15, "power of two"),
         ("[2, 4]", "[0]", 15, "positive"),
         ("[2, 4]", "&loop [*loop]", 15, "single value"),
-        ("n2,n4", "n2,n3", 20, "already in block b1"),
+        (": any", ":\xa0any", 2, "no-break space in line 1"),
         ("spare", "b1", 21, "more than once"),
         ("block: spare", "<<: {block: x}", 21, "merge keys"),
         pytest.param("[2, 4]", "[" * 100, 15, "nested", id="deep"),
@@ -67,6 +67,11 @@ def test_wrong_file_is_rejected_with_its_line(tmp_path, old, new, line, message)
     with pytest.raises(ConfigError) as error:
         load_site(tmp_path, topology=CLEAN.replace(old, new))
     assert f"topology.yaml:{line}: " in str(error.value) and message in str(error.value)
+
+
+def test_node_in_two_blocks_causes_a_warning(tmp_path):
+    warnings = load_site(tmp_path, topology=CLEAN.replace("n2,n4", "n[2-4]")).warnings
+    assert "also in an earlier block: n3" in "\n".join(warnings)
 
 
 def test_file_size_is_limited(tmp_path):

@@ -7,6 +7,7 @@ from flurm.bridge import configure
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.info.nodes import node_info
 from flurm.bridge.info.topology import format_topology_yaml, topology_response
+from flurm.bridge.released_fields import for_machine_version
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.enums import NodeFlag, Refusal
@@ -124,6 +125,16 @@ def test_older_machine_version_rejects_changes_but_lets_nodes_register(site):
     assert site.move("n1", "fabric:s2").code is Refusal.NOT_SUPPORTED
     site.start_daemon("d", "Topology=fabric:s1", is_dynamic=True)
     assert site.node("d").is_up and b"topology" not in c.encode(site.log[-1])
+
+
+def test_configured_topologies_apply_once_the_machine_version_knows_them(site):
+    command = configure.build_configure_command(site.config, now_s=NOW_S, keep_changes=True)
+    site.cluster = EMPTY_CLUSTER
+    site.do(for_machine_version(command, 5))
+    site.do(c.UpdatePartition(0, "gpu", changes={"max_nodes": 3}, now_s=NOW_S))
+    site.do(command)
+    partition = site.cluster.partitions["gpu"]
+    assert (partition.topology, partition.max_nodes, site.node("cloud").topology) == ("racks", 3, "racks:spare")
 
 
 def test_reconfigure_keeps_the_changes_of_only_cloud_and_dynamic_nodes(site):
