@@ -180,6 +180,10 @@ class BlobStore:
             content = path.read_bytes()
         except FileNotFoundError:
             if path != self._path(digest):
+                # Either `sync` has just given the blob its final name, or another program deleted the temporary file.
+                with self._lock:
+                    if digest in self._staged_files and not path.exists():
+                        del self._staged_files[digest]
                 return self.get(digest)
             raise BlobMissingError(digest) from None
         except OSError as error:

@@ -354,3 +354,14 @@ def test_digest_set_behaves_like_a_sorted_set():
     digests, plain = DigestSet(chosen), set(chosen)
     assert (list(digests), len(digests)) == (sorted(plain), len(plain))
     assert {digest for digest in candidates if digest in digests} == plain
+
+
+def test_staged_blob_whose_file_was_deleted_is_missing_and_can_be_stored_again(tmp_path):
+    store, digest = BlobStore(tmp_path), digest_of(LARGE)
+    store.stage({digest: LARGE})
+    next((tmp_path / digest[:2]).iterdir()).unlink()
+    with pytest.raises(BlobMissingError):
+        store.get(digest)
+    assert digest not in store
+    store.stage({digest: LARGE})
+    assert store.get(digest) == LARGE
