@@ -146,7 +146,10 @@ class BackfillState:
         """Raise `UnplannedJobsAheadError` if a missing reservation of an earlier job could need these nodes."""
         if unplanned := self.table.entries_in(UNPLANNED):
             assert self._entry is not None
-            ahead, nodes = unplanned[: self.table.count_ahead(UNPLANNED, self._entry)], allocation.node_mask
+            ahead, nodes = (
+                unplanned[: self.table.count_ahead(UNPLANNED, self._entry)],
+                self._timeline.blocks.footprint(allocation),
+            )
             if any(self.table.claims[entry].unplanned_nodes & nodes for entry in ahead):
                 raise UnplannedJobsAheadError
 

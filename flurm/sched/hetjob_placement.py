@@ -15,6 +15,7 @@ from operator import or_
 from msgspec.structs import replace
 
 from flurm.core.records.jobs import Allocation
+from flurm.core.select.exclusive_blocks import widen
 from flurm.core.select.placement import Demand, FreeResources
 from flurm.sched.job_shapes import JobShape
 
@@ -39,6 +40,10 @@ def place_components(
                 other.node_mask for k, other in allocations.items() if shapes[k].mcs_label != shape.mcs_label
             )
             closed = reduce(or_, other_labels, used)
+            hierarchies, exclusive_in = free.layout.hierarchies, demands[n].exclusive_in
+            for other in allocations.values():
+                if exclusive_in or other.exclusive_in:
+                    closed |= widen(hierarchies, exclusive_in, widen(hierarchies, other.exclusive_in, other.node_mask))
             allocation = shape.constraints.place(
                 demands[n], remaining, candidates[n] & ~closed, at_s, at_s + shape.duration_s
             )

@@ -134,7 +134,7 @@ class JobStarter:
     def _place_components(self, shapes: list[JobShape]) -> list[Allocation] | None:
         """Place each component of a heterogeneous job on currently free resources, or return None."""
         free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
-        return hetjob_placement.place_components(shapes, [*map(self._candidate_nodes, shapes)], free, self.now_s)
+        return hetjob_placement.place_components(shapes, [*map(self._open_nodes, shapes)], free, self.now_s)
 
     def _remaining_array_slots(self, array: ArrayTask) -> int:
         """Return how many more tasks of the array may start in this cycle."""
@@ -323,8 +323,12 @@ class JobStarter:
             return shape
         return self._shape_with_time_limit(spec, min(spec.time_min_min, shape.duration_s // 60), shape, context)
 
+    def _open_nodes(self, shape: JobShape) -> int:
+        """Return the mask of nodes on which a job with this request may start now without preemption."""
+        return self._candidate_nodes(shape) & ~self.timeline.closed_blocks(shape.demand, self.now_s, shape.duration_s)
+
     def _candidate_nodes(self, shape: JobShape) -> int:
-        """Return the mask of nodes on which a job with this request may start now."""
+        """Return the mask of nodes on which a job with this request may start now, if need be by preemption."""
         candidates = (
             shape.eligible if self.depth or shape.reservation else shape.eligible & ~self.backfill.blocked_nodes
         )
@@ -341,7 +345,7 @@ class JobStarter:
         """
         if shape.failed or shape.static_reason is not None:
             return None
-        timeline, candidates, allocation = self.timeline, self._candidate_nodes(shape) & among, None
+        timeline, candidates, allocation = self.timeline, self._open_nodes(shape) & among, None
         if viable := timeline.may_fit_now(shape.demand, candidates, shape.duration_s):
             free, end_s = timeline.free_for(shape.duration_s, viable), self.now_s + shape.duration_s
             candidates &= viable | ~timeline.nodes_reserved_before(end_s)

@@ -23,6 +23,7 @@ from flurm.core.select import gres_select
 from flurm.core.select.exponential_search import first_sufficient
 from flurm.core.select.partition_cpu_limits import held_allocation
 from flurm.core.select.placement import FreeResources
+from flurm.sched.block_use import BlockUse
 from flurm.sched.expected_ends import is_waiting_to_resume
 from flurm.sched.job_shapes import JobShape
 from flurm.sched.timeline import Timeline
@@ -41,11 +42,17 @@ class PlacementProbe(NamedTuple):
     shape: JobShape
     nodes: int
     now_s: int
+    blocks: BlockUse
+    terminating_ids: set[int]
 
-    def __call__(self, free: FreeResources) -> Allocation | None:
-        """Return the job's allocation within `free`, or None if it does not fit."""
-        shape = self.shape
-        return shape.constraints.place(shape.demand, free, self.nodes, self.now_s, self.now_s + shape.duration_s)
+    def __call__(self, free: FreeResources, victims: Iterable[Victim] = ()) -> Allocation | None:
+        """Return the job's allocation within `free`, which includes the resources of `victims`, or None."""
+        shape, nodes = self.shape, self.nodes
+        if self.blocks.restricts(topology := shape.demand.exclusive_in):
+            # A suspended job stays in its block.
+            ended_ids = self.terminating_ids.union(victim.job.id for victim in victims if victim.mode != SUSPEND)
+            nodes &= ~self.blocks.closed_without(topology, ended_ids)
+        return shape.constraints.place(shape.demand, free, nodes, self.now_s, self.now_s + shape.duration_s)
 
     def missing_cores(self, free: FreeResources) -> int:
         """Return a lower bound on the number of cores that the job needs in addition to those in `free`."""
@@ -140,8 +147,9 @@ class Preemptor:
         """
         if not self.may_preempt(job, shape):
             return None
-        nodes &= ~self._timeline.nodes_reserved_before(self._now_s + shape.duration_s)
-        option = self._select_victims(job, shape, PlacementProbe(shape, nodes, self._now_s))
+        blocks, reserved = self._timeline.blocks, self._timeline.nodes_reserved_before(self._now_s + shape.duration_s)
+        nodes &= ~blocks.widen(shape.demand.exclusive_in, reserved)
+        option = self._select_victims(job, shape, PlacementProbe(shape, nodes, self._now_s, blocks, self._released))
         if option is None:
             self._failed.add((shape, job.spec.qos))
         return option
@@ -154,11 +162,13 @@ class Preemptor:
         if len(self.decided) >= MAX_VICTIMS:
             self.wakes_s.add(self._now_s + 1)
             return None
-        if id(preemptable) in self._best_case and not probe(self._best_case[id(preemptable)]):
+        if id(preemptable) in self._best_case and not probe(self._best_case[id(preemptable)], preemptable):
             return None
         candidates = (
             victim for victim in (preemptable if shape.demand.shared_in else self._useful_victims(preemptable))
-            if victim.job.id not in self.decided and victim.nodes & shape.eligible
+            if victim.job.id not in self.decided
+            and (victim.nodes & shape.eligible
+                 or probe.blocks.closed_by(shape.demand.exclusive_in, victim.job) & shape.eligible)
             and (priority_in(job, shape.partition.name, job.spec.qos) > victim.job.priority or victim.has_borrowed
                  or not preempt_rules.requires_higher_priority(cluster, job, victim.job))
         )  # fmt: skip
@@ -254,7 +264,7 @@ class Preemptor:
             available = free
             if count < len(victims):
                 self._release_victims(available := self._free_soon.copy(), victims[:count], set(self._released))
-            allocation = probe(available)
+            allocation = probe(available, victims[:count])
             return None if allocation is None else PreemptionOption(allocation, victims[:count])
 
         return first_sufficient(victim_counts(), option_for_count)
@@ -287,9 +297,13 @@ class Preemptor:
         return cores
 
     def _keep_needed_victims(self, allocation: Allocation, victims: list[Victim]) -> PreemptionOption:
-        """Return the allocation with only the victims that hold cores, devices or memory that it needs."""
-        needed: dict[int, Victim] = {}
-        nodes = allocation.node_mask
+        """Return the allocation with only the victims that hold cores, devices, memory or blocks that it needs."""
+        nodes, blocks = allocation.node_mask, self._timeline.blocks
+        needed = {
+            victim.job.id: victim
+            for victim in (*self._terminating, *victims)
+            if blocks.closed_by(allocation.exclusive_in, victim.job) & nodes
+        }
         overlapping = [victim for victim in (*self._terminating, *victims) if victim.nodes & nodes]
         by_node = defaultdict(list)
         for victim in overlapping:

@@ -102,7 +102,9 @@ def reserve_hetjob(
         if at_s > (latest_s or at_s) or any(shape.constraints.has_ended(at_s) for shape in shapes):
             break
         available = [
-            shape.eligible & ~(closed_at(at_s) if closed_at else 0)
+            shape.eligible
+            & ~(closed_at(at_s) if closed_at else 0)
+            & ~timeline.closed_blocks(shape.demand, at_s, shape.duration_s)
             for shape, closed_at in zip(shapes, closed, strict=True)
         ]
         if allocations := hetjob_placement.place_components(shapes, available, window, at_s):

@@ -18,10 +18,12 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.select.gres_select import available_devices, has_all
 from flurm.core.select.node_share import NodeAvailability, select_share
 from flurm.core.select.placement import Demand, FreeResources
+from flurm.core.select.topology_block import union
 from flurm.sched.availability.earliest_start import ClosedAt, Start, StartSearch, need_of
 from flurm.sched.availability.immediate_fit import ImmediateFit
 from flurm.sched.availability.node_profile import NEVER_S, BackfillReservation
 from flurm.sched.availability.profiles import Profiles
+from flurm.sched.block_use import BlockUse
 from flurm.sched.expected_ends import is_suspended, is_waiting_to_resume, release_of
 from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
 
@@ -68,6 +70,7 @@ class Timeline:
                 self.contested.add(share.node)
         self._profiles = Profiles(cluster, now_s, self.soon_s, free, self.active_jobs)
         self._immediate = ImmediateFit(self._profiles)
+        self.blocks = BlockUse(cluster, self.active_jobs, now_s, self.soon_s)
 
     @property
     def reservations(self) -> list[BackfillReservation]:
@@ -87,6 +90,15 @@ class Timeline:
         """Return the mask of nodes with a backfill reservation that starts before `end_s`."""
         return self._immediate.reserved_before(end_s)
 
+    def closed_blocks(self, demand: Demand, start_s: int, duration_s: int) -> int:
+        """Return the mask of the nodes that exclusive base blocks, its own or those of others, close to a run."""
+        closed = self.blocks.closed_at(topology := demand.exclusive_in, start_s)
+        if topology is None:
+            return closed
+        end_s = start_s + duration_s
+        reserved = (each.nodes for each in self._profiles.reservations if each.start_s < end_s and start_s < each.end_s)
+        return closed | self.blocks.widen(topology, union(reserved))
+
     def start(self, allocation: Allocation, duration_s: int) -> None:
         """Deduct the allocation of a job that starts now, and schedule its release."""
         self.free.take(allocation)
@@ -95,10 +107,14 @@ class Timeline:
         for view in self._tracking_copies:
             view.take(allocation)
         self._immediate.take(allocation)
+        self.blocks.start(allocation, self.now_s + duration_s)
         self._profiles.add_start(allocation, self.now_s + duration_s)
 
     def reserve(self, job_id: int, start_s: int, duration_s: int, allocation: Allocation) -> BackfillReservation:
         """Add and return a backfill reservation that sets `allocation` aside for a pending job from `start_s`."""
+        if allocation.exclusive_in is not None:
+            nodes, cores = bit_indexes(self.blocks.footprint(allocation)), self.free.layout.all_cores
+            allocation = allocation.with_(shares=tuple(NodeShare(node, cores[node]) for node in nodes))
         # Reserve the cores exclusively: until the start, they may belong to a job that does not share.
         reservation = self._new_reservation(job_id, start_s, duration_s, allocation.with_(shared_in=None))
         self.restore([reservation])
@@ -135,7 +151,7 @@ class Timeline:
 
         `ignored` contains the IDs of suspended jobs that need not be waited for.
         """
-        if reservation.nodes & ~self.free.usable:
+        if reservation.nodes & (~self.free.usable | self.blocks.closed_at(None, reservation.start_s)):
             return False
         self._profiles.prepare(ignored or ())
         start_s, duration_s = max(reservation.start_s, self.now_s), reservation.end_s - reservation.start_s
@@ -200,8 +216,26 @@ class Timeline:
         """
         self._profiles.prepare(ignored or ())
         closed_at = closed_at or _no_closed_nodes
-        search = StartSearch(self._profiles, demand, candidates, duration_s, closed_at, constraints, prefer_busy)
+        search = self._search(demand, candidates, duration_s, closed_at, constraints, prefer_busy)
         return search.find(max(self.now_s, not_before_s), NEVER_S if not_after_s is None else not_after_s + 1)
+
+    def _search(
+        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt,
+        constraints: ReservationConstraints, prefer_busy: bool = False,
+    ) -> StartSearch:  # fmt: skip
+        """Set up the search for a start, with the restrictions of exclusive blocks if there are any."""
+        if not self.blocks.restricts(demand.exclusive_in):
+            return StartSearch(self._profiles, demand, candidates, duration_s, closed_at, constraints, prefer_busy)
+
+        def all_closed_at(time_s: int) -> int:
+            """Return the mask of the nodes that the caller or exclusive blocks rule out at this time."""
+            return closed_at(time_s) | self.closed_blocks(demand, time_s, duration_s)
+
+        openings_s = self.blocks.opening_times_s(demand.exclusive_in)
+        openings_s += [each.end_s for each in self._profiles.reservations if demand.exclusive_in]
+        return StartSearch(
+            self._profiles, demand, candidates, duration_s, all_closed_at, constraints, prefer_busy, openings_s
+        )
 
     def candidate_starts(
         self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _no_closed_nodes,
@@ -214,7 +248,7 @@ class Timeline:
         `other_nodes`, the mask of the nodes that the other components may use.
         """
         self._profiles.prepare(ignored or ())
-        search = StartSearch(self._profiles, demand, candidates, duration_s, closed_at, constraints)
+        search = self._search(demand, candidates, duration_s, closed_at, constraints)
         if first := search.find(max(self.now_s, not_before_s), NEVER_S):
             nodes = (candidates | other_nodes) & self.free.usable
             for time_s in search.probe_times(first[0], NEVER_S, nodes):

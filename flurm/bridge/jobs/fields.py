@@ -123,6 +123,7 @@ FIELDS = (
     JobField("contiguous", "contiguous", "contiguous"),
     JobField("exclusive", "shared", "shared", NO_VAL16),
     JobField("overcommit", "overcommit"),
+    JobField("segment_size", "segment_size", "segment_size"),
     JobField("req_switch", "req_switch", "req_switch"),
     JobField("wait_for_switch_s", "wait4switch", "wait4switch"),
     JobField("reboot", "reboot", "reboot"),

@@ -126,6 +126,11 @@ def supports_named_topologies(cluster: Cluster) -> bool:
     return cluster.machine_version >= 6
 
 
+def supports_block_options(cluster: Cluster) -> bool:
+    """Return whether jobs can have segments, and jobs and partitions can have exclusive blocks."""
+    return cluster.machine_version >= 6
+
+
 def supports_managed_config(cluster: Cluster) -> bool:
     """Return whether the state can store revisions of the configuration."""
     return cluster.machine_version >= 5

@@ -5,7 +5,7 @@ later versions, so a rule is listed only under the last version before it change
 """
 
 from flurm.core import configuration, pools, rejection_texts, request_dedup
-from flurm.core.compat import v2, v3, v4
+from flurm.core.compat import v2, v3, v4, v5
 from flurm.core.compat.dispatch import replace, rule_table
 from flurm.core.compat.v1 import configuration as v1_configuration
 from flurm.core.compat.v1 import dependencies as v1_dependencies
@@ -57,7 +57,7 @@ from flurm.core.nodes import updates as node_updates
 from flurm.core.policy import priority, usage
 from flurm.core.records import tables
 from flurm.core.scripts import mail, prolog_epilog, triggers
-from flurm.core.select import demand, free_resources, memory, placement
+from flurm.core.select import demand, free_resources, memory, placement, topology_block
 from flurm.core.steps import lifecycle as step_lifecycle
 
 VERSION_1 = rule_table(
@@ -213,7 +213,9 @@ VERSION_4 = rule_table(
     replace(run_reports.record_peak_memory, v4.record_peak_memory),
 )
 
-VERSION_5 = rule_table()
+VERSION_5 = rule_table(
+    replace(topology_block.block_request_of, v5.block_request_of),
+)
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5}
 """The table of each supported version except the newest."""

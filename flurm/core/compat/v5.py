@@ -1,1 +1,11 @@
 """Rules of machine version 5 that version 6 changed. Earlier versions use them too."""
+
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.nodes import Partition
+from flurm.core.select.request import ResourceRequest
+from flurm.core.select.topology_block import BlockRequest
+
+
+def block_request_of(cluster: Cluster, request: ResourceRequest, partition: Partition) -> BlockRequest | None:
+    """Treat blocks as strict switches, without segments or exclusive blocks."""
+    return None

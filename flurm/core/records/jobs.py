@@ -214,6 +214,8 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     """
     fault_tolerance: FaultTolerance = NO_FAULT_TOLERANCE
     """The job's retry, fencing and stall options, including those that it inherited from its partition."""
+    segment_size: int = 0
+    """The number of nodes in each segment under topology/block (--segment), or 0 for a job without segments."""
 
     @property
     def needs_supervision(self) -> bool:
@@ -317,6 +319,8 @@ class Allocation(Record, frozen=True, metaclass=AcceptsOldFields):
     """Shares of nodes that were deleted after the job ended. Their node indexes are invalid."""
     sluid: int = 0
     """The unique ID that slurmctld gave an imported run. Nodes launch steps only under the ID used for the prolog."""
+    exclusive_in: str | None = None
+    """The name of the topology in which the job has its base blocks to itself (--exclusive=topo)."""
 
     @property
     def in_use(self) -> "Allocation":

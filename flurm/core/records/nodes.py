@@ -311,6 +311,8 @@ class Partition(Record, frozen=True):
     powers_down_on_idle: bool = False
     topology: str | None = None
     """The name of the topology that the partition's jobs use. None selects the cluster's default."""
+    exclusive_topo: bool = False
+    """Whether each job gets whole nodes, and under topology/block has its base blocks to itself."""
 
     def __post_init__(self) -> None:
         """Convert `node_mask` to a `Mask` if it was given as a plain integer."""

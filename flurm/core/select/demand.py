@@ -26,6 +26,7 @@ from flurm.core.select.request import (
     takes_whole_nodes,
     tasks_scale_with_nodes,
 )
+from flurm.core.select.topology_block import BlockRequest, block_request_of
 
 SELECT_TYPE_PARAMETERS = (
     "cr_cpu", "cr_socket", "cr_pack_nodes", "cr_one_task_per_core", "cr_core_default_dist_block",
@@ -78,6 +79,8 @@ class Demand(msgspec.Struct, frozen=True):
     excluded: int = 0
     topology: str | None = None
     """The name of the partition's topology, for `NodeLayout.topology`."""
+    blocks: BlockRequest | None = None
+    """The options of a job in a partition with a block topology."""
     max_switches: int = 0
     """Leaf switches that the nodes may be spread over; 0: any number."""
     jobs_per_core: int = 1
@@ -112,6 +115,11 @@ class Demand(msgspec.Struct, frozen=True):
     """Cores of each whole node to leave to the system (--core-spec)."""
     needs_supervision: bool = False
     """Whether the node daemons must implement --fence and --stall-timeout."""
+
+    @property
+    def exclusive_in(self) -> str | None:
+        """The name of the topology in which the job needs its base blocks to itself, if it does."""
+        return self.blocks.topology if self.blocks and self.blocks.is_exclusive else None
 
     @property
     def is_simple(self) -> bool:
@@ -164,6 +172,7 @@ def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) 
         demand,
         quota=quota,
         topology=partition.topology,
+        blocks=block_request_of(cluster, request, partition),
         specialized_cores=specialized or 0,
         fills_sockets=fills,
         is_cyclic=not fills and (request.cpus_per_task or 1) == 1,

@@ -24,6 +24,7 @@ from flurm.core.select.gres_request import GresRequest
 from flurm.core.select.oversubscription import SharedCores
 from flurm.core.select.partition_cpu_limits import CpuQuota, held_allocation, quota_of
 from flurm.core.select.topologies import as_switches, effective_topologies
+from flurm.core.select.topology_block import hierarchies_of
 from flurm.core.select.topology_tree import ResolvedSwitch, ResolvedTopology, find_islands, resolve_switches
 
 MAX_MEMORY_MASKS, MAX_GRES_MASKS = 256, 64
@@ -304,6 +305,7 @@ class NodeLayout:
         "all_cores",
         "all_memory",
         "by_weight",
+        "hierarchies",
         "max_cores",
         "max_threads",
         "node_types",
@@ -319,6 +321,7 @@ class NodeLayout:
         self.owned = mask_of([node.index for node in self.nodes if node.owner is not None])
         """The mask of the nodes that one user holds exclusively."""
         self._topologies = _resolve_topologies(cluster)
+        self.hierarchies = hierarchies_of(cluster)
         members: dict[tuple[object, ...], list[int]] = {}
         for index, node in enumerate(self.nodes):
             members.setdefault(_NODE_TYPE(node), []).append(index)

@@ -29,7 +29,9 @@ from flurm.core.select.distribute import NodeCapacities
 from flurm.core.select.eligible import feature_masks, idle_capacities
 from flurm.core.select.exponential_search import first_sufficient
 from flurm.core.select.free_resources import FreeResources, NodeLayout, mask_of
+from flurm.core.select.gres_select import free_count
 from flurm.core.select.node_share import idle_capacity
+from flurm.core.select.topology_block import BlockRequest, BlockSearch
 from flurm.core.select.topology_tree import candidate_masks
 
 
@@ -38,7 +40,7 @@ def select_nodes(demand: Demand, free: FreeResources, candidates: int) -> Alloca
 
     `candidates` is a mask of eligible nodes (`eligible_for`). Nodes outside `free.usable` are ignored. `free` is not
     modified, so the caller must call `free.take(allocation)`. A job that allows oversubscription uses shared cores only
-    if there are too few free ones. For switches, see `topology_tree`.
+    if there are too few free ones. For the network, see `topology_tree` and `topology_block`.
     """
     if demand.node_counts:
         return next(
@@ -89,6 +91,9 @@ def fits(demand: Demand, free: FreeResources, candidates: int) -> bool:
 
 def _select_with_topology(demand: Demand, free: FreeResources, candidates: int) -> Allocation | None:
     """Select nodes using only the cores in `free`, preferring low weight over network proximity."""
+    if demand.blocks is not None:
+        allocation = _select_in_blocks(demand, demand.blocks, free, candidates)
+        return allocation.with_(exclusive_in=demand.exclusive_in) if allocation and demand.exclusive_in else allocation
     if not (switches := free.layout.topology(demand.topology).switches):
         return _select_with_affinity(demand, free, candidates)
     if not (viable := _viable_nodes(demand, free, candidates)):
@@ -112,6 +117,73 @@ def _select_with_topology(demand: Demand, free: FreeResources, candidates: int) 
         ):
             return lighter
     return allocation
+
+
+def _select_in_blocks(demand: Demand, request: BlockRequest, free: FreeResources, candidates: int) -> Allocation | None:
+    """Select nodes under topology/block. As in Slurm, a job with a range of node counts gets as few as it needs."""
+    if demand.max_nodes == 1:
+        return _select_with_affinity(demand, free, candidates)
+    if not (viable := _viable_nodes(demand, free, candidates)):
+        return None
+    count = _fewest_nodes(demand, free.layout, candidates)
+    if is_segmented := 0 < request.segment_size < count:
+        count += -count % request.segment_size
+    if count > demand.max_nodes:
+        return None
+    search = BlockSearch(free.layout.hierarchies[request.topology], free.layout.by_weight)
+    # Slurm ignores --contiguous in a block topology.
+    sized = replace(demand, min_nodes=count if is_segmented else demand.min_nodes, target_nodes=count, contiguous=False)
+    for pool, required in _node_pools(demand, free, viable, count):
+        if is_segmented:
+            masks = search.segmented(request, count, pool, required)
+        else:
+            masks = search.unsegmented(count, pool, required)
+        for mask in masks:
+            if allocation := _select_with_affinity(sized, free, mask):
+                return allocation
+    if count > 1:
+        return None
+    return _select_with_affinity(replace(sized, max_nodes=1), free, viable & ~search.hierarchy.nodes)
+
+
+def _fewest_nodes(demand: Demand, layout: NodeLayout, candidates: int) -> int:
+    """Return the number of nodes that a job needs if all are idle and as large as the largest candidate."""
+    counts = [demand.min_nodes, demand.required.bit_count()]
+    if demand.min_nodes < demand.max_nodes:
+        nodes = [node for node, type_mask in layout.node_types if type_mask & candidates]
+        counts.append(-(-demand.cpus // max(1, *map(idle_capacities(layout, demand), nodes))))
+        for gres in demand.gres:
+            counts.append(-(-gres.per_job // max(1, *(free_count(node.devices, (), (), gres) for node in nodes))))
+    return max(counts)
+
+
+def _node_pools(demand: Demand, free: FreeResources, viable: int, count: int) -> Iterator[tuple[int, int]]:
+    """Yield the masks (available nodes, required nodes) in which to look for blocks with `count` nodes.
+
+    The search only counts nodes. In case it picks some that are too full, each alternative of the job's constraint
+    gets a second pool of the nodes that can take an equal share of the job.
+    """
+    capacities = NodeCapacities(demand, free)
+    if demand.whole_nodes:
+        viable &= free.nodes_with_cores(free.layout.fewest_cores(viable))
+    if demand.required.bit_count() >= demand.max_nodes:
+        viable &= demand.required
+    if count > 1 and (demand.gres or not demand.is_simple or free.layout.max_threads > 1):
+        viable = mask_of(filter(capacities.__getitem__, bit_indexes(viable)))
+    for variant in features.variants(demand.features):
+        pool = viable & features.matching(variant.common, feature_masks(free.layout)) if variant.common else viable
+        if demand.required & ~pool:
+            continue
+        yield pool, demand.required
+        if variant.counts and (needed := _nodes_for_feature_counts(variant, free.layout, pool)):
+            yield pool, demand.required | needed
+        large = pool
+        if demand.cpus > count * demand.min_node_cpus:
+            large = mask_of(index for index in bit_indexes(pool) if capacities[index] * count >= demand.cpus)
+        for gres in demand.gres:
+            large = free.nodes_with_gres(gres, -(-gres.per_job // count), large) if gres.is_job_level else large
+        if large | demand.required != pool:
+            yield large | demand.required, demand.required
 
 
 def _select_under_switch(
@@ -195,7 +267,7 @@ def fits_when_idle(demand: Demand, layout: NodeLayout, candidates: int) -> bool:
     if demand.node_counts:
         return any(fits_when_idle(variant, layout, candidates) for variant in _node_count_variants(demand))
     variants = features.variants(demand.features)
-    if demand.required or demand.contiguous or demand.gres or len(variants) > 1 or variants[0].counts:
+    if demand.required or demand.contiguous or demand.gres or demand.blocks or len(variants) > 1 or variants[0].counts:
         return select_nodes(demand, _idle_resources(layout).copy(), candidates) is not None
     return any(
         has_enough_capacity(demand, layout, candidates & island) for island in layout.topology(demand.topology).islands

@@ -15,7 +15,7 @@ from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.select import exclusive_user, features, gres_select, node_names
+from flurm.core.select import exclusive_blocks, exclusive_user, features, gres_select, node_names
 from flurm.core.select.demand import Demand, demand_of
 from flurm.core.select.eligible import eligible_for, eligible_nodes
 from flurm.core.select.free_resources import FreeResources, NodeLayout
@@ -52,6 +52,7 @@ NODES_UNAVAILABLE = "Nodes required for job are DOWN, DRAINED or reserved for jo
 """The reason text for a job whose nodes exist but are out of service or reserved for other jobs."""
 TOO_FEW_CPUS = "CPU count per node can not be satisfied"
 NOT_CONNECTED = "No switch connects the nodes that the job needs (scontrol show topology)"
+NO_BLOCKS = "The nodes or segments that the job needs do not fit the blocks (scontrol show topology)"
 NEEDS_SUPERVISION = (
     "--fence and --stall-timeout need a current flurmd, and too many of the nodes run slurmd or an older flurmd"
 )
@@ -146,10 +147,27 @@ def infeasibility_of(
         return Infeasibility(Refusal.INVALID_NODE_NAME)
     if demand.required & ~node_mask:
         return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
+    return _check_segments(demand) or _check_idle_fit(layout, demand, partition)
+
+
+def _check_segments(demand: Demand) -> Infeasibility | None:
+    """Reject a node count that is not a multiple of --segment, and a node list for only some of the segments."""
+    if demand.blocks is None or not 0 < (size := demand.blocks.segment_size) < demand.min_nodes:
+        return None
+    if (demand.min_nodes % size and not demand.node_counts) or 0 < demand.required.bit_count() < demand.min_nodes:
+        return Infeasibility(Refusal.REQUESTED_TOPO_CONFIG_UNAVAILABLE)
+    return None
+
+
+def _check_idle_fit(layout: NodeLayout, demand: Demand, partition: Partition) -> Infeasibility | None:
+    """Return why no set of a partition's nodes can run a job, or None if one can."""
+    node_mask = partition.node_mask
     eligible = eligible_for(layout, demand, partition)
     if not fits_when_idle(demand, layout, eligible):
         if demand.needs_supervision and _fits_without_supervision(demand, layout, partition):
             return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=NEEDS_SUPERVISION)
+        if demand.blocks and fits_when_idle(replace(demand, blocks=None), layout, eligible):
+            return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=NO_BLOCKS)
         node_types = [node for node, type_mask in layout.node_types if type_mask & node_mask]
         text = NOT_CONNECTED if _spans_islands(demand, layout, eligible) else _unsatisfiable_message(demand, node_types)
         return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=text)
@@ -213,7 +231,7 @@ def is_still_free(cluster: Cluster, allocation: Allocation, user_id: int) -> boo
             return False
         if not exclusive_user.may_use_node(cluster, node, user_id, exclusive=allocation.owner is not None):
             return False
-    return True
+    return exclusive_blocks.may_start(cluster, allocation)
 
 
 def are_cores_available(cluster: Cluster, node: Node, allocation: Allocation, cores: int) -> bool:

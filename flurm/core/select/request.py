@@ -47,6 +47,7 @@ class ResourceRequest(NamedTuple):
     required_nodes: str | None
     excluded_nodes: str | None
     contiguous: bool
+    segment_size: int
     exclusive: int | None
     overcommit: bool
     time_limit_min: int | None
@@ -80,7 +81,7 @@ def resource_request_of(spec: JobSpec) -> ResourceRequest:
 
 def takes_whole_nodes(request: ResourceRequest | JobSpec, partition: Partition) -> bool:
     """Return whether a job gets whole nodes, through --exclusive or the partition's setting."""
-    return request.exclusive == 0 or partition.over_subscribe.upper() == "EXCLUSIVE"
+    return request.exclusive == 0 or partition.exclusive_topo or partition.over_subscribe.upper() == "EXCLUSIVE"
 
 
 def arbitrary_task_counts(request: ResourceRequest | JobSpec) -> Counter[str]:

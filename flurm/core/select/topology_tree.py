@@ -4,7 +4,8 @@
 topology/tree, the lowest switch with enough free nodes wins, and on one level the one with the fewest. Under a higher
 switch, the leaves with the most free nodes come first. A job never spans switches without a common ancestor.
 
-Blocks (topology/block) are treated as strict switches: a job waits for the fewest blocks that could hold it.
+Jobs in a block topology follow `topology_block`. For advance reservations, and for jobs before machine version 6,
+blocks are treated as strict switches: only the fewest blocks that could hold the request will do.
 """
 
 from __future__ import annotations

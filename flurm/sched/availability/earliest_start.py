@@ -10,7 +10,7 @@ a lower bound. A bounded number of times from that bound on are then tried.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from heapq import heappop, heappush
 
@@ -53,9 +53,13 @@ class StartSearch:
 
     def __init__(
         self, profiles: Profiles, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt,
-        constraints: ReservationConstraints, prefer_busy: bool = False,
+        constraints: ReservationConstraints, prefer_busy: bool = False, openings_s: Sequence[int] = (),
     ) -> None:  # fmt: skip
-        """Set up the search. `profiles` must be prepared, and must not change while the search is in use."""
+        """Set up the search. `profiles` must be prepared, and must not change while the search is in use.
+
+        `openings_s` lists the times at which closed nodes may open although their own resources do not change.
+        """
+        self._openings_s = openings_s
         self._profiles, self._demand, self._duration_s = profiles, demand, duration_s
         self._closed_at, self._constraints, self._prefer_busy = closed_at, constraints, prefer_busy
         self._candidates, self._layout = candidates & profiles.free.usable, profiles.free.layout
@@ -108,7 +112,7 @@ class StartSearch:
     def _proposals(self, from_s: int, stop_s: int) -> Iterator[tuple[int, int]]:
         """Yield promising (time, node mask) pairs, for one period between advance reservations after another."""
         while from_s < stop_s:
-            until_s = stop_s
+            until_s = min([stop_s, *(at_s for at_s in self._openings_s if at_s > from_s)])
             for start_s, end_s in self._constraints.next_windows(from_s):
                 until_s = min([until_s, *(at_s for at_s in (start_s - self._duration_s + 1, end_s) if at_s > from_s)])
             if self._are_enough(nodes := self._candidates & ~self._reserved_in_advance(from_s)):
@@ -231,7 +235,9 @@ class StartSearch:
 
     def _step_times(self, from_s: int, stop_s: int, nodes: int) -> list[int]:
         """Return `from_s` and the later times before `stop_s` at which jobs or reservations end on these nodes."""
-        times_s = {from_s}.union(*[self._profiles.unreserved(node).times_s for node in bit_indexes(nodes)])
+        times_s = {from_s, *self._openings_s}.union(
+            *[self._profiles.unreserved(node).times_s for node in bit_indexes(nodes)]
+        )
         times_s.update(item.end_s for item in self._profiles.reservations if item.nodes & nodes)
         return sorted(time_s for time_s in times_s if from_s <= time_s < stop_s)
 

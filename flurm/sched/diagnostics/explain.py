@@ -6,6 +6,7 @@ import msgspec
 
 from flurm.core.federation.command_wrappers import can_start_locally
 from flurm.core.jobs.arrays import format_squeue_id
+from flurm.core.policy.active_job_index import ActiveJobIndex
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Job
@@ -14,6 +15,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.select.node_names import compress
 from flurm.core.select.placement import FreeResources, resource_request_of, select_nodes
 from flurm.sched.backfill import backfill_depth
+from flurm.sched.block_use import BlockUse
 from flurm.sched.diagnostics.pending_reason import explain_pending, has_meaningful_start
 from flurm.sched.diagnostics.why_resources import pluralize
 from flurm.sched.job_shapes import build_shape
@@ -97,7 +99,8 @@ def _describe_partition_fit(cluster: Cluster, job: Job, partition: Partition, no
     usable = shape.eligible & free.usable
     down = compress(free.layout.names_in(shape.eligible & ~usable))
     excluded = f" (out of service: {down})" if down else ""
-    fits = select_nodes(demand, free, shape.eligible) is not None
+    closed = BlockUse(cluster, ActiveJobIndex(cluster), now_s, now_s + 1).closed_at(demand.exclusive_in, now_s)
+    fits = select_nodes(demand, free, shape.eligible & ~closed) is not None
     duration_text = "without a time limit" if shape.duration_s == YEAR_S else f"for {shape.duration_s // 60} minutes"
     sentences = [
         f"In partition {name} the job needs {request_text}, {duration_text}.",

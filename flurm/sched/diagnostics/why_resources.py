@@ -12,6 +12,7 @@ from flurm.core.records.registry import CPU, MEMORY
 from flurm.core.select import gres_select
 from flurm.core.select.demand import Demand, demand_of
 from flurm.core.select.eligible import eligible_for
+from flurm.core.select.exclusive_blocks import held_blocks
 from flurm.core.select.exclusive_user import EXCLUSIVE_USER
 from flurm.core.select.free_resources import NodeLayout
 from flurm.core.select.gres_budget import cpus_for_gres
@@ -43,6 +44,9 @@ def describe_resource_shortage(cluster: Cluster, job: Job, partition: Partition,
     idle_total, idle_matching = sum(map(_idle_cpus, nodes)), sum(map(_idle_cpus, matching))
     notes = [f"{reserved} on reserved nodes"] if reserved else []
     notes += [f"{idle_matching} on nodes that match the request"] if idle_matching < idle_total else []
+    held = held_blocks(cluster)
+    if blocked := sum(_idle_cpus(node) for node in nodes if held >> node.index & 1):
+        notes.append(f"{blocked} in blocks that other jobs hold exclusively")
     idle = f"{idle_total} of {sum(node.job_cpus for node in nodes)} CPUs in service are idle"
     idle += f" ({', '.join(notes)})" if notes else ""
     needs = _describe_amounts(cluster, spec, demand, partition, matching) + _describe_node_constraints(spec, partition)
@@ -50,7 +54,8 @@ def describe_resource_shortage(cluster: Cluster, job: Job, partition: Partition,
         needs += f", on nodes that are empty or have the MCS label {label}"
     elif any(node_label(cluster, node) for node in matching):
         needs += ", on nodes without an MCS label"
-    needs += _describe_topology(cluster, job, partition, nodes, now_s)
+    needs += _describe_segments(demand) or _describe_topology(cluster, job, partition, nodes, now_s)
+    needs += ", in blocks without other jobs" if demand.exclusive_in else ""
     needs += ", and for resources for its other components at the same time" if job.het_components else ""
     return f"is next to start in {where} {idle}, and is waiting for {needs}"
 
@@ -149,6 +154,15 @@ def _describe_node_constraints(spec: JobSpec, partition: Partition) -> str:
         if spec.exclusive == EXCLUSIVE_USER or partition.exclusive_user
         else text
     )
+
+
+def _describe_segments(demand: Demand) -> str:
+    """Describe a job's segments, or return "" if it has no more than one."""
+    if (request := demand.blocks) is None or not 0 < request.segment_size < demand.min_nodes:
+        return ""
+    text = f", in segments of {pluralize(request.segment_size, 'node')} that each lie within a block"
+    text += " and share no base block" if request.spreads else ""
+    return text + (", all within one larger block" if request.consolidates else "")
 
 
 def _describe_topology(cluster: Cluster, job: Job, partition: Partition, nodes: list[Node], now_s: int) -> str:

@@ -227,7 +227,11 @@ def _reserve_planned_jobs(cluster: Cluster, timeline: Timeline, jobs: list[Job],
                 demand = demands[request, job.partition] = demand_of(cluster, request, partition)
             except (KeyError, NodeListError, InvalidGresError):
                 continue  # The job has become invalid since it was planned, and will not start.
-        if needs_user_exclusive(request, partition) or label_for_nodes(cluster.settings.mcs, job.spec) is not None:
+        if (
+            demand.exclusive_in
+            or needs_user_exclusive(request, partition)
+            or label_for_nodes(cluster.settings.mcs, job.spec) is not None
+        ):
             demand = Demand(whole_nodes=True)
         timeline.reserve_planned_nodes(job, demand, max_duration_s(request, partition), nodes)
 

@@ -20,6 +20,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from flurm.core.records.cluster import Cluster
+from flurm.core.select.exclusive_blocks import widen
 from flurm.sched.backfill import RESERVED_JOBS, Effort
 from flurm.sched.backfill_table import UNPLANNED
 from flurm.sched.cache.cycle_cache import Changes, CycleCache
@@ -151,6 +152,9 @@ class _PlannerState:
         for job in filter(None, map(self.cache.active_jobs.jobs.get, [job.id for job in jobs])):
             if job.allocation is not None and not job.is_completing:  # Its expected end may have moved.
                 nodes |= job.allocation.node_mask
+        for held in (job.allocation for job in jobs):
+            if held is not None and held.exclusive_in is not None:  # The idle nodes of its blocks may have opened.
+                nodes |= widen(self.cache.free.layout.hierarchies, held.exclusive_in, held.node_mask)
         # A planned start may have been dropped, or the job may already have ended again.
         for start in self._last_plan.starts if changes.started_count < len(self._last_plan.starts) else ():
             nodes |= start.allocation.node_mask
