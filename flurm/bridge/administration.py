@@ -26,6 +26,7 @@ from flurm.core.commands import (
     UpdateNode,
     UpdatePartition,
 )
+from flurm.core.compat import capabilities
 from flurm.core.effects import Done, Rejected
 from flurm.core.nodes import gres_validation
 from flurm.core.nodes.partitions import SIGNS
@@ -317,6 +318,7 @@ _PARTITION_FLAGS = {
     "requires_reservation": (PartitionFlag.REQ_RESV, PartitionFlag.REQ_RESV_CLR),
     "least_loaded": (PartitionFlag.LLN, PartitionFlag.LLN_CLR),
     "exclusive_user": (PartitionFlag.EXCLUSIVE_USER, PartitionFlag.EXC_USER_CLR),
+    "exclusive_topo": (PartitionFlag.EXCLUSIVE_TOPO, PartitionFlag.EXC_TOPO_CLR),
     "powers_down_on_idle": (PartitionFlag.PDOI, PartitionFlag.PDOI_CLR),
 }
 
@@ -331,6 +333,9 @@ def _validate_partition(record: wire.PartitionUpdate, context: Context) -> Rejec
         return _CONFLICTING_CPU_BIND
     if refusal := check_partition_topology(context.cluster, record.topology_name):
         return refusal
+    if record.flags & PartitionFlag.EXCLUSIVE_TOPO and not capabilities.supports_block_options(context.cluster):
+        text = "ExclusiveTopo needs state machine version 6; upgrade all controllers first"
+        return Rejected(Refusal.NOT_SUPPORTED, text)
     defaults = filter(None, (record.job_defaults_str or "").lower().replace("(null)", "").split(","))
     if not all(map(_JOB_DEFAULT.fullmatch, defaults)):
         return Rejected(Refusal.INVALID_JOB_DEFAULTS)
@@ -339,7 +344,7 @@ def _validate_partition(record: wire.PartitionUpdate, context: Context) -> Rejec
             return Rejected(
                 Refusal.INVALID_ARGUMENT, f"{weight[:40]}: expected weights such as CPU=1,Mem=1G,GRES/gpu=2"
             )
-    return unsupported.check_supported(record, context.cluster.settings)
+    return None
 
 
 def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, object]:
@@ -351,11 +356,7 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
         number = getattr(record, name)
         if number != unset:
             changes[field] = number
-    for field, (set_flag, clear_flag) in _PARTITION_FLAGS.items():
-        if record.flags & set_flag:
-            changes[field] = True
-        elif record.flags & clear_flag:
-            changes[field] = False
+    changes |= _partition_flag_changes(record, context)
     if record.over_time_limit != NO_VAL16:
         changes["over_time_limit_min"] = UNLIMITED if record.over_time_limit == INFINITE16 else record.over_time_limit
     if record.preempt_mode != NO_VAL16:
@@ -372,6 +373,17 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
         }
     changes |= _partition_memory_changes("default", record.def_mem_per_cpu)
     changes |= _partition_memory_changes("max", record.max_mem_per_cpu)
+    return changes
+
+
+def _partition_flag_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, bool]:
+    """Return the boolean fields that a request's flags set or clear."""
+    flags = record.flags
+    if record.max_share == 0 and flags & PartitionFlag.EXC_USER_CLR:  # Exclusive=NODE in an older protocol version.
+        flags |= PartitionFlag.EXC_TOPO_CLR
+    changes = {field: bool(flags & on) for field, (on, off) in _PARTITION_FLAGS.items() if flags & (on | off)}
+    if not capabilities.supports_block_options(context.cluster):
+        changes.pop("exclusive_topo", None)  # Exclusive=NO clears it, but older controllers do not know the field.
     return changes
 
 

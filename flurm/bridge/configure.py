@@ -248,7 +248,7 @@ def _partition_from_config(partition: PartitionConfig, config: Config) -> Partit
         for name in (
             "name", "min_nodes", "priority_tier", "priority_job_factor", "exclusive_user", "hidden", "root_only",
             "disable_root_jobs", "preempt_mode", "qos", "alternate", "max_jobs_per_user", "features_required",
-            "dynamic_features",
+            "dynamic_features", "exclusive_topo",
         )
     }  # fmt: skip
     return Partition(

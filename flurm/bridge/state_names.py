@@ -172,6 +172,8 @@ def _names_from_base_state(base: int, state: int) -> tuple[tuple[str, str], Suff
     if base == _N.IDLE and not state & _CHANGING_POWER:
         if state & _NF.RES and not state & (_NF.POWER_DOWN | _NF.NO_RESPOND):
             return ("RESERVED", "RESV"), _ALL
+        if state & _NF.BLOCKED:
+            return ("BLOCKED", "BLOCK"), _ALL
         if state & _NF.PLANNED:
             return ("PLANNED", "PLND"), _ALL
     return _node_base_names(base), _ALL
@@ -200,6 +202,7 @@ _NODE_FLAG_NAMES = (
     (_NF.RESUME, "RESUME"),
     (_NF.NO_RESPOND, "NOT_RESPONDING"),
     (_NF.PLANNED, "PLANNED"),
+    (_NF.BLOCKED, "BLOCKED"),
     (_NF.POWERING_UP, "POWERING_UP"),
     (_NF.POWERING_DOWN, "POWERING_DOWN"),
 )

@@ -12,7 +12,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
-from protocol.constants import NO_VAL16, JobFlag, JobShared, PartitionFlag
+from protocol.constants import NO_VAL16, JobFlag
 from protocol.field_constants import RebootFlag
 from protocol.schema import Record
 
@@ -32,15 +32,6 @@ class UnsupportedOption(NamedTuple):
     """Whether the option has any effect with these settings. If not, slurmctld ignores it too."""
 
 
-def _has_switches(settings: Settings) -> bool:
-    """Return whether the cluster has a network topology, of either switches or blocks."""
-    return bool(settings.switches)
-
-
-def _has_block_topology(settings: Settings) -> bool:
-    return bool(settings.switches and settings.switches[0].block_size)
-
-
 def _is_set(number: int) -> bool:
     """Return whether a 16-bit request field has a value other than NO_VAL16."""
     return number != NO_VAL16
@@ -50,23 +41,15 @@ _POWER_ACTION = UnsupportedOption("power_action_name", "named power actions")
 
 UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
     wire.JobDescription: (
-        UnsupportedOption(
-            "bitflags", "--consolidate-segments", int(JobFlag.CONSOLIDATE_SEGMENTS), applies=_has_block_topology
-        ),
         UnsupportedOption("container_id", "--container-id"),
         UnsupportedOption(
             "container_type", "--container-type", is_requested=lambda name: name.rpartition("/")[2] != "oci"
-        ),
-        UnsupportedOption(
-            "shared", "--exclusive=topo", is_requested=lambda way: way == JobShared.TOPO, applies=_has_switches
         ),
         UnsupportedOption("bitflags", "--gres-flags=one-task-per-sharing", int(JobFlag.GRES_ONE_TASK_PER_SHARING)),
         UnsupportedOption("mem_update_margin", "--mem-update"),
         UnsupportedOption("mem_update_delay", "--mem-update"),
         UnsupportedOption("reboot", "--reboot", is_requested=_is_set),
         UnsupportedOption("resv_port_cnt", "--resv-ports", is_requested=_is_set),
-        UnsupportedOption("segment_size", "--segment", is_requested=_is_set, applies=_has_block_topology),
-        UnsupportedOption("bitflags", "--spread-segments", int(JobFlag.SPREAD_SEGMENTS), applies=_has_block_topology),
     ),
     wire.NodeUpdate: (
         UnsupportedOption("cert_token", "CertToken"),
@@ -77,7 +60,6 @@ UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
         UnsupportedOption("flags", "forced reboots", int(RebootFlag.FORCE)),
         _POWER_ACTION,
     ),
-    wire.PartitionUpdate: (UnsupportedOption("flags", "ExclusiveTopo", int(PartitionFlag.EXCLUSIVE_TOPO)),),
 }
 
 

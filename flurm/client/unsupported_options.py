@@ -7,8 +7,8 @@ They are rejected explicitly so that they are neither reported as typos nor take
 __all__ = ["UNSUPPORTED_ENV_VARS", "UNSUPPORTED_OPTIONS", "UNSUPPORTED_SHORT_OPTIONS"]
 
 _JOB_OPTIONS = (
-    "consolidate-segments", "container-id", "container-type", "context", "mem-update", "resources", "resv-ports",
-    "segment", "spread-segments", "stepmgr",
+    "container-id", "container-type", "context", "mem-update", "resources", "resv-ports",
+    "stepmgr",
 )  # fmt: skip
 UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
     "salloc": (*_JOB_OPTIONS, "get-user-env", "gid", "uid"),
@@ -27,12 +27,12 @@ UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
 }  # fmt: skip
 """An entry with `=` means that the option exists but does not support that value, or any value if none follows."""
 UNSUPPORTED_SHORT_OPTIONS = {"sacct": "t", "sbcast": "FwZ", "sreport": "s", "srun": "TZ"}
-_JOB_ENV_SUFFIXES = ("CONSOLIDATE_SEGMENTS", "CONTAINER_ID", "CONTAINER_TYPE", "SEGMENT_SIZE", "SPREAD_SEGMENTS")
+_JOB_ENV_SUFFIXES = ("CONTAINER_ID", "CONTAINER_TYPE")
 UNSUPPORTED_ENV_VARS: dict[str, tuple[str, ...]] = {
     "salloc": tuple(f"SALLOC_{suffix}" for suffix in _JOB_ENV_SUFFIXES),
     "sbatch": tuple(f"SBATCH_{suffix}" for suffix in _JOB_ENV_SUFFIXES),
     "sbcast": ("SBCAST_SEND_LIBS",),
-    "srun": ("SLURM_RESV_PORTS", "SLURM_SEND_LIBS", "SRUN_CONTAINER_ID", "SRUN_CONTAINER_TYPE", "SRUN_SEGMENT_SIZE"),
+    "srun": ("SLURM_RESV_PORTS", "SLURM_SEND_LIBS", "SRUN_CONTAINER_ID", "SRUN_CONTAINER_TYPE"),
 }
 """Variables for unsupported options that affect a job's resources.
 

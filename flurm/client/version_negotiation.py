@@ -295,7 +295,7 @@ def _min_version_for(record: Record | None) -> int:
             return max(map(_min_version_for, record.job_req_list), default=VERSION)
         case JobDescription() if record.oom_kill_step != NO_VAL16 or record.shared == JobShared.TOPO:
             return Version.V24_11
-        case JobDescription() if _updates_field(record, "mcs_label"):
+        case JobDescription() if _updates_field(record, "mcs_label") or record.segment_size != NO_VAL16:
             return Version.V24_11
         case JobDescription() if record.job_size_str or _updates_field(record, "extra"):
             return Version.V23_11
@@ -303,7 +303,7 @@ def _min_version_for(record: Record | None) -> int:
             return Version.V25_11
         case ReservationUpdate() if record.tres_str or record.comment is not None:
             return Version.V24_11
-        case PartitionUpdate() if record.flags & PartitionFlag.EXC_TOPO_CLR:
+        case PartitionUpdate() if record.flags & (PartitionFlag.EXCLUSIVE_TOPO | PartitionFlag.EXC_TOPO_CLR):
             return Version.V26_05
         case PartitionUpdate(topology_name=str()):
             return Version.V25_05

@@ -231,6 +231,7 @@ def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
         req_cpus=cpus,
         req_mem=requested.requested_memory(spec),
         restart_cnt=min(job.restarts, 0xFFFF),
+        segment_size=spec.segment_size,
         sluid=sluid_of(job, NEWEST),
         std_err=script.std_err,
         std_in=script.std_in,

@@ -28,6 +28,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, NODE
 from flurm.core.records.reservations import Reservation
+from flurm.core.select.exclusive_blocks import held_blocks
 from protocol.constants import NO_VAL, NO_VAL64, SELECT_CONS_TRES, NodeStateFlag, ShowFlag
 from protocol.messages import AcctGatherEnergy, ExtSensorsData, NodeInfo, NodeInfoResponse, SelectNodeInfo
 from protocol.versions import Version
@@ -78,6 +79,7 @@ class _NodeListing(NamedTuple):
     nodes: Sequence[Node | None]
     loads: Sequence[NodeLoad | None]
     infos: list[NodeInfo]
+    blocked: int = 0
 
 
 class NodeInfoCache:
@@ -97,15 +99,18 @@ class NodeInfoCache:
         if old is None or old.configuration != configuration:
             old = _NodeListing(configuration, 0, [None] * len(names), [None] * len(names), [_EMPTY] * len(names))
         nodes, planned = list(map(cluster.nodes.__getitem__, names)), _planned_node_mask(cluster)
-        new = _NodeListing(configuration, planned, nodes, list(map(loads, names)), old.infos.copy())
+        blocked = held_blocks(cluster) if version >= Version.V24_11 else 0
+        new = _NodeListing(configuration, planned, nodes, list(map(loads, names)), old.infos.copy(), blocked)
         changed, unknown = set(compress(count(), map(is_not, nodes, old.nodes))), _unknown_load(version)
-        changed.update(bit_indexes((planned ^ old.planned) & (1 << len(names)) - 1))
+        changed.update(bit_indexes((planned ^ old.planned | blocked ^ old.blocked) & (1 << len(names)) - 1))
         if cluster.settings.mcs is not None:  # A node's label comes from its jobs.
             changed.update(node.index for node in nodes if node_label(cluster, node) != old.infos[node.index].mcs_label)
         for index in changed:
             node, load = nodes[index], new.loads[index] or unknown
             is_omitted = node.state is NodeState.FUTURE and not key[1] & _SHOW_FUTURE
             new.infos[index] = _placeholder(node) if is_omitted else node_info(node, load, key[1], cluster)
+            if blocked >> index & 1 and node.display_state == NodeState.IDLE:
+                new.infos[index].node_state |= int(NodeStateFlag.BLOCKED)
         rebuilt = _with_suspend_times(cluster, [new.infos[index] for index in changed])
         _with_planned_flags(cluster, _with_reservations(cluster, rebuilt), version, planned)
         for index in set(compress(count(), map(ne, new.loads, old.loads))) - changed:

@@ -143,6 +143,7 @@ def _flags(partition: Partition) -> int:
         (PartitionFlag.REQ_RESV, partition.requires_reservation),
         (PartitionFlag.LLN, partition.least_loaded),
         (PartitionFlag.EXCLUSIVE_USER, partition.exclusive_user),
+        (PartitionFlag.EXCLUSIVE_TOPO, partition.exclusive_topo),
         (PartitionFlag.PDOI, partition.powers_down_on_idle),
     ):
         if is_set:

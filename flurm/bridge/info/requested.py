@@ -99,6 +99,8 @@ def _requested_sharing(spec: JobSpec, cluster: Cluster) -> int:
 
 def _effective_sharing(partition: Partition | None, requested: int) -> int:
     """Return the sharing mode that the partition enforces, otherwise the requested one."""
+    if requested == JobShared.TOPO or (partition and partition.exclusive_topo):
+        return int(JobShared.TOPO)
     match partition.over_subscribe.upper() if partition else "NO":
         case "FORCE":
             return int(JobShared.OK)

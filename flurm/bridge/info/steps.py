@@ -277,6 +277,7 @@ def build_allocation_record(cluster: Cluster, job: Job, names: NameResolver, ver
         batch_host=job.batch_host,
         environment=[
             *(job.buffer.variables if job.buffer else ()),
+            *([f"SLURM_JOB_SEGMENT_SIZE={spec.segment_size}"] if spec.segment_size else ()),
             *([f"SLURM_JOB_LICENSES={job.spec.licenses}"] if job.spec.licenses else ()),
             *(f"{name}={value}" for name, value in mixed_daemons.pmi2_variables(job, cluster).items()),
             *(() if version else _tasks_per_node_variable(job, cluster)),
@@ -300,6 +301,7 @@ def build_allocation_record(cluster: Cluster, job: Job, names: NameResolver, ver
         pn_min_memory=requested_memory(spec) if spec.bit_flags & JobOption.MEM_SET else 0,
         qos=spec.qos,
         resv_name=spec.reservation,
+        segment_size=spec.segment_size,
         select_jobinfo=SELECT_CONS_TRES,
         start_protocol_ver=_launch_protocol_version(cluster, job, version or spec.protocol_version),
         tres_per_node=spec.tres_per_node,

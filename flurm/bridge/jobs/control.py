@@ -186,7 +186,9 @@ def _spec_changes(record: wire.JobDescription, target: Target, context: Context)
 
 
 def _check_supported_changes(changes: dict[str, object], jobs: list[Job], context: Context) -> Rejected | None:
-    """Reject federation options for local jobs, a changed burst buffer and an invalid --prefer."""
+    """Reject federation options for local jobs, a changed burst buffer or segment size, and an invalid --prefer."""
+    if (size := changes.pop("segment_size", 0)) and any(job.spec.segment_size != size for job in jobs):
+        return Rejected(Refusal.NOT_SUPPORTED, "the segment size of a job cannot be changed")
     if changes.get("clusters") and not all(job.federation and not job.array for job in jobs):
         return Rejected(Refusal.JOB_NOT_FEDERATED)
     if changes.get("burst_buffer") or ("burst_buffer" in changes and any(job.buffer_stage for job in jobs)):

@@ -26,6 +26,7 @@ from flurm.core.records.jobs import Dependency
 from flurm.core.select import gres_request
 from flurm.core.select.features import is_expression
 from flurm.core.select.licenses import may_request
+from flurm.core.select.topology_block import CONSOLIDATE_SEGMENTS, EXCLUSIVE_TOPO, SPREAD_SEGMENTS, hierarchies_of
 from flurm.core.steps.distribution import ARBITRARY, distribution_method
 from protocol.hostlist import HostlistError, expand_untrusted, fold, fold_sorted
 from protocol.messages import JobDescription
@@ -77,7 +78,9 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
     if refusal is None and record.job_size_str:
         refusal = _add_node_counts(fields, record.job_size_str)
     if refusal is None:
-        refusal = _validate_requirements(record, fields, context)
+        refusal = _validate_requirements(record, fields, context) or _check_block_options(
+            record, fields, context.cluster
+        )
     if refusal is not None:
         return refusal
     if "," in (record.qos or "") and (refusal := _check_qos_list(context.cluster)):
@@ -86,6 +89,20 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
         fields["begin_s"] = _MAX_BEGIN_S
     cap_switch_wait(fields, context.config.max_switch_wait)
     return fields
+
+
+def _check_block_options(record: JobDescription, fields: Changes, cluster: Cluster) -> Rejected | None:
+    """Reject the options of topology/block while the active state machine version cannot honor them.
+
+    Without blocks they have no effect, so only the field that older controllers cannot decode is dropped.
+    """
+    if capabilities.supports_block_options(cluster):
+        return None
+    has_segments = fields.pop("segment_size", 0) or record.bitflags & (SPREAD_SEGMENTS | CONSOLIDATE_SEGMENTS)
+    if (has_segments or record.shared == EXCLUSIVE_TOPO) and hierarchies_of(cluster):
+        text = "--segment and --exclusive=topo need state machine version 6; upgrade all controllers first"
+        return Rejected(Refusal.NOT_SUPPORTED, text)
+    return None
 
 
 def _check_qos_list(cluster: Cluster) -> Rejected | None:

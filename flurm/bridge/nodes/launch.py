@@ -206,6 +206,8 @@ def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]
         ]
     present = {item.partition("=")[0] for item in items}
     items = _set_variable(items, "SLURM_JOB_NAME", restore_text(job.script.name))
+    if job.spec.segment_size:
+        items = _set_variable(items, "SLURM_JOB_SEGMENT_SIZE", str(job.spec.segment_size))
     if open_mode and "SLURM_OPEN_MODE" not in present:
         items.append(f"SLURM_OPEN_MODE={'a' if open_mode == _APPEND else 't'}")
     for name, text in inherited_options.option_variables(job.spec).items():

@@ -24,7 +24,7 @@ from flurm.client.job_fields.schema import (
 )
 from flurm.client.options import flag, optional_arg, with_arg
 from flurm.client.text_files import decode_text_file
-from protocol.constants import JobFlag, OpenMode
+from protocol.constants import NO_VAL, NO_VAL16, JobFlag, OpenMode
 from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription
 from protocol.versions import Version
@@ -152,6 +152,28 @@ def _apply_oom_kill_step(job: JobDescription, options: Options) -> None:
         add_job_env(job, SLURM_OOM_KILL_STEP=str(job.oom_kill_step))
 
 
+def _apply_segment(job: JobDescription, options: Options) -> None:
+    """Apply `--segment`, which must divide the job's node count unless it is larger. Raises CommandError."""
+    if (text := options.get("segment")) is None:
+        return
+    if not text.isdecimal() or len(text) > 5 or (size := int(text)) >= NO_VAL16:
+        raise CommandError("sbatch: error: Invalid --segment specification", 255)
+    if 0 < size < job.min_nodes < NO_VAL and job.min_nodes % size:
+        raise CommandError(
+            f"sbatch: fatal: --segment={size} does not fit the job size ({job.min_nodes}): node count must be evenly "
+            "divisible by segment size"
+        )
+    job.segment_size = size
+
+
+def _format_segments(job: JobInfo, view: FormatContext) -> str | None:
+    """Format a job's segment size and segment flags, or return None if it has no segments."""
+    if not job.segment_size:
+        return None
+    flags = {"SpreadSegments": JobFlag.SPREAD_SEGMENTS, "ConsolidateSegments": JobFlag.CONSOLIDATE_SEGMENTS}
+    return " ".join([str(job.segment_size), *(f"{name}=Yes" for name, bit in flags.items() if job.bitflags & bit)])
+
+
 FIELDS = (
     JobField("command", squeue=Column("COMMAND", "o"), show=new_line("Command")),
     JobField("work_dir", option=with_arg("chdir", "D", "chdir", "workdir"), apply=_apply_work_dir,
@@ -175,6 +197,13 @@ FIELDS = (
         show=_stream_line("StdOut", _output_pattern)),
     JobField(desc_field="open_mode", option=with_arg("open_mode", env_var="SBATCH_OPEN_MODE", never_empty=True),
         parse=skip_empty(_parse_open_mode)),
+    JobField("segment_size", option=with_arg("segment", env_var="SBATCH_SEGMENT_SIZE"), apply=_apply_segment,
+        squeue=Column("SEGMENT_SIZE", fmt=lambda size: str(size or "N/A"), min_version=Version.V25_05),
+        show=new_line("SegmentSize", text=_format_segments)),
+    JobField("bitflags", option=flag("spread_segments", env_var="SBATCH_SPREAD_SEGMENTS"),
+        parse=always(JobFlag.SPREAD_SEGMENTS)),
+    JobField("bitflags", option=flag("consolidate_segments", env_var="SBATCH_CONSOLIDATE_SEGMENTS"),
+        parse=always(JobFlag.CONSOLIDATE_SEGMENTS)),
     JobField("req_switch", option=with_arg("switches", env_var="SBATCH_REQ_SWITCH", never_empty=True),
         apply=_apply_switches, update=Update("Switc[hes]", apply=_update_switches), squeue=Column("REQ_SWITCH"),
         show=new_line("Switches", text=_format_switches)),

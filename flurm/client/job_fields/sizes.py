@@ -247,8 +247,6 @@ FIELDS = (
     JobField("licenses", option=with_arg("licenses", "L"), update=Update("L[icenses]"),
         squeue=Column("LICENSES", "W"), show=same_line("Licenses")),
     JobField("licenses_allocated", squeue=Column("LICENSES_ALLOC", min_version=Version.V25_05)),
-    JobField("segment_size",
-        squeue=Column("SEGMENT_SIZE", fmt=lambda size: str(size or "N/A"), min_version=Version.V25_05)),
     JobField("network", option=with_arg("network", env_var="SBATCH_NETWORK"),
         squeue=Column("NETWORK"), show=same_line("Network")),
     JobField(desc_field="overcommit", option=flag("overcommit", "O", env_var="SBATCH_OVERCOMMIT"), parse=always(1)),

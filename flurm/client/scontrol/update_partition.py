@@ -122,16 +122,18 @@ def _set_oversubscribe(part: PartitionUpdate, pair: Pair, key: str) -> None:
 
 
 def _set_exclusive(part: PartitionUpdate, pair: Pair, key: str) -> None:
-    """Set Exclusive to NO, NODE or USER, each of which replaces the others.
+    """Set Exclusive to NO, NODE, USER or TOPO, each of which replaces the others.
 
     YES is accepted because the key used to be an abbreviation of ExclusiveUser.
     """
     mode = pair.value.lower()
-    if mode not in (*_YES, *_NO, "none", "node", "user"):
-        raise _invalid_value_error(pair, key, "NO, NODE and USER")
+    if mode not in (*_YES, *_NO, "none", "node", "user", "topo"):
+        raise _invalid_value_error(pair, key, "NO, NODE, USER and TOPO")
     part.flags |= int(PartitionFlag.EXCLUSIVE_USER if mode in (*_YES, "user") else PartitionFlag.EXC_USER_CLR)
     if mode == "node":
         part.max_share = 0
+    elif mode == "topo":
+        part.flags |= int(PartitionFlag.EXCLUSIVE_TOPO)
     elif mode not in _YES:
         part.flags |= int(PartitionFlag.EXC_TOPO_CLR)
 
@@ -167,6 +169,7 @@ _KEYS: dict[str, Setter] = {
     "DenyQ[OS]": text_setter("deny_qos"),
     "D[isableRootJobs]": _flag_setter(PartitionFlag.NO_ROOT, PartitionFlag.NO_ROOT_CLR),
     "Exclusive": _set_exclusive,
+    "ExclusiveT[opo]": _flag_setter(PartitionFlag.EXCLUSIVE_TOPO, PartitionFlag.EXC_TOPO_CLR),
     "E[xclusiveUser]": _flag_setter(PartitionFlag.EXCLUSIVE_USER, PartitionFlag.EXC_USER_CLR),
     "Grace[Time]": int_setter("grace_time", NO_VAL - 1),
     "H[idden]": _flag_setter(PartitionFlag.HIDDEN, PartitionFlag.HIDDEN_CLR),

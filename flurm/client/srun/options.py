@@ -49,6 +49,7 @@ _SRUN_OPTIONS = (
     ),
     with_arg("ntasks_per_node", "", "ntasks-per-node", "tasks-per-node", env_var="SLURM_NTASKS_PER_NODE"),
     with_arg("output", "o", env_var="SRUN_OUTPUT SLURM_STDOUTMODE"),
+    with_arg("segment", env_var="SRUN_SEGMENT_SIZE"),
     optional_arg("overlap", env_var="SLURM_OVERLAP"),
     flag("preserve_env", "E"),
     with_arg("prolog", env_var="SLURM_PROLOG"),

@@ -186,6 +186,7 @@ def allocation_env(alloc: wire.Allocation, controller: ControllerClient) -> dict
         "JOB_ACCOUNT": alloc.account,
         "JOB_QOS": alloc.qos,
         "JOB_RESERVATION": alloc.resv_name,
+        "JOB_SEGMENT_SIZE": alloc.segment_size,
         "CLUSTER_NAME": controller.cluster,
         "CONF": controller.config.slurm_conf,
         memory: alloc.pn_min_memory & ~MEM_PER_CPU,

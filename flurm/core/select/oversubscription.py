@@ -21,7 +21,7 @@ WHOLE_NODES, MAY_SHARE = 0, 1
 
 def max_jobs_per_core(request: ResourceRequest, partition: Partition) -> int:
     """Return how many of the partition's jobs, including this one, may share a core; 1 means no sharing."""
-    mode = partition.over_subscribe.upper()
+    mode = "NO" if partition.exclusive_topo else partition.over_subscribe.upper()
     return partition.max_share if mode == "FORCE" or (mode == "YES" and request.exclusive == MAY_SHARE) else 1
 
 

@@ -14,6 +14,7 @@ from flurm.core.records.gres import NO_INDEX, Grant, Grants, parse_gres_count, p
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.resources import Resources
 from flurm.core.select.node_names import NodeListError, expand
+from flurm.core.select.topologies import topology_of
 from protocol.constants import NO_VAL, JobShared
 from protocol.messages import JobInfo, JobResources
 from protocol.wire import Bits
@@ -69,6 +70,7 @@ def convert_allocation(info: JobInfo, cluster: Cluster) -> Allocation | None:
         shared_in=info.partition if shares_cores else None,
         owner=info.user_id if info.shared == JobShared.USER else None,
         sluid=info.step_id.sluid,
+        exclusive_in=topology_of(cluster, partition).name if info.shared == JobShared.TOPO else None,
     )
 
 

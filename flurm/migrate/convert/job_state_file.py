@@ -95,6 +95,7 @@ def with_saved_options(spec: JobSpec, record: JobRecord, info: JobInfo) -> JobSp
         exclusive=None if inherits_sharing else spec.exclusive,
         node_counts=tuple(bit_indexes(counts.mask)) if counts else spec.node_counts,
         max_nodes=max_nodes and max(max_nodes, spec.min_nodes),
+        segment_size=spec.segment_size or details.details_segment_size,
         open_mode=details.details_open_mode,
         overcommit=bool(details.details_overcommit),
         acctg_freq=details.details_acctg_freq,

@@ -46,7 +46,12 @@ _POWER_FLAGS = (
 )
 """Imported only if power saving is enabled."""
 _DERIVED_FLAGS = (
-    NodeStateFlag.COMPLETING | NodeStateFlag.PLANNED | NodeStateFlag.CLOUD | NodeStateFlag.RES | NodeStateFlag.MAINT
+    NodeStateFlag.COMPLETING
+    | NodeStateFlag.PLANNED
+    | NodeStateFlag.BLOCKED
+    | NodeStateFlag.CLOUD
+    | NodeStateFlag.RES
+    | NodeStateFlag.MAINT
 )
 """Flags that are derived from jobs, scheduling, the configuration or reservations."""
 _RELEASE = re.compile(r"(\d+)\.(\d+)")
@@ -371,6 +376,7 @@ _PARTITION_FIELDS: dict[str, dict[str, Converter]] = {
         "root_only": _flag(PartitionFlag.ROOT_ONLY),
         "requires_reservation": _flag(PartitionFlag.REQ_RESV),
         "least_loaded": _flag(PartitionFlag.LLN),
+        "exclusive_topo": _flag(PartitionFlag.EXCLUSIVE_TOPO),
         "exclusive_user": _flag(PartitionFlag.EXCLUSIVE_USER),
         "powers_down_on_idle": _flag(PartitionFlag.PDOI),
     },

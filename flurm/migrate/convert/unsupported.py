@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
 from flurm.bridge.nodes.topology import resolve_node_topology
 from flurm.bridge.unsupported import find_unsupported_options
 from flurm.core.effects import Rejected
@@ -17,7 +15,7 @@ from flurm.migrate.convert import job_state_file
 from flurm.migrate.convert.jobs import job_id_of
 from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot
 from protocol.hostlist import fold
-from protocol.messages import JobDescription, NodeUpdate, PartitionUpdate
+from protocol.messages import JobDescription, NodeUpdate
 
 __all__ = ["unsupported_option_notes"]
 
@@ -42,14 +40,11 @@ def _iter_unsupported(cluster: Cluster, snapshot: SlurmSnapshot) -> Iterator[tup
             nodes.setdefault(option, []).append(node.name or "")
     for option, names in nodes.items():
         yield f"node {fold(names)}", [option]
-    for partition in snapshot.partitions:
-        yield f"partition {partition.name}", find_unsupported_options(PartitionUpdate, partition, settings)
     for info in snapshot.jobs:
         job = cluster.jobs.get(job_id_of(info))
         if job is not None and not job.state.is_finished:
             saved_job = job_state_file.find_saved_job(snapshot.saved, job.id, info)
-            segment_size = info.segment_size or (saved_job.job_details.details_segment_size if saved_job else 0)
-            records = filter(None, (replace(info, segment_size=segment_size), saved_job))
+            records = filter(None, (info, saved_job))
             yield (
                 f"job {job.id}",
                 [name for record in records for name in find_unsupported_options(JobDescription, record, settings)],

@@ -7,7 +7,7 @@ from flurm.bridge.info.nodes import node_info
 from flurm.bridge.info.partitions import partition_info
 from flurm.bridge.jobs.fields import spec_to_info
 from flurm.bridge.nodes.credentials import sluid_of
-from flurm.core.records.nodes import CREATED, Switch
+from flurm.core.records.nodes import CREATED
 from flurm.migrate.convert.nodes_partitions import convert_node
 from protocol.constants import (
     INFINITE16,
@@ -100,20 +100,19 @@ def test_unsupported_options_are_noted():
         jobs=[*jobs, ended], nodes=nodes, partitions=[partition], saved=make_saved_jobs(resv_port_cnt=2)
     ) == [
         "node n[1-2]: FLURM does not support Topology=a:b (topology a is not defined)",
-        "partition debug: FLURM does not support ExclusiveTopo",
         "job 70000: FLURM does not support --resv-ports",
         "job 70001: FLURM does not support --mem-update, --reboot",
     ]
 
 
-def test_segment_size_from_job_state_is_noted(monkeypatch):
-    cluster = make_idle_cluster()
-    blocks = cluster.settings.with_(switches=(Switch("b1", nodes="n[1-4]", block_size=4),))
-    monkeypatch.setattr(import_builders, "make_idle_cluster", lambda: cluster.with_(settings=blocks))
-    notes = unsupported_notes(
-        jobs=[pending_job_info(70000), pending_job_info(70001)], saved=make_saved_jobs({"details_segment_size": 2})
-    )
-    assert notes == ["job 70000: FLURM does not support --segment"]
+def test_block_options_are_imported():
+    cluster = run_import(
+        jobs=[pending_job_info(70000), pending_job_info(70001, segment_size=4)],
+        partitions=[debug_partition_info(flags=int(PartitionFlag.EXCLUSIVE_TOPO))],
+        saved=make_saved_jobs({"details_segment_size": 2}),
+    ).cluster
+    assert [cluster.jobs[job_id].spec.segment_size for job_id in (70000, 70001)] == [2, 4]
+    assert cluster.partitions["debug"].exclusive_topo
 
 
 def test_jobs_that_need_unconfigured_license_are_noted(monkeypatch):

@@ -11,7 +11,6 @@ from flurm.bridge.info.jobs import job_info
 from flurm.bridge.jobs.fields import FIELDS
 from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
-from flurm.core.records.nodes import Switch
 from flurm.core.select import gres_request
 from protocol import messages as wire
 from protocol.constants import JobFlag, JobShared, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
@@ -126,7 +125,6 @@ JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQU
         (M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=1, reboot=1), "--reboot"),
         (NODE, wire.NodeUpdate(node_names="n1", cert_token="a"), "CertToken"),
         (M.REQUEST_REBOOT_NODES, wire.RebootRequest(node_list="n1", flags=2), "force"),
-        (PARTITION, wire.PartitionUpdate(name="debug", flags=PartitionFlag.EXCLUSIVE_TOPO, max_share=0), "Topo"),
     ],
 )
 def test_unsupported_option_is_named_in_rejection(message, record, option):
@@ -135,12 +133,16 @@ def test_unsupported_option_is_named_in_rejection(message, record, option):
 
 
 @pytest.mark.parametrize("fields", [{"segment_size": 2}, {"shared": JobShared.TOPO}])
-def test_block_options_are_rejected_only_with_block_topology(fields):
-    flat = SchedulingSite().cluster.settings
-    assert unsupported.check_supported(make_job_description(**fields), flat) is None
-    assert unsupported.check_supported(
-        make_job_description(**fields), flat.with_(switches=(Switch("b", block_size=2),))
+def test_block_options_are_rejected_only_with_block_topology_before_version_6(fields):
+    flat, blocks = (
+        SchedulingSite(),
+        SchedulingSite("TopologyPlugin=topology/block", topology="BlockName=b Nodes=n[1-2]"),
     )
+    assert blocks.send_rpc(JOB, make_job_description(**fields)).job_id
+    for site in (flat, blocks):
+        site.cluster = site.cluster.with_(machine_version=5)
+    assert flat.job(flat.send_rpc(JOB, make_job_description(**fields)).job_id).spec.segment_size == 0
+    assert "version 6" in blocks.send_rpc(JOB, make_job_description(**fields)).text
 
 
 @pytest.mark.parametrize("text", ["license/matlab=1", "cpu=2,bogus=1"])

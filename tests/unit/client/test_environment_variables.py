@@ -51,7 +51,7 @@ def test_srun_reads_socket_and_core_variables():
 
 @pytest.mark.parametrize(
     ("name", "variable"),
-    [("srun", "SLURM_SEND_LIBS"), ("sbatch", "SBATCH_SEGMENT_SIZE"), ("sbcast", "SBCAST_SEND_LIBS")],
+    [("srun", "SLURM_SEND_LIBS"), ("sbatch", "SBATCH_CONTAINER_ID"), ("sbcast", "SBCAST_SEND_LIBS")],
 )
 @pytest.mark.parametrize("value", ["yes", "no"])
 def test_variable_for_unsupported_option_warns(name, variable, value, no_cluster, monkeypatch, capfd):

@@ -121,6 +121,12 @@ def test_launch_request_carries_profile():
     assert build_launch_request(StepId(), response, job, {}, Version.V22_05).profile == job.profile == 4
 
 
+def test_segment_options_are_sent_with_24_11_protocol():
+    job = run_sbatch("-N4", "--segment=2", "--spread-segments", "--consolidate-segments", "--wrap=true")
+    assert (job.segment_size, _min_version_for(job)) == (2, Version.V24_11)
+    assert job.bitflags & JobFlag.SPREAD_SEGMENTS and job.bitflags & JobFlag.CONSOLIDATE_SEGMENTS
+
+
 def test_exclusive_topo_is_sent_with_24_11_protocol():
     job = run_sbatch("--exclusive=topo", "--wrap=true")
     assert (job.shared, _min_version_for(job)) == (JobShared.TOPO, Version.V24_11)

@@ -7,7 +7,9 @@ from flurm.client.options import UsageError, parse
 from flurm.client.unsupported_options import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
 
 
-@pytest.mark.parametrize(("name", "arg"), [("srun", "--threads=4"), ("sbatch", "--segment"), ("sbcast", "--exclude")])
+@pytest.mark.parametrize(
+    ("name", "arg"), [("srun", "--threads=4"), ("sbatch", "--mem-update"), ("sbcast", "--exclude")]
+)
 def test_unsupported_long_option_is_not_treated_as_typo_or_abbreviation(name, arg):
     with pytest.raises(UsageError, match=f"'{arg.partition('=')[0]}' is not supported by FLURM's {name}"):
         parse(name, command_options(name), [arg])
