@@ -9,6 +9,7 @@ import msgspec
 
 from flurm.bridge import name_service
 from flurm.bridge.fingerprints import compute_fingerprint, is_same_config
+from flurm.bridge.node_rank import rank_nodes
 from flurm.bridge.nodes.prologs_health_checks import awaits_prologs
 from flurm.bridge.released_fields import newer_fields_in
 from flurm.config import ConfigFiles, config_mtime_s, effective_config, load_configless_files
@@ -81,7 +82,7 @@ def build_configure_command(config: Config, *, now_s: int, keep_changes: bool) -
     unstamped = Configure(
         now_s=now_s,
         settings=settings,
-        nodes=nodes,
+        nodes=rank_nodes(nodes, config),
         partitions=partitions,
         keep_changes=keep_changes,
         accounting=build_accounting_settings(config),

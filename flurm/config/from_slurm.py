@@ -372,7 +372,9 @@ def _build_partitions(
     by_name: dict[str, PartitionConfig] = {}
     for record in conf.records["PartitionName"]:
         with errors:
-            values = _parse_record(record, _PARTITION_PARSERS) | _parse_legacy_priority(record)
+            values = (
+                _parse_record(record, _PARTITION_PARSERS) | _parse_legacy_priority(record) | _parse_exclusive(record)
+            )
             values["dynamic_features"] = tuple(
                 by_feature[part] for part in strings(record.text("Nodes") or "") if part in by_feature
             )
@@ -385,6 +387,16 @@ def _build_partitions(
     return tuple(
         msgspec.structs.replace(partition, default=partition.name == default) for partition in by_name.values()
     )
+
+
+def _parse_exclusive(record: Record) -> dict[str, Any]:
+    """Return the settings for which a partition's `Exclusive=` stands. Raises ConfigError."""
+    if (setting := record.settings.get("Exclusive")) is None:
+        return {}
+    if (mode := setting.value.upper()) not in ("NO", "NODE", "USER", "TOPO"):
+        raise setting.error("expected NO, NODE, USER or TOPO")
+    whole_nodes = {"over_subscribe": "EXCLUSIVE"} if mode == "NODE" else {}
+    return {"exclusive_user": mode == "USER", "exclusive_topo": mode == "TOPO", **whole_nodes}
 
 
 def _parse_legacy_priority(record: Record) -> dict[str, Any]:

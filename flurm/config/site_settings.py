@@ -76,6 +76,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     resume_timeout: int = 60
     task_plugin: str | None = None
     topology_plugin: str | None = None
+    switch_as_node_rank: bool = False
+    block_as_node_rank: bool = False
     plugin_dir: str | None = None
     plug_stack_config: str | None = None
 

@@ -109,10 +109,9 @@ class NodeInfoCache:
             node, load = nodes[index], new.loads[index] or unknown
             is_omitted = node.state is NodeState.FUTURE and not key[1] & _SHOW_FUTURE
             new.infos[index] = _placeholder(node) if is_omitted else node_info(node, load, key[1], cluster)
-            if blocked >> index & 1 and node.display_state == NodeState.IDLE:
-                new.infos[index].node_state |= int(NodeStateFlag.BLOCKED)
         rebuilt = _with_suspend_times(cluster, [new.infos[index] for index in changed])
         _with_planned_flags(cluster, _with_reservations(cluster, rebuilt), version, planned)
+        _flag_blocked(cluster, rebuilt, blocked)
         for index in set(compress(count(), map(ne, new.loads, old.loads))) - changed:
             if new.infos[index].name:
                 new.infos[index] = _with_load(replace(new.infos[index]), new.loads[index] or unknown)
@@ -160,6 +159,14 @@ def _with_planned_flags(
         if node is not None and planned >> node.index & 1 and node.display_state in states:
             info.node_state |= int(NodeStateFlag.PLANNED)
     return infos
+
+
+def _flag_blocked(cluster: Cluster, infos: list[NodeInfo | None], blocked: int) -> None:
+    """Flag the idle nodes in a mask as BLOCKED, which means that a job holds their base block exclusively."""
+    for info in filter(None, infos if blocked else ()):
+        node = cluster.nodes.get(info.name or "")
+        if node is not None and blocked >> node.index & 1 and node.display_state == NodeState.IDLE:
+            info.node_state |= int(NodeStateFlag.BLOCKED)
 
 
 def _planned_node_mask(cluster: Cluster) -> int:
@@ -234,6 +241,7 @@ def one_node_response(
     load = loads(node.name) or _unknown_load(version)
     infos = _with_reservations(cluster, [node_info(node, load, show_flags, cluster)])
     infos = _with_planned_flags(cluster, _with_suspend_times(cluster, infos), version, _planned_node_mask(cluster))
+    _flag_blocked(cluster, infos, held_blocks(cluster, 1 << node.index) if version >= Version.V24_11 else 0)
     return NodeInfoResponse(1, now_s, infos, None)
 
 

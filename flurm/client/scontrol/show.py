@@ -33,6 +33,7 @@ from protocol.messages.config import BuildInfoResponse
 from protocol.messages.job_info import JobInfo, JobInfoRequest, JobInfoResponse
 from protocol.messages.partitions import PartitionInfoRequest, PartitionInfoResponse
 from protocol.messages.steps import StepInfoRequest, StepInfoResponse
+from protocol.versions import Version
 
 __all__ = ["ShowOptions", "ping", "print_node_addresses", "show"]
 
@@ -113,6 +114,8 @@ def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: 
     Raises RpcError.
     """
     options, flags = settings.options, _query_flags(settings)
+    if _may_have_blocks(controller):  # Older protocol versions lack SegmentSize. Other sites skip the extra ping.
+        controller.prefer_version(Version.V25_05)
     all_copies = "sibling" in options or "SCONTROL_SIBLING" in os.environ
     if selector is not None:
         is_local = "local" in options or "clusters" in options or "SCONTROL_LOCAL" in os.environ
@@ -130,6 +133,14 @@ def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: 
         lambda client: client.fetch(JobInfoResponse, msg_type, request).jobs,
         all_copies=all_copies,
     )
+
+
+def _may_have_blocks(controller: ControllerClient) -> bool:
+    """Return whether slurm.conf selects topology/block or has a topology.yaml beside it."""
+    config = controller.config
+    if (config.topology_plugin or "").lower() == "topology/block":
+        return True
+    return bool(config.slurm_conf and Path(config.slurm_conf).with_name("topology.yaml").exists())
 
 
 def _parse_selector(target: str | None) -> JobSelector | None:

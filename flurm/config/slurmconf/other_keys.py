@@ -122,8 +122,7 @@ OTHER_KEYS = (
             compatible=("topology/none", "topology/default", "topology/flat", "topology/tree", "topology/block")),
     ),
     *key_group(
-        Support.DIFFERS,
-        "FLURM ignores topology options; with topology/tree, placement is topology-aware for every job",
+        Support.SUPPORTED, "see docs/user-guide/network-placement.md",
         Key("TopologyParam", TEXT, "topology_param"),
     ),
     *key_group(

@@ -221,6 +221,10 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "rl_log_freq", _LOG_INTERVAL, "rl_log_freq", "the default is used"),
     Parameter("SlurmdParameters", "config_overrides", FLAG, "config_overrides"),
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),
+    Parameter("TopologyParam", "SwitchAsNodeRank", FLAG, "switch_as_node_rank"),
+    Parameter("TopologyParam", "BlockAsNodeRank", FLAG, "block_as_node_rank"),
+    *_flags("TopologyParam", "Dragonfly RoutePart RouteTree TopoMaxSizeUnroll TopoOptional", Support.DIFFERS,
+        "FLURM ignores this topology option; with topology/tree, placement is topology-aware for every job"),
     Parameter("TaskPluginParam", "OOMKillStep", FLAG, "oom_kill_step"),
     *(Parameter("TaskPluginParam", binding, _constant_type(binding), "task_binding")
       for binding in ("Cores", "None", "Sockets", "Threads")),

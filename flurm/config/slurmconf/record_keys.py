@@ -97,6 +97,7 @@ PARTITION_NAME = RecordKind("PartitionName", (
     _supported("CpuBind", TEXT, setting="cpu_bind"),
     _supported("DefCpuPerGPU", TEXT, setting="def_cpu_per_gpu"),
     _supported("DefMemPerGPU", TEXT, setting="def_mem_per_gpu"),
+    _supported("Exclusive", TEXT, setting="exclusive", since="26.05"),
     _supported("ExclusiveTopo", YES_NO, setting="exclusive_topo", since="23.11"),
     _supported("MaxCPUsPerSocket", TEXT, setting="max_cpus_per_socket", since="23.11"),
     _supported("PowerDownOnIdle", YES_NO, setting="power_down_on_idle", since="23.11"),

@@ -168,8 +168,6 @@ def _node_pools(demand: Demand, free: FreeResources, viable: int, count: int) ->
         viable &= free.nodes_with_cores(free.layout.fewest_cores(viable))
     if demand.required.bit_count() >= demand.max_nodes:
         viable &= demand.required
-    if count > 1 and (demand.gres or not demand.is_simple or free.layout.max_threads > 1):
-        viable = mask_of(filter(capacities.__getitem__, bit_indexes(viable)))
     for variant in features.variants(demand.features):
         pool = viable & features.matching(variant.common, feature_masks(free.layout)) if variant.common else viable
         if demand.required & ~pool:
@@ -178,7 +176,12 @@ def _node_pools(demand: Demand, free: FreeResources, viable: int, count: int) ->
         if variant.counts and (needed := _nodes_for_feature_counts(variant, free.layout, pool)):
             yield pool, demand.required | needed
         large = pool
-        if demand.cpus > count * demand.min_node_cpus:
+        if (
+            demand.cpus > count * demand.min_node_cpus
+            or demand.gres
+            or not demand.is_simple
+            or free.layout.max_threads > 1
+        ):
             large = mask_of(index for index in bit_indexes(pool) if capacities[index] * count >= demand.cpus)
         for gres in demand.gres:
             large = free.nodes_with_gres(gres, -(-gres.per_job // count), large) if gres.is_job_level else large

@@ -15,6 +15,7 @@ from flurm.client.scontrol import command as scontrol
 from flurm.client.scontrol import show
 from flurm.client.sprio import command as sprio
 from flurm.client.srun.options import effective_options
+from flurm.config.records import Config
 from protocol.errno import Errno
 
 PREFIXES = {"sbatch": "SBATCH", "salloc": "SALLOC", "srun": "SLURM"}
@@ -80,4 +81,4 @@ def test_scontrol_local_variable_skips_siblings(monkeypatch):
     monkeypatch.setenv("SCONTROL_LOCAL", "1")
     monkeypatch.setattr(show.federation, "federation_members", lambda _: pytest.fail("the siblings are asked"))
     with pytest.raises(CommandError, match="Invalid job id"):
-        scontrol.run(["show", "job", str(1 << 26 | 7)], lambda: SimpleNamespace(fetch=refuse))
+        scontrol.run(["show", "job", str(1 << 26 | 7)], lambda: SimpleNamespace(fetch=refuse, config=Config()))

@@ -27,7 +27,7 @@ RECORD_BY_LINE_KEY = {
     "PartitionName": PartitionConfig,
     "NodeSet": PartitionConfig,
 }
-LOAD_TIME_ONLY = {"sockets_per_board"}
+LOAD_TIME_ONLY = {"exclusive", "sockets_per_board"}
 """Settings that are not stored, because the loader derives others from them."""
 
 ROWS = [(key, Config) for key in SLURM_CONF.keys if key.name not in OPTION_LIST_KEYS]
