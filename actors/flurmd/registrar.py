@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 import structlog
 
+from flurm.flurmd import feature_helpers
 from flurm.flurmd import messages as m
 from flurm.flurmd.controllers import ControllerClient, describe_controller_error, retry_delay_s, return_code
 from flurm.flurmd.environment import NodeEnvironment
@@ -177,6 +178,7 @@ class Registrar(GenServer[NodeEnvironment]):
         if state.retry is not None:
             self.cancel_timer(state.retry)
             state.retry = None
+        active_features = feature_helpers.query_active(state.settings.feature_helpers)
         try:
             steps = self.call(m.STEPS, m.ListSteps())
             response = state.controllers.register(
@@ -191,6 +193,7 @@ class Registrar(GenServer[NodeEnvironment]):
                     joins=state.should_join,
                     status=int(state.status),
                     due_to_silence=state.due_to_silence,
+                    active_features=active_features,
                 ),
             )
         except (rpc.UnreachableError, ProtocolError, OtpError) as error:

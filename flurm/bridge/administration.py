@@ -36,6 +36,7 @@ from flurm.core.records.enums import NodeState as CoreNodeState
 from flurm.core.records.nodes import CREATED, Node, Partition
 from flurm.core.records.power import POWER_SAVING_OFF
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select import extra_constraints
 from flurm.core.select.demand import features_of
 from flurm.core.select.node_names import known_nodes
 from protocol import messages as wire
@@ -108,6 +109,9 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Action:
             return Rejected(Refusal.INVALID_NODE_STATE)
         if state.startswith("power_") and context.cluster.settings.power is None:
             return Rejected(Refusal.INVALID_NODE_STATE, POWER_SAVING_OFF)
+    needs_json = context.cluster.settings.has_extra_constraints
+    if needs_json and record.extra and extra_constraints.parse_node_extra(record.extra) is None:
+        return Rejected(Refusal.INVALID_EXTRA, "with extra_constraints, the Extra of a node must be JSON")
     if not _has_valid_active_features(record, names, context.cluster):
         return Rejected(Refusal.ACTIVE_FEATURE_NOT_SUBSET)
     if record.gres and (shortage := _find_gres_shortage(record.gres, names, context)):

@@ -162,6 +162,10 @@ def _build_settings(config: Config) -> Settings:
         buffers=burst_buffer_settings(config),
         mcs=build_mcs_settings(config),
         quarantine=_build_quarantine_settings(config),
+        packs_serial_at_end=config.pack_serial_at_end,
+        has_extra_constraints=config.extra_constraints,
+        can_reboot=bool(config.reboot_program),
+        feature_helpers=config.feature_helpers,
     )
 
 

@@ -48,7 +48,12 @@ UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
         UnsupportedOption("bitflags", "--gres-flags=one-task-per-sharing", int(JobFlag.GRES_ONE_TASK_PER_SHARING)),
         UnsupportedOption("mem_update_margin", "--mem-update"),
         UnsupportedOption("mem_update_delay", "--mem-update"),
-        UnsupportedOption("reboot", "--reboot", is_requested=_is_set),
+        UnsupportedOption(
+            "reboot",
+            "--reboot without RebootProgram or before machine version 6",
+            is_requested=_is_set,
+            applies=lambda settings: not settings.can_reboot,
+        ),
         UnsupportedOption("resv_port_cnt", "--resv-ports", is_requested=_is_set),
     ),
     wire.NodeUpdate: (

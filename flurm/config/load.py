@@ -135,6 +135,10 @@ class _ConfigBuilder:
             config = msgspec.structs.replace(config, partition_defaults=defaults)
         self._check_consistency(config)
         power.check_power_saving(config, self.warnings)
+        if config.node_features_plugins and self.role is not ConfigRole.COMMAND:
+            from flurm.config.feature_helpers import apply_helpers_conf  # Clients never need it.
+
+            config = apply_helpers_conf(config, self.warnings)
         if self.role is ConfigRole.CONTROLLER:
             config = burst_buffer.apply_burst_buffer_conf(config, self.warnings)
             self.warnings += lint.lint_config(config)

@@ -12,6 +12,7 @@ import msgspec
 from flurm.aliases import install_aliases
 from flurm.config.burst_buffer import burst_buffer_conf_path
 from flurm.config.errors import ConfigError
+from flurm.config.feature_helpers import helpers_conf_path
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import RESTART_SETTINGS
@@ -98,6 +99,7 @@ def config_mtime_s(config: Config) -> int:
     """Return the latest modification time of the configuration's source files, or 0 without any."""
     paths = [path for path in (config.source, config.slurm_conf) if path is not None]
     paths += [str(burst_buffer_conf_path(config))] if config.burst_buffer_type else []
+    paths += [str(helpers_conf_path(config))] if config.node_features_plugins else []
     if config.slurm_conf is not None:
         lexer = Lexer()
         for _ in lexer.lines(config.slurm_conf):

@@ -303,6 +303,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     switches: "tuple[node_records.Switch, ...]" = ()
     topologies: "tuple[topology_records.Topology, ...]" = ()
     cgroup: dict[str, str] = {}
+    feature_helpers: "node_records.HelperSettings | None" = None
     burst_buffer: BurstBufferSettings = BurstBufferSettings()
     job_submit_plugins: tuple[str, ...] = ()
 

@@ -54,6 +54,7 @@ def _preemption_settings(config: Config) -> PreemptSettings:
         by=(config.preempt_type or "none").lower().removeprefix("preempt/"),
         modes=tuple(sorted(parse_option_set(config.preempt_mode) - {"off"})),
         exempt_s=config.preempt_exempt_s or 0,
+        min_exempt_priority=config.min_exempt_priority,
         youngest_first=config.preempt_youngest_first,
         reorders=config.preempt_reorder_count,
         sends_user_signal=config.preempt_send_user_signal,

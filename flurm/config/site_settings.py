@@ -182,6 +182,10 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     ignore_constraint_validation: bool = False
     test_exec: bool = False
     ignore_prefer_validation: bool = False
+    extra_constraints: bool = False
+    pack_serial_at_end: bool = False
+    min_exempt_priority: int = 0
+    node_features_plugins: str | None = None
     kill_invalid_depend: bool = False
     disable_remote_singleton: bool = False
     max_array_tasks: int = 0

@@ -39,7 +39,7 @@ from flurm.core.jobs import (
     updates,
 )
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import failure_probes, future, join_tokens, partitions, reboots
+from flurm.core.nodes import failure_probes, future, job_boot_tick, join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
 from flurm.core.nodes import updates as node_updates
 from flurm.core.nodes.health import quarantine
@@ -132,7 +132,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.ControllerEvent: triggers.record_controller_event,
     c.RunTriggers: triggers.run_triggers,
     c.RebootNodes: reboots.request,
-    c.RebootTick: reboots.tick,
+    c.RebootTick: job_boot_tick.tick,
     c.RebootSent: reboots.handle_sent,
     c.PowerSaveTick: power.tick,
     c.SetSuspendExclusions: power.set_exclusions,

@@ -246,6 +246,8 @@ class StartDecision(Record, frozen=True):
     """Whether the nodes satisfy the job's --prefer."""
     qos: str | None = None
     """The QOS under which the job starts, if it requested several. It must be None for other jobs."""
+    boots: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """The idle nodes to reboot first, each with the features to activate."""
 
 
 class Preemption(Record, frozen=True, metaclass=AcceptsOldFields):

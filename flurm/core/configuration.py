@@ -12,7 +12,7 @@ from flurm.core.commands import Configure
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, PingNodes, Rejected, ScheduleSoon
 from flurm.core.jobs import accounts, implicit_time_limit, lifecycle
-from flurm.core.nodes import config_changes
+from flurm.core.nodes import config_changes, job_boots
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic, renumber_nodes
 from flurm.core.nodes.power import power_save as power
@@ -138,6 +138,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     cluster, _, power_effects = power.on_reconfigure(
         cluster, power_before, command.nodes, command.now_s, is_new=changed
     )
+    cluster = job_boots.refresh_features(cluster, cluster.node_order)
     cluster, job_effects = _fail_orphaned_jobs(cluster, command.now_s)
     cluster = accounts.fill_missing_defaults(cluster, command.now_s)
     if cluster.settings.mcs != mcs_before:

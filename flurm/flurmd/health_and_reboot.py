@@ -85,16 +85,17 @@ class NodeMaintenance:
             return
         log.info("reboot requested; running RebootProgram", program=programs.reboot, features=features)
         background_thread(
-            "reboots the node", partial(_run_reboot_program, programs.reboot, features, programs.slurm_conf)
+            "reboots the node",
+            partial(_run_reboot_program, programs.reboot, features, programs.slurm_conf, self._settings().node_name),
         ).start()
 
 
-def _run_reboot_program(program: str, features: str, slurm_conf: str) -> None:
+def _run_reboot_program(program: str, features: str, slurm_conf: str, node_name: str) -> None:
     """Run RebootProgram, a path or a shell command, wait for it and log any failure.
 
     Non-empty `features` are passed as its argument, and `slurm_conf` as SLURM_CONF.
     """
-    environment = os.environ | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
+    environment = os.environ | {"SLURM_NODE_NAME": node_name} | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
     is_shell_command = " " in program and not os.path.lexists(program)  # For example, "/sbin/shutdown -r now".
     argv = ["/bin/sh", "-c", f'{program} "$@"' if features else program, "sh"] if is_shell_command else [program]
     try:

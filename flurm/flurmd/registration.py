@@ -56,6 +56,7 @@ def effective_hardware(settings: FlurmdSettings, detected: Hardware) -> Hardware
 def build_registration(
     settings: FlurmdSettings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int, now_s: int,
     first: bool, joins: bool = False, status: int = 0, due_to_silence: bool = False,
+    active_features: tuple[str, ...] = (),
 ) -> NodeRegistration:  # fmt: skip
     """Build MESSAGE_NODE_REGISTRATION_STATUS.
 
@@ -64,7 +65,8 @@ def build_registration(
     `first` asks for a full registration response, and `due_to_silence` says that no controller has been in contact.
     """
     host_status: HostStatus = inventory.read_host_status()
-    features = ",".join(settings.features) or None
+    changeable = sorted(settings.feature_helpers.features) if settings.feature_helpers else []
+    static = [name for name in settings.features if name not in changeable]
     line = _node_line(settings, hardware) if joins and settings.joins_with is not None else None
     gres = pack(build_gres_report(settings.node_gres.devices, hardware.cpus, version), version)
     reason_flags = (_WANTS_RESPONSE if first else 0) | (NO_CONTACT_FLAG if due_to_silence else 0)
@@ -72,8 +74,8 @@ def build_registration(
         timestamp=now_s,
         slurmd_start_time=started_s,
         status=status,
-        features_active=features,
-        features_avail=features,
+        features_active=",".join((*static, *active_features)) or None,
+        features_avail=",".join((*static, *changeable)) or None,
         hostname=settings.hostname,
         instance_id="",
         instance_type="",

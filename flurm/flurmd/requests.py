@@ -20,6 +20,7 @@ from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDA
 from flurm.flurmd import (
     batch_launch,
     bcast,
+    feature_helpers,
     job_output,
     mpi,
     pid_to_job,
@@ -40,6 +41,7 @@ from flurm.net import rpc
 from flurm.node import inventory
 from flurm.node.launch.spec import EXTERN_STEP
 from flurm.util.log_levels import LEVELS
+from flurm.util.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -241,7 +243,19 @@ def _run_builtin_checks(exchange: RpcExchange, system: NodeSystem) -> Response:
 def _reboot(exchange: RpcExchange, system: NodeSystem) -> None:
     """Run RebootProgram, which is expected to stop this daemon. The controller expects no reply."""
     record: RebootRequest | None = exchange.record
-    system.env.maintenance.reboot(record.features or "" if record is not None else "")
+    features = record.features or "" if record is not None else ""
+    background_thread("reboots the node", lambda: _change_features_and_reboot(features, system)).start()
+
+
+def _change_features_and_reboot(features: str, system: NodeSystem) -> None:
+    helpers, names = system.env.settings.feature_helpers, tuple(filter(None, features.split(",")))
+    if helpers is not None:
+        if not feature_helpers.activate(helpers, names):
+            return
+        if helpers.features.issuperset(names) and helpers.are_rebootless(names):
+            system.cast(m.REGISTRAR, m.REGISTER)
+            return
+    system.env.maintenance.reboot(features)
     if system.env.settings.shuts_down_on_reboot:
         system.env.shutdown()
 

@@ -18,6 +18,7 @@ from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import CGROUP_CONF
 from flurm.config.topology import node_topology_env
 from flurm.core.records.gres import GPU
+from flurm.core.records.nodes import HelperSettings
 from flurm.flurmd.job_container import private_dir_bases
 from flurm.flurmd.memory_limits import memory_limit_settings
 from flurm.node import cgroups, inventory, systemd_scope
@@ -27,6 +28,7 @@ from flurm.node.gres.conf import load_gres_devices
 from flurm.node.gres.detect import GpuHost
 from flurm.node.prolog_epilog import ProgramSettings, program_settings
 from protocol import versions
+from protocol.hostlist import expand
 from protocol.versions import Version
 
 _FALSE_VALUES = ("no", "false", "0")
@@ -83,6 +85,8 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     topology: dict[str, str] = {}
     """The environment variables that give the node's position in the switch tree."""
     shuts_down_on_reboot: bool = False
+    feature_helpers: HelperSettings | None = None
+    """helpers.conf, with only the programs of this node."""
     has_extern_steps: bool = False
     topology_conf: str | None = None
     """The `Topology=` item of the --conf option, which every registration repeats."""
@@ -141,6 +145,7 @@ def build_flurmd_settings(
         join_keys=dynamic.explicit_keys,
         core_cpus=_core_cpus(config, slurmd, name),
         shuts_down_on_reboot=config.shutdown_on_reboot,
+        feature_helpers=_own_helpers(config.feature_helpers, name),
         has_extern_steps=has_extern_steps(config),
         programs=program_settings(config),
         topology=node_topology_env(config, name, dynamic.node.topology),
@@ -150,6 +155,12 @@ def build_flurmd_settings(
         },
         **_resource_settings(config, name, hostname, dynamic.node.gres or slurmd.gres or default_gres),
     )
+
+
+def _own_helpers(settings: HelperSettings | None, name: str) -> HelperSettings | None:
+    if settings is None:
+        return None
+    return settings.with_(helpers=tuple(e for e in settings.helpers if not e.nodes or name in expand(e.nodes)))
 
 
 def _core_cpus(config: Config, slurmd: SlurmdConfig, name: str) -> tuple[tuple[int, ...], ...]:

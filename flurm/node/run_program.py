@@ -1,6 +1,6 @@
 """Execution of site programs, such as Prolog and Epilog, as flurmd's own user.
 
-Each program gets its own process group and /dev/null as input. Its output is used only in the failure message. A
+Each program gets its own process group and /dev/null as input. Its output is quoted in the failure message. A
 program is finished when its main process exits, and its background processes keep running.
 
 The timeout also applies to finding and loading the program, which can hang on a file server. If the system is out of
@@ -35,6 +35,7 @@ _MIN_TMP_FREE_BYTES = 16 << 20
 _T = TypeVar("_T")
 _TERM_GRACE_S = 1.0
 _MAX_OUTPUT_BYTES = 2048
+_MAX_RESULT_BYTES = 64 << 10
 _MAX_VARIABLE_BYTES = 128 << 10
 """Linux's MAX_ARG_STRLEN: the limit on one NAME=value string, including its terminating NUL."""
 _VFORK_HOLDS_GIL = sys.version_info < (3, 11, 5)
@@ -65,10 +66,15 @@ def run_site_programs(
     return None
 
 
-def run_site_program(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None = None) -> str | None:
-    """Run one program and return a description of its failure, or None if it exited with status 0."""
+def run_site_program(
+    argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None = None, lines: list[str] | None = None
+) -> str | None:
+    """Run one program and return a description of its failure, or None if it exited with status 0.
+
+    On success, the start of its output is appended to `lines`.
+    """
     try:
-        return retry_on_shortage(lambda: _run(argv, environment, timeout_s))
+        return retry_on_shortage(lambda: _run(argv, environment, timeout_s, lines))
     except OSError as error:
         return f"{argv[0]} cannot be executed: {error.strerror}"
 
@@ -85,7 +91,9 @@ def retry_on_shortage(attempt: Callable[[], _T]) -> _T:
         time.sleep(_RETRY_DELAY_S)
 
 
-def _run(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None) -> str | None:
+def _run(
+    argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None, lines: list[str] | None
+) -> str | None:
     """Run a site program, such as a Prolog, once. Return a failure description, or None on success.
 
     Raises OSError or RuntimeError only if the program did not start.
@@ -103,6 +111,9 @@ def _run(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float |
                 retry_on_shortage(lambda: _kill_process_group(process))
             return f"{argv[0]} timed out and was killed after {timeout_s:g} s{_format_output(output)}"
         if status == 0:
+            if lines is not None:
+                output.seek(0)
+                lines += output.read(_MAX_RESULT_BYTES).decode(errors="replace").splitlines()
             return None
         outcome = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
         return f"{argv[0]} {outcome}{_format_output(output)}"

@@ -14,6 +14,7 @@ from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
+from flurm.core.select import extra_constraints
 from flurm.core.select.gres_request import InvalidGresError
 from flurm.core.select.node_names import NodeListError, compress
 from flurm.core.select.placement import (
@@ -114,6 +115,10 @@ def build_shape(
         shape.static_reason = PendingReason(misfit.reason or Reason.BAD_CONSTRAINTS)
     elif partition.requires_reservation if name is None else not fits_when_idle(demand, layout, eligible):
         shape.static_reason = PendingReason(Reason.RESERVATION, reservation=name)
+    elif request.extra_constraint:
+        shape.eligible &= extra_constraints.matching_nodes(cluster, request.extra_constraint)
+        if not fits_when_idle(demand, layout, shape.eligible):
+            shape.static_reason = PendingReason(Reason.CONSTRAINTS)
     return shape
 
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable
 from copy import copy
+from functools import cached_property
 from itertools import product
 from typing import NamedTuple
 
@@ -28,7 +29,7 @@ from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.reservations.access import reservation_names
-from flurm.sched import avoidance, hetjob_placement
+from flurm.sched import avoidance, boots, hetjob_placement
 from flurm.sched.backfill import BLOCKED_BY_PRIORITY, BackfillState
 from flurm.sched.backfill_table import BackfillTable
 from flurm.sched.cache.cycle_cache import CycleCache
@@ -86,6 +87,10 @@ class JobStarter:
     def is_at_start_limit(self) -> bool:
         """Whether the cycle has started sched_max_job_start jobs."""
         return 0 < self._settings.max_job_start <= len(self.starts)
+
+    @cached_property
+    def _unbootable_nodes(self) -> int:
+        return boots.unbootable_nodes(self.cluster)
 
     def _start_array_tasks(self, job: Job, array: ArrayTask, partitions: Container[str]) -> PendingReason | None:
         """Start a record's array tasks in ID order, up to the array's limit.
@@ -332,6 +337,8 @@ class JobStarter:
         candidates = (
             shape.eligible if self.depth or shape.reservation else shape.eligible & ~self.backfill.blocked_nodes
         )
+        if shape.demand.boot_nodes:
+            candidates &= ~(shape.demand.boot_nodes & self._unbootable_nodes)
         if shape.excludes_others:
             # The job closes the whole node, so even spare cores would delay a job with a backfill reservation there.
             candidates &= ~self.timeline.nodes_reserved_before(self.now_s + shape.duration_s)
@@ -394,3 +401,5 @@ class JobStarter:
                 job.spec.qos if job.spec.qos_choices else None,
             )
         )
+        if shape.demand.boot_nodes:
+            self.starts[-1] = boots.with_boots(self.cluster, self.starts[-1], job.spec, shape.demand)

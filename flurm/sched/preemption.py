@@ -57,7 +57,7 @@ class PlacementProbe(NamedTuple):
     def missing_cores(self, free: FreeResources) -> int:
         """Return a lower bound on the number of cores that the job needs in addition to those in `free`."""
         demand = self.shape.demand
-        return 0 if demand.shared_in else demand.cpus // free.layout.max_threads - free.cores_in(self.nodes)
+        return 0 if demand.shared_in else demand.min_free_cpus // free.layout.max_threads - free.cores_in(self.nodes)
 
 
 class Victim(NamedTuple):
@@ -169,6 +169,7 @@ class Preemptor:
             if victim.job.id not in self.decided
             and (victim.nodes & shape.eligible
                  or probe.blocks.closed_by(shape.demand.exclusive_in, victim.job) & shape.eligible)
+            and not (victim.mode == SUSPEND and victim.nodes & shape.demand.boot_nodes)  # A reboot would kill it.
             and (priority_in(job, shape.partition.name, job.spec.qos) > victim.job.priority or victim.has_borrowed
                  or not preempt_rules.requires_higher_priority(cluster, job, victim.job))
         )  # fmt: skip
@@ -238,6 +239,8 @@ class Preemptor:
 
     def _is_preemptable_now(self, job: Job, mode: str, exempt_s: int) -> bool:
         """Return whether a job is past its exempt time and supports the mode. Schedule a wake-up if exempt."""
+        if preempt_rules.is_exempt_by_priority(self._cluster, job):
+            return False
         if exempt_s and job.start_s + exempt_s > self._now_s:
             self.wakes_s.add(job.start_s + exempt_s)
             return False
@@ -311,7 +314,7 @@ class Preemptor:
                 by_node[node].append(victim)
         for share in allocation.shares:
             missing_mib = share.held.memory_mib - self._timeline.free.memory[share.node]
-            on_node = [(not self._conflicts_with(e, share), e) for e in by_node[share.node]]
+            on_node = [(not (allocation.whole_nodes or self._conflicts_with(e, share)), e) for e in by_node[share.node]]
             for is_disjoint, victim in sorted(on_node, key=lambda pair: pair[0]):
                 if not is_disjoint or (missing_mib > 0 and victim.mode != SUSPEND):
                     needed[victim.job.id] = victim

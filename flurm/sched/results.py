@@ -56,7 +56,7 @@ class PendingReason(msgspec.Struct, frozen=True, gc=False):
         """
         if self.blocks:
             return 3
-        if self.reason is Reason.BAD_CONSTRAINTS:
+        if self.reason in (Reason.BAD_CONSTRAINTS, Reason.CONSTRAINTS):
             return -1
         is_permanent = self.reason in _PERMANENT_REASONS or (
             self.reason is Reason.RESERVATION and self.reservation is None

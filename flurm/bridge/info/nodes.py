@@ -273,7 +273,8 @@ def wire_node_state(node: Node) -> int:
         base = NodeState.ALLOCATED
     elif base is NodeState.IDLE and node.jobs and node.flags & NodeFlag.DRAIN:
         base = NodeState.MIXED  # A node with suspended jobs is not drained yet.
-    return int(base) | int(node.flags) & _REPORTED_FLAGS
+    booting = NodeFlag.REBOOT_ISSUED | NodeFlag.POWERING_UP | NodeFlag.NO_RESPOND if node.is_booting_for_job else 0
+    return int(base) | int(node.flags) & _REPORTED_FLAGS | int(booting)
 
 
 def node_info(node: Node, load: NodeLoad | None, show_flags: int = 0, cluster: Cluster = _NO_CLUSTER) -> NodeInfo:

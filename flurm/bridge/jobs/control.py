@@ -9,7 +9,7 @@ from flurm.bridge import name_service, slurm_versions, step_ids
 from flurm.bridge.admin_requests import Notify
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
-from flurm.bridge.jobs import privileged_fields, update_checks
+from flurm.bridge.jobs import node_constraints, privileged_fields, update_checks
 from flurm.bridge.jobs.job_desc import MAX_LINE_LEN, MAX_NAME_LEN, parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import authorize_owner, group_approval_changes
@@ -178,6 +178,7 @@ def _spec_changes(record: wire.JobDescription, target: Target, context: Context)
     refusal = refusal or _check_times(changes, jobs, context, sets_end_time=bool(record.end_time))
     if refusal is None and jobs:
         refusal = _restrict_to_owner(changes, context, jobs[0].spec.user_id)
+        refusal = refusal or node_constraints.resolve(changes, jobs[0].spec.user_id, context)
     if refusal is not None:
         return refusal
     if record.priority == UNLIMITED and operator:
@@ -223,7 +224,9 @@ _OPERATORS_ONLY = frozenset({"admin_comment", "contiguous", "core_spec", "deadli
 def _needs_operator(changes: dict[str, object], jobs: list[Job]) -> bool:
     """Return whether a job update changes an operator-only field. Users may turn Contiguous off."""
     is_cleared = not changes.get("contiguous") and any(job.spec.contiguous for job in jobs)
-    return any(name in _OPERATORS_ONLY and not (name == "contiguous" and is_cleared) for name in changes)
+    return bool(changes.get("reboot")) or any(
+        name in _OPERATORS_ONLY and not (name == "contiguous" and is_cleared) for name in changes
+    )
 
 
 def _check_times(changes: dict[str, object], jobs: list[Job], context: Context, sets_end_time: bool) -> Rejected | None:

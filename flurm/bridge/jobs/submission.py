@@ -14,7 +14,7 @@ from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.burst_buffer import directives
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
-from flurm.bridge.jobs import privileged_fields
+from flurm.bridge.jobs import node_constraints, privileged_fields
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
 from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, split_fields
@@ -226,7 +226,7 @@ def _submission_fields(record: JobDescription, uid: int, context: Context) -> Ch
         return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
     if record.bitflags & EXPEDITED_REQUEUE and (refusal := _check_expedited_requeue(context)):
         return refusal
-    refusal = filter_allowed_partitions(fields, context, uid)
+    refusal = filter_allowed_partitions(fields, context, uid) or node_constraints.resolve(fields, uid, context)
     refusal = refusal or check_reservation_groups(fields.get("reservation"), uid, context.cluster)
     if refusal is not None:
         return refusal

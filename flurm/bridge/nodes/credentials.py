@@ -118,7 +118,11 @@ def _build_body(
     body.job_reservation = spec.reservation
     body.job_x11 = spec.x11.nodes if spec.x11 else 0
     body.job_qos = spec.qos
-    body.job_core_spec = spec.core_spec or NO_VAL16
+    body.job_core_spec = (
+        NO_VAL16
+        if spec.core_spec is None or not (spec.core_spec or cluster.settings.allows_spec_resources)
+        else spec.core_spec
+    )
     body.job_oversubscribe = job_sharing_mode(job, cluster)
     if step_nodes and (options := run_options_of(job, cluster, now_s)):
         store_run_options(body, options)

@@ -299,6 +299,12 @@ def _apply_config_overrides(facts: NodeFacts, node: Node | None, context: Contex
     )
 
 
+def _changeable_features(text: str | None, cluster: Cluster) -> tuple[str, ...]:
+    """Return those of a node's reported features that the controller's helpers.conf lists."""
+    helpers = cluster.settings.feature_helpers
+    return tuple(sorted(helpers.features.intersection(text.split(",")))) if helpers and text else ()
+
+
 def _parse_registration(name: str, record: wire.NodeRegistration, context: Context) -> NodeFacts:
     """Extract the hardware, versions and start times that node `name` reports in its registration.
 
@@ -306,7 +312,7 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
     """
     boot_s = context.now_s - record.up_time
     existing = context.cluster.nodes.get(name)
-    if existing is not None and existing.facts is not None and abs(existing.facts.boot_s - boot_s) <= _BOOT_JITTER_S:
+    if existing and existing.facts and not existing.job_boot and abs(existing.facts.boot_s - boot_s) <= _BOOT_JITTER_S:
         boot_s = existing.facts.boot_s
     return NodeFacts(
         version=record.version or "",
@@ -322,6 +328,8 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         real_memory_mib=record.real_memory,
         tmp_disk_mib=record.tmp_disk,
         boot_s=boot_s,
+        helper_features=_changeable_features(record.features_avail, context.cluster),
+        active_helper_features=_changeable_features(record.features_active, context.cluster),
         is_flurm=bool(record.flags & FLURMD_FLAG),
         supervises_runs=bool(record.flags & SUPERVISION_FLAG)
         and capabilities.supports_fault_tolerance(context.cluster),

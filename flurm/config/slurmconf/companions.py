@@ -139,8 +139,19 @@ BURST_BUFFER_CONF = Grammar(
             """,
     ),
 )
+HELPERS_CONF = Grammar(
+    "helpers.conf",
+    (
+        *_keys(Support.SUPPORTED, "", text="AllowUserBoot", u32="BootTime ExecTime"),
+        Key("MutuallyExclusive", TEXT, state=Support.SUPPORTED, repeated=True),
+    ),
+    (
+        RecordKind("NodeName", _keys(Support.SUPPORTED, "", text="Feature Flags Helper")),
+        RecordKind("Feature", _keys(Support.SUPPORTED, "", text="Flags Helper")),
+    ),
+)
 
-COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF, BURST_BUFFER_CONF)
+COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF, BURST_BUFFER_CONF, HELPERS_CONF)
 UNSUPPORTED_FILES = {
     "namespace.yaml": "flurmd supports only namespace/tmpfs, configured in job_container.conf",
     "resources.yaml": "FLURM does not support hierarchical resources",

@@ -30,12 +30,15 @@ OTHER_KEYS = (
         Key("CpuFreqDef", TEXT),
         Key("CpuFreqGovernors", TEXT),
         Key("GpuFreqDef", TEXT, "gpu_freq_def", old_default("high,memory=high")),
-        Key("NodeFeaturesPlugins", TEXT, "node_features_plugins"),
         Key("PowerAction", POWER_ACTION, since="26.05"),
     ),
     *key_group(
         Support.DIFFERS, "unlike slurmd, flurmd opens no PAM session for a job, so limits.conf does not apply",
         Key("UsePam", YES_NO, compatible=("0", "no", "false", "down")),
+    ),
+    *key_group(
+        Support.SUPPORTED, "see docs/administration/node-features.md",
+        Key("NodeFeaturesPlugins", TEXT, "node_features_plugins", setting="node_features_plugins"),
     ),
     *key_group(
         Support.SUPPORTED, "see docs/administration/burst-buffers.md",

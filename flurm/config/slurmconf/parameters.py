@@ -145,6 +145,8 @@ PARAMETERS = (
     Parameter("LaunchParameters", "test_exec", FLAG, "test_exec"),
     Parameter("LaunchParameters", "enable_nss_slurm", FLAG, "enable_nss_slurm", state=Support.DIFFERS,
         note="nss_slurm lookups work with Slurm's slurmd, but not with flurmd"),
+    Parameter("PreemptParameters", "min_exempt_priority", COUNT, "min_exempt_priority", "no job is exempt"),
+    *(Parameter("SchedulerParameters", name, FLAG, name) for name in ("extra_constraints", "pack_serial_at_end")),
     Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "the default of 1 is used"),
     *(Parameter("PreemptParameters", name, FLAG, f"preempt_{name}")
       for name in ("send_user_signal", "youngest_first")),

@@ -501,7 +501,7 @@ def _ping(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: Base
         cluster, node, env
     )
     must_register = must_register or _needs_revalidation(cluster, node, env) or _may_supervise(cluster, node, env)
-    if node.facts is None or node.state is not NodeState.IDLE or node.sleep or must_register:
+    if node.facts is None or node.state is not NodeState.IDLE or node.sleep or node.job_boot or must_register:
         return (yield from _request_registration(task, attempt, cluster, node, env))
     try:
         body = (yield from _call_node_checked(node, MessageType.REQUEST_PING, None, env)).body
@@ -609,12 +609,13 @@ def reconfigure_sackds(env: BaseEnvironment) -> None:
 
 def _reboot(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
     """Ask a daemon to reboot its node. No response is expected, and an unreachable node is retried."""
-    assert node.reboot is not None
+    reboot = node.job_boot or node.reboot
+    assert reboot is not None
     try:
         yield from _call_node(node, MessageType.REQUEST_REBOOT_NODES, control_messages.build_reboot(node), env)
     except rpc.NoResponseError:
         log.debug("sent a reboot request to the node", node=node.name)
-    command = c.RebootSent(now_s=_now_s(env), name=node.name, issued_s=node.reboot.issued_s)
+    command = c.RebootSent(now_s=_now_s(env), name=node.name, issued_s=reboot.issued_s)
     return TaskResult(task, attempt, reached=True, done=True, commands=(command,))
 
 

@@ -9,3 +9,8 @@ from flurm.core.select.topology_block import BlockRequest
 def block_request_of(cluster: Cluster, request: ResourceRequest, partition: Partition) -> BlockRequest | None:
     """Treat blocks as strict switches, without segments or exclusive blocks."""
     return None
+
+
+def frees_system_cores(cluster: Cluster, count: int) -> bool:
+    """Return False: --core-spec could only add to the cores that a node reserves for the system."""
+    return False

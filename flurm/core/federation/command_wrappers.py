@@ -35,7 +35,18 @@ _DEFAULTED_FIELDS = (
 )  # fmt: skip
 _CLUSTER_FIELDS = frozenset({"clusters", "cluster_features"})
 _REMOTE_UPDATABLE_FIELDS = frozenset(
-    {"time_limit_min", "name", "comment", "admin_comment", "extra", "mail_type", "mail_user", "requeue", "wckey"}
+    {
+        "time_limit_min",
+        "name",
+        "comment",
+        "admin_comment",
+        "extra",
+        "extra_constraint",
+        "mail_type",
+        "mail_user",
+        "requeue",
+        "wckey",
+    }
 )
 """The fields that can be updated while a job runs on a sibling."""
 

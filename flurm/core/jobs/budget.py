@@ -23,7 +23,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency, JobSpec
 from flurm.core.records.state_cache import StateCache
 from flurm.core.reservations.access import reservation_names
-from flurm.core.select import features, licenses, node_names
+from flurm.core.select import extra_constraints, features, licenses, node_names
 from flurm.core.select.eligible import feature_masks
 from flurm.core.select.feasibility_cache import cached_layout
 
@@ -45,7 +45,15 @@ _TOO_COMPLEX = (
     "or shorter node and dependency lists"
 )
 _EXPRESSIONS = attrgetter(
-    "features", "prefer", "batch_features", "node_counts", "licenses", "reservation", "required_nodes", "excluded_nodes"
+    "features",
+    "prefer",
+    "batch_features",
+    "node_counts",
+    "licenses",
+    "reservation",
+    "required_nodes",
+    "excluded_nodes",
+    "extra_constraint",
 )
 _ESTIMATES = StateCache[tuple[object, ...], int]("partitions node_order shape_version", 256)
 
@@ -93,6 +101,7 @@ def _estimate_excess_work(cluster: Cluster, spec: JobSpec) -> int:
         placing += _constraint_work(cluster, spec.prefer, nodes)
     parsing = sum(len(text or "") for text in (spec.features, spec.prefer, spec.batch_features))
     parsing += node_names.expansion_work(spec.required_nodes) + node_names.expansion_work(spec.excluded_nodes)
+    parsing += extra_constraints.evaluation_work(cluster, spec.extra_constraint)
     attempts = max(1, len(reservation_names(spec))) * len(licenses.alternatives(spec.licenses))
     work = attempts * (parsing + max(1, len(spec.node_counts)) * placing)
     return max(1, len(partitions)) * max(0, work - _FREE_WORK - _FREE_WORK_PER_NODE * len(cluster.nodes))

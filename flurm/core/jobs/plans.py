@@ -10,6 +10,7 @@ from flurm.core.fencing.leases import open_lease
 from flurm.core.jobs import arrays, batch_host, suspend_gang, warning_signal
 from flurm.core.jobs.defaults import misses_deadline, spec_at_start, time_limit_at
 from flurm.core.jobs.lifecycle import evict, next_state
+from flurm.core.nodes import job_boots
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
 from flurm.core.policy import mcs, preempt_rules, priority
@@ -84,10 +85,17 @@ def _apply_starts_and_reasons(cluster: Cluster, command: ApplyPlan) -> Outcome:
     """Start the planned jobs that still fit, and update the reasons of the jobs that stay pending."""
     effects: list[Effect] = []
     changed = False
+    last_boot: StartDecision | None = None
     for start in command.starts:
         job = _get_startable_job(cluster, start, command.now_s)
         if job is None or (job.het_components and not _can_start_all_components(cluster, job, command)):
             continue
+        if start.boots:
+            if last_boot is None:
+                effects.append(ScheduleSoon())  # The plan held these nodes whole.
+            elif not job.het_components and job_boots.may_share_instead(cluster, start, last_boot):
+                continue
+            last_boot = start
         job = _record_throttle_release(cluster, job, Reason.NONE, command.now_s)
         if job.array is not None and job.array.task_id is None:
             assert start.task_id is not None
@@ -170,6 +178,8 @@ def _get_startable_job(cluster: Cluster, start: StartDecision, now_s: int) -> Jo
             return None
         if job.array.max_running and arrays.count_running_tasks(cluster, job.array.job_id) >= job.array.max_running:
             return None
+    if start.boots and not job_boots.can_request(cluster, start):
+        return None
     is_free = is_still_free(cluster, start.allocation, job.spec.user_id)
     if is_free and job.spec.needs_supervision:
         is_free = not any(cluster.node_at(share.node).lacks_supervision for share in start.allocation.shares)
@@ -224,10 +234,10 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         run_queued_s=job.queued_s,
     )
     started = started if started.buffer is None else stages.enter_pre_run(started)
-    component_allocations = (
-        [other.allocation for other in plan.starts if other.job_id in job.het_components] if job.het_components else []
-    )
-    cluster, started = await_nodes(cluster, started, component_allocations)
+    components = [other for other in plan.starts if other.job_id in job.het_components] if job.het_components else []
+    cluster = job_boots.request(cluster, start) if start.boots else cluster
+    will_boot = any(other.boots for other in components)
+    cluster, started = await_nodes(cluster, started, [other.allocation for other in components], will_boot=will_boot)
     cluster, started = prolog_epilog.start_prolog(cluster, started, now_s)
     cluster = occupy_nodes(put_job(cluster, started), started, now_s)
     cluster = open_lease(cluster, started) if started.spec.fault_tolerance.fence else cluster

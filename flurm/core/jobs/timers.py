@@ -10,7 +10,7 @@ from flurm.core.burst_buffer import script_results as buffer_results
 from flurm.core.jobs import interactive, warning_signal
 from flurm.core.jobs.lifecycle import needs_wake
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
-from flurm.core.nodes import reboots
+from flurm.core.nodes import job_boot_tick
 from flurm.core.nodes.admin_states import RESUME_AFTER_EXPIRED
 from flurm.core.nodes.health import evidence
 from flurm.core.nodes.power import power_save as power
@@ -120,7 +120,7 @@ def find_due_work(
         last_purge_scan_s = now_s if len(purgeable) < MAX_PURGE_BATCH else 0
     return DueWork(
         tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
-        triggers.is_tick_due(cluster, now_s), reboots.is_tick_due(cluster, now_s, leader_since_s),
+        triggers.is_tick_due(cluster, now_s), job_boot_tick.is_tick_due(cluster, now_s, leader_since_s),
         time_limits.overdue_steps(cluster, now_s, leader_since_s), last_purge_scan_s,
         power.is_tick_due(cluster, now_s), buffer_results.is_tick_due(cluster, now_s),
         tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),

@@ -37,7 +37,10 @@ _PENDING_ONLY = frozenset(
         "work_dir", "std_out", "std_err", "std_in", "exclusive", "contiguous", "min_cpus_per_node",
     }
 )  # fmt: skip
-_FIXED_AT_START = frozenset({*ResourceRequest._fields, "prefer", "wckey", "mcs_label"} - {"time_limit_min"})
+_FIXED_AT_START = frozenset(
+    {*ResourceRequest._fields, "prefer", "wckey", "mcs_label"}
+    - {"time_limit_min", "reboot", "is_boot_user", "extra_constraint"}
+)
 _REPEATABLE_FIELDS = _PENDING_ONLY | _FIXED_AT_START | {"account", "qos", "reservation"}
 _SCRIPT_FIELDS = frozenset(Script.__struct_fields__)
 _FILE_PATH_FIELDS = frozenset({"work_dir", "std_out", "std_err", "std_in", "name", "container"})

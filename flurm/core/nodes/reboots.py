@@ -87,7 +87,7 @@ def on_set_down(cluster: Cluster, node: Node) -> Node:
     return node if is_waiting else without_reboot(node)
 
 
-def is_tick_due(cluster: Cluster, now_s: int, leader_since_s: int = 0) -> bool:
+def is_tick_due(cluster: Cluster, now_s: int, leader_since_s: int = 0, *, has_other_work: bool = False) -> bool:
     """Return whether a node is ready for its requested reboot or has not returned from one in time.
 
     The result is False if a reboot would time out during the grace period after a leader change.
@@ -96,12 +96,12 @@ def is_tick_due(cluster: Cluster, now_s: int, leader_since_s: int = 0) -> bool:
     late = [node.reboot for node in nodes if _is_reboot_overdue(cluster, node, now_s)]
     if any(reboot is not None and is_in_grace_period(reboot.issued_s, leader_since_s, now_s) for reboot in late):
         return False
-    return bool(late) or any(map(_is_ready_to_reboot, nodes))
+    return has_other_work or bool(late) or any(map(_is_ready_to_reboot, nodes))
 
 
 def _is_ready_to_reboot(node: Node) -> bool:
     """Return whether the node has a requested reboot and no jobs left."""
-    return bool(node.flags & NodeFlag.REBOOT_REQUESTED) and not node.jobs
+    return bool(node.flags & NodeFlag.REBOOT_REQUESTED) and not node.jobs and node.job_boot is None
 
 
 def _is_reboot_overdue(cluster: Cluster, node: Node, now_s: int) -> bool:
@@ -174,6 +174,8 @@ def _append_to_reason(node: Node, note: str) -> str:
 def handle_sent(cluster: Cluster, command: RebootSent) -> Outcome:
     """Record that a reboot request was sent to a node. A report for an earlier reboot is ignored."""
     node = cluster.nodes.get(command.name)
+    if node is not None and node.job_boot is not None and node.job_boot.issued_s == command.issued_s:
+        return Outcome(put_node(cluster, node.with_(job_boot=node.job_boot.with_(is_delivered=True))))
     if node is None or node.reboot is None or node.reboot.issued_s != command.issued_s:
         return Outcome(cluster)
     return Outcome(put_node(cluster, node.with_(reboot=node.reboot.with_(is_delivered=True))))
@@ -181,6 +183,8 @@ def handle_sent(cluster: Cluster, command: RebootSent) -> Outcome:
 
 def has_unsent_reboot(node: Node) -> bool:
     """Return whether the node's reboot is issued but the request has not been sent."""
+    if node.job_boot is not None:
+        return node.is_booting_for_job and not node.job_boot.is_delivered
     return node.reboot is not None and node.reboot.issued_s > 0 and not node.reboot.is_delivered
 
 

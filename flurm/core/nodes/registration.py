@@ -14,7 +14,7 @@ from flurm.core.effects import (
 from flurm.core.fencing import leases
 from flurm.core.jobs import expedite, interactive, lifecycle, resize, retries
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import gres_validation, reboots
+from flurm.core.nodes import gres_validation, job_boots, reboots
 from flurm.core.nodes.drain import is_drained_or_failing, is_quarantined
 from flurm.core.nodes.power import jobs as power_jobs
 from flurm.core.nodes.power import states as power
@@ -57,6 +57,9 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     has_powered_up, node = bool(node.sleep), _with_reported_facts(node, command)
     if command.topology not in (None, node.topology):
         node, cluster = node.with_(topology=command.topology), cluster.with_(shape_version=cluster.shape_version + 1)
+    node = job_boots.on_registration(cluster, cluster.nodes[node.name], node)
+    if _changes_matching_jobs(cluster, cluster.nodes[node.name], node):
+        cluster = cluster.with_(shape_version=cluster.shape_version + 1)
     fault, drain_reason = (
         command.topology_fault or _check_resources(node.with_(used_gres=()) if has_powered_up else node, command),
         command.drain_reason,
@@ -87,6 +90,12 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         return outcome
     cluster, effects = handle_daemon_change(outcome.cluster, node.name, command.now_s)
     return outcome._replace(cluster=cluster, effects=(*outcome.effects, *effects))
+
+
+def _changes_matching_jobs(cluster: Cluster, before: Node, node: Node) -> bool:
+    """Return whether a registration changes the features or Extra data by which jobs select the node."""
+    has_new_extra = cluster.settings.has_extra_constraints and before.extra != node.extra
+    return has_new_extra or (before.features, before.active_features) != (node.features, node.active_features)
 
 
 @versioned
@@ -348,7 +357,7 @@ def handle_not_responding(cluster: Cluster, command: NodesMissing) -> Outcome:
     effects: list[Effect] = []
     for name in command.names:
         node = cluster.nodes.get(name)
-        if node is None or node.state is NodeState.DOWN or node.sleep or node.is_powered_off:
+        if node is None or node.state is NodeState.DOWN or node.sleep or node.is_powered_off or node.is_booting_for_job:
             continue
         cluster, job_effects = mark_not_responding(cluster, node, command)
         effects.extend(job_effects)

@@ -61,6 +61,12 @@ def requires_higher_priority(cluster: Cluster, job: Job, other: Job) -> bool:
     return is_within or "priority" in _modes(cluster, other)
 
 
+def is_exempt_by_priority(cluster: Cluster, job: Job) -> bool:
+    """Return whether a job, or a component that would end with it, has reached min_exempt_priority."""
+    threshold = cluster.scheduling.preemption.min_exempt_priority
+    return bool(threshold) and any(component.priority >= threshold for component in cluster.components_of(job))
+
+
 def exempt_s(cluster: Cluster, job: Job) -> int:
     """Return how long a job must run before it can be preempted."""
     limits = effective_limits_of(cluster, job.spec, job.partition)

@@ -26,7 +26,7 @@ from flurm.core.records.federation_messages import LockRequest, OutboxEntry, Rem
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.mcs import Mcs
 from flurm.core.records.node_health import Avoidance, NodeFailure, Quarantine, QuarantineSettings
-from flurm.core.records.nodes import Node, Partition, Switch
+from flurm.core.records.nodes import HelperSettings, Node, Partition, Switch
 from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import INITIAL_REGISTRY, Registry
@@ -124,6 +124,12 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     quarantine: QuarantineSettings | None = None
     """None if quarantine is off, and before machine version 5."""
     fence_lease_s: int = 10
+    packs_serial_at_end: bool = False
+    has_extra_constraints: bool = False
+    can_reboot: bool = False
+    """Whether RebootProgram is set. These three settings are off before machine version 6."""
+    feature_helpers: HelperSettings | None = None
+    """None without node_features/helpers, and before machine version 6."""
     topologies: tuple[Topology, ...] = ()
     """The named topologies, default first. They replace `switches`; see `flurm.core.select.topologies`."""
 

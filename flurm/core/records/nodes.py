@@ -46,6 +46,9 @@ class NodeFacts(Record, frozen=True):
     """The resources that flurmd constrains with cgroups: "devices", "memory"."""
     supervises_runs: bool = False
     """Whether the daemon implements fencing, stall detection and time limits. slurmd and older flurmd do not."""
+    helper_features: tuple[str, ...] = ()
+    active_helper_features: tuple[str, ...] = ()
+    """The changeable features that the node's helper programs offer, and those that they report as active."""
 
 
 class Reboot(Record, frozen=True, metaclass=AcceptsOldFields):
@@ -59,6 +62,48 @@ class Reboot(Record, frozen=True, metaclass=AcceptsOldFields):
     """When the reboot was issued; 0 while the node still has jobs."""
     is_delivered: bool = msgspec.field(default=False, name="told")
     """Whether the node has received the request."""
+
+
+class FeatureHelper(Record, frozen=True):
+    """A program that reports and activates a changeable node feature."""
+
+    feature: str
+    program: str
+    is_rebootless: bool = False
+    nodes: str = ""
+    """The host list of the nodes that use the program; empty for all nodes."""
+
+
+class HelperSettings(Record, frozen=True):
+    """The contents of helpers.conf."""
+
+    helpers: tuple[FeatureHelper, ...] = ()
+    mutually_exclusive: tuple[tuple[str, ...], ...] = ()
+    allowed_users: tuple[str, ...] = ()
+    """The users whose jobs may change features; empty for all users."""
+    boot_time_s: int = 300
+    exec_time_s: int = 10
+
+    @property
+    def features(self) -> frozenset[str]:
+        """The names of all changeable features."""
+        return frozenset(helper.feature for helper in self.helpers)
+
+    def are_rebootless(self, features: tuple[str, ...]) -> bool:
+        """Return whether there are features to activate and none of them needs a reboot."""
+        return bool(features) and all(helper.is_rebootless for helper in self.helpers if helper.feature in features)
+
+
+class JobBoot(Record, frozen=True):
+    """A reboot or feature change that the jobs on a node wait for (`flurm.core.nodes.job_boots`)."""
+
+    features: tuple[str, ...] = ()
+    """The changeable features to activate."""
+    issued_s: int = 0
+    is_delivered: bool = False
+    has_returned: bool = False
+    program_run: int = 0
+    """The ID of the RebootProgram run, if the controller runs it."""
 
 
 class Node(Record, frozen=True, metaclass=AcceptsOldFields):
@@ -138,6 +183,7 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     """The node's state in the last configuration read, or None if unknown."""
     stays_drained: bool = False
     """With INVALID_REG, whether the node is also drained for a reason that a valid registration does not clear."""
+    job_boot: JobBoot | None = None
     topology: str | None = None
     """The node's `Topology=`, such as "fabric:leaf1,racks:b2". None leaves it where the topology file puts it."""
     configured_topology: str | None = None
@@ -211,6 +257,11 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     def lacks_supervision(self) -> bool:
         """Whether the node is known to run a daemon that cannot fence jobs or detect stalls."""
         return self.facts is not None and not self.facts.supervises_runs
+
+    @property
+    def is_booting_for_job(self) -> bool:
+        """Whether the node was asked to reboot for a job and has not returned, so that it need not respond."""
+        return self.job_boot is not None and self.job_boot.issued_s > 0 and not self.job_boot.has_returned
 
     @property
     def is_restored(self) -> bool:

@@ -49,6 +49,8 @@ class PreemptSettings(Record, frozen=True):
     reorders: int = 1
     sends_user_signal: bool = False
     slice_s: int = 30
+    min_exempt_priority: int = 0
+    """Jobs with at least this priority are not preempted; 0 exempts none."""
 
 
 class BackfillSettings(Record, frozen=True, metaclass=AcceptsOldFields):

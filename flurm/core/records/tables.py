@@ -102,7 +102,7 @@ def put_new_jobs(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
 
 def rebuild_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
     """Add the jobs to a freshly loaded cluster, whose indexes are empty, and build all indexes."""
-    rebooting = {name: 1 for name, node in cluster.nodes.items() if node.reboot is not None}
+    rebooting = {name: 1 for name, node in cluster.nodes.items() if node.reboot or node.job_boot}
     for run in cluster.programs.values():
         cluster = cluster.with_(mails=update_mail_counts(cluster.mails, run, 1))
     # The lambda and the generator keep each of these C calls from holding the GIL throughout.
@@ -343,7 +343,7 @@ def put_node(cluster: Cluster, node: Node) -> Cluster:
     before = cluster.nodes.get(node.name)
     if before is not None and cluster.triggers:
         cluster = record_node_change(cluster, before, node)
-    reboot_marker = 1 if node.reboot is not None else None
+    reboot_marker = 1 if node.reboot or node.job_boot else None
     rebooting = _set_or_delete(cluster.rebooting, node.name, reboot_marker)
     return cluster.with_(
         nodes=cluster.nodes.set(node.name, node), rebooting=rebooting, touched=cluster.touched_with(node.name)

@@ -12,7 +12,7 @@ from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.select import features, node_names, oversubscription
+from flurm.core.select import changeable_features, features, node_names, oversubscription
 from flurm.core.select.gres_budget import cpus_for_gres, min_gres_counts
 from flurm.core.select.gres_request import GresRequest, gres_requests_of
 from flurm.core.select.memory import MemoryDemand, default_memory_fields, resolve_memory
@@ -113,6 +113,15 @@ class Demand(msgspec.Struct, frozen=True):
     whole_sockets: bool = False
     specialized_cores: int = 0
     """Cores of each whole node to leave to the system (--core-spec)."""
+    overrides_system_cores: bool = False
+    """Whether `specialized_cores` replaces a node's own count, so that the job may get cores that are never free."""
+    packs_at_end: bool = False
+    """Whether a one-CPU job takes the last node that fits (pack_serial_at_end)."""
+    allowed: int = -1
+    """The mask of the nodes that can satisfy a constraint with changeable features. It replaces `features`."""
+    boot_nodes: int = 0
+    """The mask of the nodes that must reboot for the job, which they can only while they are idle."""
+    needs_idle_nodes: bool = False
     needs_supervision: bool = False
     """Whether the node daemons must implement --fence and --stall-timeout."""
 
@@ -122,11 +131,23 @@ class Demand(msgspec.Struct, frozen=True):
         return self.blocks.topology if self.blocks and self.blocks.is_exclusive else None
 
     @property
+    def min_free_node_cpus(self) -> int:
+        """A lower bound for the free CPUs of each node that the job can use."""
+        return 1 if self.overrides_system_cores else self.min_node_cpus
+
+    @property
+    def min_free_cpus(self) -> int:
+        """A lower bound for the free CPUs of all the job's nodes together."""
+        return self.min_nodes if self.overrides_system_cores else self.cpus
+
+    @property
     def is_simple(self) -> bool:
         """Whether any eligible nodes will do, and only free cores, memory and GRES determine their capacity."""
         return not (
             self.whole_nodes
             or self.all_memory
+            or self.boot_nodes
+            or self.needs_idle_nodes
             or self.whole_sockets
             or self.tasks_per_socket
             or self.padded_cpus
@@ -164,6 +185,8 @@ def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) 
     demand = _base_demand(
         cluster, request if specialized is None else request._replace(exclusive=0), partition, memory, gres_requests
     )
+    if request.reboot or (request.features and cluster.settings.feature_helpers):
+        demand = _with_boot_nodes(cluster, demand, request)
     fills = _fills_sockets(options, request)
     quota = demand.quota
     if quota is not None and "cr_cpu" in options and not demand.whole_nodes and demand.padded_cpus <= quota.per_node:
@@ -174,6 +197,8 @@ def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) 
         topology=partition.topology,
         blocks=block_request_of(cluster, request, partition),
         specialized_cores=specialized or 0,
+        overrides_system_cores=specialized is not None and frees_system_cores(cluster, specialized),
+        packs_at_end=cluster.settings.packs_serial_at_end and demand.cpus == demand.target_nodes == 1,
         fills_sockets=fills,
         is_cyclic=not fills and (request.cpus_per_task or 1) == 1,
         counts_threads="cr_cpu" in options,
@@ -181,6 +206,22 @@ def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) 
         one_task_per_core=request.ntasks_per_core == 1 and not request.overcommit,
     )
     return _with_gres(demand, gres_requests, request, partition, options) if gres_requests else demand
+
+
+def _with_boot_nodes(cluster: Cluster, demand: Demand, request: ResourceRequest) -> Demand:
+    """Add to a demand the nodes that must reboot for its changeable features or for --reboot."""
+    settings, helpers = cluster.settings, cluster.settings.feature_helpers
+    if helpers and (wanted := changeable_features.alternatives(settings, request.features)) is not None:
+        active, inactive = changeable_features.matching_nodes(cluster, wanted)
+        inactive = inactive if request.is_boot_user or not helpers.allowed_users else 0
+        demand = msgspec.structs.replace(demand, features=None, allowed=active | inactive, boot_nodes=inactive)
+    return msgspec.structs.replace(demand, boot_nodes=-1) if request.reboot and settings.can_reboot else demand
+
+
+@versioned
+def frees_system_cores(cluster: Cluster, count: int) -> bool:
+    """Return whether a --core-spec of `count` cores is below the number that some node reserves for the system."""
+    return any(node.system_cores.bit_count() > count for node in cluster.nodes.values())
 
 
 def _with_gres(

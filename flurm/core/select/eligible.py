@@ -32,7 +32,7 @@ def eligible_for(layout: NodeLayout, demand: Demand, partition: Partition) -> in
             and capacity_of(node) >= demand.min_node_cpus
         ):
             mask |= type_mask
-    return mask & partition.node_mask & ~demand.excluded
+    return mask & partition.node_mask & demand.allowed & ~demand.excluded
 
 
 @lru_cache(maxsize=4)

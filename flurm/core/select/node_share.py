@@ -39,6 +39,8 @@ def capacity(demand: Demand, avail: NodeAvailability) -> int:
     node, cores, memory, _ = avail
     if (demand.whole_nodes and cores != node.job_cores) or (demand.all_memory and memory < node.job_memory_mib):
         return 0
+    if demand.needs_idle_nodes and cores != node.job_cores:
+        return 0
     if demand.memory_per_node_mib > memory or memory <= 0 < node.job_memory_mib:
         return 0
     if (
@@ -131,7 +133,9 @@ def specialized_core_mask(node: Node, count: int) -> int:
 def _allowed_cores(demand: Demand, avail: NodeAvailability) -> int:
     """Return the mask of free cores that a job's core specialization and socket options allow."""
     node, cores = avail.node, avail.cores
-    if demand.specialized_cores:
+    if demand.overrides_system_cores and demand.specialized_cores < node.system_cores.bit_count():
+        cores |= node.system_cores & ~lowest_bits(node.system_cores, demand.specialized_cores)
+    elif demand.specialized_cores:
         cores &= ~specialized_core_mask(node, demand.specialized_cores)
     if demand.whole_sockets:
         cores &= sum(socket for socket in socket_masks(node) if not socket & node.job_cores & ~avail.cores)

@@ -42,6 +42,8 @@ def select_nodes(demand: Demand, free: FreeResources, candidates: int) -> Alloca
     modified, so the caller must call `free.take(allocation)`. A job that allows oversubscription uses shared cores only
     if there are too few free ones. For the network, see `topology_tree` and `topology_block`.
     """
+    if demand.boot_nodes:
+        return _select_with_reboots(demand, free, candidates)
     if demand.node_counts:
         return next(
             filter(None, (select_nodes(variant, free, candidates) for variant in _node_count_variants(demand))), None
@@ -64,6 +66,35 @@ def select_nodes(demand: Demand, free: FreeResources, candidates: int) -> Alloca
         shared_in=demand.shared_in,
         counted_in=None if quota is None else quota.partition,
     )
+
+
+def _select_with_reboots(demand: Demand, free: FreeResources, candidates: int) -> Allocation | None:
+    """Select nodes that need no reboot if they suffice, or else idle nodes.
+
+    The idle nodes are claimed whole, so that backfill keeps other jobs off them until this one starts.
+    """
+    plain, ready = replace(demand, boot_nodes=0), candidates & ~demand.boot_nodes
+    if allocation := select_nodes(plain, free, ready):
+        return allocation
+    on_idle = replace(plain, needs_idle_nodes=True, shared_in=None, jobs_per_core=1)
+    capacities = NodeCapacities(on_idle, free)
+    required = demand.required | mask_of(index for index in bit_indexes(ready & free.usable) if capacities[index])
+    if required != demand.required and required.bit_count() < demand.min_nodes:
+        allocation = select_nodes(replace(on_idle, required=required), free, candidates)
+    allocation = allocation or select_nodes(on_idle, free, candidates)
+    return None if allocation is None else allocation.with_(whole_nodes=True)
+
+
+def _select_last_node(demand: Demand, free: FreeResources, mask: int, capacities: NodeCapacities) -> Allocation | None:
+    """Allocate a serial job on the last node of the lowest weight that fits it, or return None."""
+    for group in free.layout.by_weight:
+        nodes = mask & group
+        while nodes:
+            index = nodes.bit_length() - 1
+            if capacities[index] and capacities.has_enough_gres((index,)):
+                return capacities.allocate({index: capacities[index]})
+            nodes ^= 1 << index
+    return None
 
 
 def _node_count_variants(demand: Demand) -> Iterator[Demand]:
@@ -98,7 +129,7 @@ def _select_with_topology(demand: Demand, free: FreeResources, candidates: int) 
         return _select_with_affinity(demand, free, candidates)
     if not (viable := _viable_nodes(demand, free, candidates)):
         return None
-    usable = candidates & free.usable & free.nodes_with_cores(-(-demand.min_node_cpus // free.layout.max_threads))
+    usable = candidates & free.usable & free.nodes_with_cores(-(-demand.min_free_node_cpus // free.layout.max_threads))
     nodes = demand.min_nodes
     if switches[0].block_size:
         largest = max(
@@ -228,7 +259,7 @@ def _select_with_affinity(demand: Demand, free: FreeResources, candidates: int) 
 def _viable_nodes(demand: Demand, free: FreeResources, candidates: int) -> int:
     """Return the mask of candidates that meet the per-node minimums, or 0 if they are clearly too few."""
     max_threads = free.layout.max_threads
-    mask = candidates & free.usable & free.nodes_with_cores(-(-demand.min_node_cpus // max_threads))
+    mask = candidates & free.usable & free.nodes_with_cores(-(-demand.min_free_node_cpus // max_threads))
     if demand.memory_per_node_mib:
         mask &= free.nodes_with_memory(demand.memory_per_node_mib)
     elif demand.memory_per_cpu_mib:
@@ -239,7 +270,7 @@ def _viable_nodes(demand: Demand, free: FreeResources, candidates: int) -> int:
         mask = free.nodes_with_gres(request, request.min_per_node(1, demand.sockets), mask)
     if demand.required & ~mask or not demand.min_nodes <= min(mask.bit_count(), demand.max_nodes):
         return 0
-    if mask.bit_count() < demand.cpus and free.cores_in(mask) * min(demand.threads, max_threads) < demand.cpus:
+    if mask.bit_count() < demand.cpus and free.cores_in(mask) * min(demand.threads, max_threads) < demand.min_free_cpus:
         return 0
     return mask
 
@@ -249,6 +280,9 @@ def _select_flat(demand: Demand, free: FreeResources, candidates: int) -> Alloca
     if not (mask := _viable_nodes(demand, free, candidates)):
         return None
     capacities = NodeCapacities(demand, free)
+    is_serial = demand.packs_at_end and not (demand.required or demand.least_loaded or "*" in (demand.features or ""))
+    if is_serial and (allocation := _select_last_node(demand, free, mask, capacities)):
+        return allocation
     if demand.gres:
         is_single = demand.target_nodes == 1 and demand.is_simple
         if is_single and (index := capacities.best_fit(_lowest_weight_nodes(free, mask), demand.cpus)) is not None:

@@ -130,7 +130,8 @@ def infeasibility_of(
         return Infeasibility(reason=Reason.TOO_MUCH_MEMORY)
     max_cpus = partition.max_cpus_per_node
     if demand.cpus > sum(
-        (type_mask & node_mask).bit_count() * min(node.job_cpus, max_cpus)
+        (type_mask & node_mask).bit_count()
+        * min(node.cpus if demand.overrides_system_cores else node.job_cpus, max_cpus)
         for node, type_mask in layout.node_types
         if type_mask & node_mask
     ):

@@ -54,6 +54,9 @@ class ResourceRequest(NamedTuple):
     bit_flags: int
     task_distribution: int | None
     core_spec: int | None
+    reboot: bool
+    is_boot_user: bool
+    extra_constraint: str | None
     tres_per_job: str | None
     tres_per_node: str | None
     tres_per_socket: str | None

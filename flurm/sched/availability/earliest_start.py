@@ -45,7 +45,7 @@ def need_of(demand: Demand, layout: NodeLayout, candidates: int) -> Need:
         needs_total = demand.max_nodes == 1 and request.is_job_level
         gres.append((request, request.per_job if needs_total else request.min_per_node(1, demand.sockets)))
     memory_mib = demand.memory_per_node_mib or demand.memory_per_cpu_mib * cpus
-    return max(cores, -(-cpus // threads)), memory_mib, tuple(gres)
+    return cores if demand.overrides_system_cores else max(cores, -(-cpus // threads)), memory_mib, tuple(gres)
 
 
 class StartSearch:
@@ -192,8 +192,10 @@ class StartSearch:
             for held in profile.holders(time_s, time_s + self._duration_s):
                 used |= held.cores if held.counted_in == demand.quota.partition else 0
             cores = demand.quota.allowed_cores(layout.nodes[node], cores, used & layout.all_cores[node])
-        if demand.whole_nodes and cores != layout.all_cores[node]:
+        if (demand.whole_nodes or demand.boot_nodes >> node & 1) and cores != layout.all_cores[node]:
             return 0
+        if demand.overrides_system_cores:
+            cores |= layout.nodes[node].system_cores
         if demand.all_memory and memory < layout.all_memory[node]:
             return 0
         threads = min(demand.threads, layout.nodes[node].cpus_per_core) if layout.max_threads > 1 else 1

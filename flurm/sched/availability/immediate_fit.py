@@ -116,7 +116,7 @@ class ImmediateFit:
     def viable_nodes(self, demand: Demand, candidates: int, duration_s: int) -> int:
         """Return the mask of the candidates that meet a demand's per-node minimums, or 0 if they are too few."""
         free, end_s, sharing = self._free, self._now_s + duration_s, None
-        nodes, cores = candidates & free.usable, -(-demand.min_node_cpus // free.layout.max_threads)
+        nodes, cores = candidates & free.usable, -(-demand.min_free_node_cpus // free.layout.max_threads)
         if demand.whole_nodes:
             cores = max(cores, free.layout.fewest_cores(nodes))
         if demand.shared_in is not None:
@@ -142,7 +142,7 @@ class ImmediateFit:
             return 0
         if sharing or count * demand.min_node_cpus >= demand.cpus:
             return nodes
-        return nodes if free.cores_in(nodes) * free.layout.max_threads >= demand.cpus else 0
+        return nodes if free.cores_in(nodes) * free.layout.max_threads >= demand.min_free_cpus else 0
 
     def _without_shortages(self, nodes: int, need: Need, sharing: Sharing, end_s: int) -> int:
         """Return the nodes of a mask whose profiles meet a need from now until `end_s`."""

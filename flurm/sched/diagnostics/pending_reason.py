@@ -470,6 +470,7 @@ _REASON_TEMPLATES = {
     Reason.PARTITION_CONFIG: (
         "cannot start as requested: {where} does not allow its user, or has fewer than {spec.cpus} CPUs"
     ),
+    Reason.CONSTRAINTS: "is waiting for enough nodes in {where} whose Extra data satisfies its --extra",
     Reason.BAD_CONSTRAINTS: "cannot start as requested: no nodes in {where} satisfy its constraints",
     Reason.TOO_MUCH_MEMORY: "cannot start as requested: it needs more memory than {where} allows",
     Reason.ACCOUNT_NOT_ALLOWED: "cannot start as requested: {where} does not allow account {spec.account}",

@@ -22,6 +22,7 @@ from flurm.core.records.burst_buffer import BufferFunction
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason, SleepState
 from flurm.core.records.jobs import Dependency, Job, JobSpec
+from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.tables import put_node
 from flurm.core.recovery import outstanding_effects
@@ -177,6 +178,11 @@ class WhatIfSimulation:
         for name in sorted(before.rebooting):
             if (node := before.nodes[name]).flags & NodeFlag.REBOOT_ISSUED:
                 self.cluster = put_node(self.cluster, reboots.complete_reboot(self.cluster, node, self.now_s))
+            elif (boot := node.job_boot) is not None and not boot.has_returned:
+                facts = (node.facts or NodeFacts()).with_(active_helper_features=boot.features)
+                self.cluster = put_node(self.cluster, node.with_(facts=facts, job_boot=boot.with_(has_returned=True)))
+        if any(before.nodes[name].job_boot for name in before.rebooting):
+            self.execute(c.RebootTick(now_s=self.now_s))
         while self._finish_programs(_BLOCKING_PROGRAMS) | self._simulate_power_saving():
             pass
         return self.cluster is not before

@@ -154,7 +154,7 @@ def _node_request(group: JobGroup, entry: QueueEntry, cycle: SchedulingCycle) ->
         request.queues = tuple((shape.partition.name, shape.reservation) for shape in named)
     demands = [shape.demand for shape in shapes]
     if demands and not any(demand.shared_in for demand in demands):
-        request.min_cpus = min(demand.min_node_cpus for demand in demands)
+        request.min_cpus = min(demand.min_free_node_cpus for demand in demands)
         request.min_memory_mib = min(d.memory_per_node_mib or d.memory_per_cpu_mib * d.min_node_cpus for d in demands)
     if shapes and not (spec.prefer or spec.time_min_min):
         request.min_duration_s = 1 << min(shape.duration_s for shape in shapes).bit_length() >> 1

@@ -101,7 +101,7 @@ def test_unsupported_options_are_noted():
     ) == [
         "node n[1-2]: FLURM does not support Topology=a:b (topology a is not defined)",
         "job 70000: FLURM does not support --resv-ports",
-        "job 70001: FLURM does not support --mem-update, --reboot",
+        "job 70001: FLURM does not support --mem-update, --reboot without RebootProgram or before machine version 6",
     ]
 
 

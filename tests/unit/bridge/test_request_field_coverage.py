@@ -77,7 +77,6 @@ STORED_ONLY_FIELDS = {
     "sbatch tells srun by a variable": "mem_bind mem_bind_type",
     "a job always waits for all its nodes": "wait_all_nodes",
     "a job gets what it needs, or whole nodes": "max_cpus",
-    "refused": "reboot",
 }
 
 

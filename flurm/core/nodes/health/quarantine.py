@@ -43,7 +43,7 @@ def may_return(cluster: Cluster, node: Node, now_s: int) -> bool:
     """Return whether a quarantined node's hold time is over, and no reboot or power-down relies on its drain."""
     if not is_quarantined(cluster, node) or now_s < cluster.quarantines[node.name].until_s:
         return False
-    return node.is_up and node.reboot is None and not node.flags & NodeFlag.POWER_DOWN
+    return node.is_up and node.reboot is None and node.job_boot is None and not node.flags & NodeFlag.POWER_DOWN
 
 
 def drain(cluster: Cluster, command: QuarantineNode) -> Outcome:

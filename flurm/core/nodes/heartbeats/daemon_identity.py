@@ -99,7 +99,7 @@ def is_awake_flurmd(node: Node) -> bool:
 
 def is_offline(node: Node) -> bool:
     """Return whether power saving or a reboot has stopped the node's daemon."""
-    return bool(node.sleep or node.flags & _OFFLINE_FLAGS)
+    return bool(node.sleep or node.is_booting_for_job or node.flags & _OFFLINE_FLAGS)
 
 
 def format_address(node: Node) -> str:

@@ -309,7 +309,7 @@ def _on_ping_missed(state: Liveness, event: events.PingMissed, node: Node | None
 
 def _count_missed_ping(state: Liveness, event: events.PingMissed, node: Node | None, context: Context) -> Transition:
     """Mark a node as not responding on its first missed ping, and as DOWN after too many missed heartbeats."""
-    if node is not None and (node.sleep or node.is_powered_off):
+    if node is not None and (node.sleep or node.is_powered_off or node.is_booting_for_job):
         return replace(state, contact=Contact.ASLEEP, missed_pings=0, missed_heartbeats=0), []
     state = replace(
         state,

@@ -18,15 +18,18 @@ from flurm.core.scripts.results import launch_if_ready
 from flurm.core.select import gres_select
 
 
-def await_nodes(cluster: Cluster, job: Job, component_allocations: Iterable[Allocation]) -> tuple[Cluster, Job]:
-    """Mark a newly allocated job CONFIGURING if any of its or its hetjob's nodes must power up first."""
-    if cluster.settings.power is None:
+def await_nodes(
+    cluster: Cluster, job: Job, component_allocations: Iterable[Allocation], *, will_boot: bool = False
+) -> tuple[Cluster, Job]:
+    """Mark a newly allocated job CONFIGURING if any of its or its hetjob's nodes must power up or reboot first."""
+    has_power_saving = cluster.settings.power is not None
+    if not (has_power_saving or cluster.rebooting or will_boot):
         return cluster, job
     nodes = [cluster.nodes[name] for name in job.node_names]
-    for node in nodes if cluster.partitions[job.partition].powers_down_on_idle else ():
+    for node in nodes if has_power_saving and cluster.partitions[job.partition].powers_down_on_idle else ():
         cluster = put_node(cluster, node.with_(flags=node.flags | NodeFlag.POWER_DOWN))
     nodes += [node for allocation in component_allocations for node in cluster.nodes_in(allocation.node_mask)]
-    if any(node.sleep for node in nodes):
+    if will_boot or any((has_power_saving and node.sleep) or node.job_boot for node in nodes):
         job = job.with_(flags=job.flags | JobFlag.CONFIGURING | JobFlag.POWER_UP_NODE, launch="prolog")
     return cluster, job
 
@@ -34,7 +37,8 @@ def await_nodes(cluster: Cluster, job: Job, component_allocations: Iterable[Allo
 def are_nodes_up(cluster: Cluster, job: Job) -> bool:
     """Return whether all nodes of the job and of its waiting hetjob components have powered up."""
     waiting = (component for component in cluster.components_of(job) if component.awaits_power_up)
-    return not any(cluster.nodes[name].sleep for component in waiting for name in component.node_names)
+    nodes = (cluster.nodes[name] for component in waiting for name in component.node_names)
+    return not any(node.sleep or node.job_boot for node in nodes)
 
 
 def launch_after_power_up(cluster: Cluster, job: Job, now_s: int) -> Outcome:

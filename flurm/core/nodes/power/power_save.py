@@ -103,7 +103,7 @@ def _classify_nodes(cluster: Cluster, power: PowerSaving, now_s: int) -> tuple[P
             actions.powered_down.append(node)
         elif node.sleep and (node.jobs or flags & _POWER_UP):
             actions.to_resume.append(node)
-        elif node.jobs or node.reboot:
+        elif node.jobs or node.reboot or node.job_boot:
             continue
         elif flags & _POWER_DOWN:
             actions.to_suspend.append(node)
@@ -164,7 +164,7 @@ def tick(cluster: Cluster, command: PowerSaveTick) -> Outcome:
             suspended=(*_within_last_minute(cluster.suspended, now_s), (now_s, len(actions.to_suspend)))
         )
     cluster, _, job_effects = _fail_timed_out_nodes(cluster, power, actions.timed_out, now_s, timeout_s)
-    cluster, _, launches = _launch_ready_jobs(cluster, now_s)
+    cluster, _, launches = launch_ready_jobs(cluster, now_s)
     cluster = cluster.with_(nodes_changed_s=now_s, jobs_changed_s=now_s)
     return Outcome(cluster, effects=(*job_effects, *launches, ScheduleSoon()))
 
@@ -230,7 +230,7 @@ def _fail_timed_out_nodes(
     return Outcome(cluster, effects=tuple(effects))
 
 
-def _launch_ready_jobs(cluster: Cluster, now_s: int) -> Outcome:
+def launch_ready_jobs(cluster: Cluster, now_s: int) -> Outcome:
     """Restart the clocks of the jobs whose nodes have all powered up, and launch those that are ready."""
     effects: list[Effect] = []
     for job_id in _jobs_ready_to_launch(cluster):
@@ -283,5 +283,5 @@ def _disable_power_saving(cluster: Cluster, now_s: int) -> Outcome:
             cluster = _release_completing_jobs(cluster, name, now_s)
             effects += job_effects
         cluster = put_node(cluster, states.without_power_saving(cluster.nodes[name]))
-    cluster, _, launches = _launch_ready_jobs(cluster, now_s)
+    cluster, _, launches = launch_ready_jobs(cluster, now_s)
     return Outcome(cluster, effects=(*effects, *launches))
