@@ -192,7 +192,7 @@ def _dispatch(request: RequestReceived, session: ClientSession) -> tuple[int, An
     """Handle an accounting request, update the RPC statistics and return the reply's type and body."""
     backend, started_s = session.backend, time.monotonic()
     if backend.connection_type is PersistTarget.CONTROLLER:
-        backend.on_registry_changed()
+        backend.on_registry_changed(getattr(request.record, "update_list", ()))
         return MessageType.RESPONSE_SLURM_RC, ReturnCode()
     from flurm.accounting.requests import handle_request  # imports SQLAlchemy
 

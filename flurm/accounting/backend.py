@@ -27,6 +27,7 @@ from flurm.core.records.registry import ClusterRecord, Registry, Row
 from flurm.net.persistent import PersistentRpcError
 from flurm.storage.errors import StorageError
 from protocol.errno import Errno
+from protocol.messages import DbUpdateObject
 from protocol.persist import PersistTarget
 
 __all__ = ["AccountingBackend"]
@@ -154,7 +155,7 @@ class AccountingBackend(ABC):
         """
         raise AccountingUnavailableError("a federation needs an accounting daemon")
 
-    def on_registry_changed(self) -> None:
+    def on_registry_changed(self, updates: Sequence[DbUpdateObject]) -> None:
         """Hook called when the accounting daemon announces a change to its registry."""
 
     def backlog(self) -> int:

@@ -13,12 +13,13 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.event_types import AccountingEvent, FlurmEventType, JobText
 from flurm.accounting.events.jobs import make_db_index
 from flurm.accounting.history import usage
+from flurm.accounting.registry.filters import with_descendants
 from flurm.accounting.registry.transaction import validate_name
 from flurm.accounting.session import ClientSession
 from flurm.bridge.accounting import to_wire
 from flurm.bridge.accounting.name_filters import list_rows
 from flurm.bridge.sanitize import sanitize_record
-from flurm.core.records.registry import ClusterRecord, Registry
+from flurm.core.records.registry import TABLES, Association, ClusterRecord, Registry, Row, User, WcKey
 from protocol import messages as wire
 from protocol.constants import NO_VAL64, JobFlag, MessageType
 from protocol.constants import DbdMessageType as Dbd
@@ -130,12 +131,13 @@ def build_registry_updates(before: Registry, after: Registry, cluster: str) -> l
     They cover the cluster's TRES, QOS, users, associations, wckeys, licenses and federation. They are ordered so that
     no record is referenced before it is added or after it is removed.
     """
-    previous, current, changes, removals = (
-        _records_for_cluster(before, cluster),
-        _records_for_cluster(after, cluster),
-        [],
-        [],
-    )
+    changed = [row for row in after.rows_since(before) if getattr(row, "cluster", cluster) == cluster]
+    version = after.sites.get(cluster, ClusterRecord(cluster)).version
+    affected = _affected_rows(changed, after, cluster, version)
+    previous, current = (_records_for_cluster(item, cluster, affected, version) for item in (before, after))
+    # A limit that is set to the inherited value leaves the record as it was, but FLURM's controllers store it.
+    edited = {("ASSOC", row.id) for row in changed if isinstance(row, Association)}
+    changes, removals = [], []
     user_names = {(previous["ASSOC"].get(key, new).user, new.user) for key, new in current["ASSOC"].items()}
     for old_name, name in (pair for pair in user_names if pair[0] != pair[1]):
         previous["USER"][name] = previous["USER"].pop(old_name)
@@ -144,7 +146,7 @@ def build_registry_updates(before: Registry, after: Registry, cluster: str) -> l
         modified = [
             (previous[kind][key], record)
             for key, record in current[kind].items()
-            if previous[kind].get(key, record) != record
+            if key in previous[kind] and (previous[kind][key] != record or (kind, key) in edited)
         ]
         changes.append((f"ADD_{kind}", [record for key, record in current[kind].items() if key not in previous[kind]]))
         changes.append((f"MODIFY_{kind}", [_mark_cleared_fields(*pair) for pair in modified]))
@@ -180,24 +182,45 @@ def _all_federations(registry: Registry) -> list[wire.DbFederation]:
     return [*map(to_wire.RegistryView(as_last_seen).federation, list_rows(registry.federations))]
 
 
-def _records_for_cluster(registry: Registry, cluster: str) -> dict[str, dict[object, Any]]:
+def _affected_rows(changed: list[Row], registry: Registry, cluster: str, version: int) -> list[Row]:
+    """Return the changed rows and the cluster's other rows whose wire records are derived from them."""
+    associations = [row for row in changed if isinstance(row, Association)]
+    affected = [*changed, *with_descendants(registry, associations)]
+    if any(not row.user for row in associations):  # a coordinator's record lists subaccounts
+        affected += (user for user in registry.users.values() if user.coordinates)
+    if users := {row.name for row in changed if isinstance(row, User)}:  # for their uids and defaults
+        affected += (row for row in registry.associations.values() if row.user in users)
+        affected += (row for row in registry.wckeys.values() if row.user in users)
+    if associations and version <= Version.V23_02:  # these releases number the whole tree
+        affected += registry.associations.values()
+    return [row for row in affected if getattr(row, "cluster", cluster) == cluster]
+
+
+def _records_for_cluster(
+    registry: Registry, cluster: str, affected: list[Row], version: int
+) -> dict[str, dict[object, Any]]:
     """Return the accounting records that a cluster's controller caches, by kind and then by key.
 
-    The kinds are TRES, QOS, USER, ASSOC, WCKEY and RES. Users are keyed by name, the others by ID.
+    The kinds are TRES, QOS, USER, ASSOC, WCKEY and RES. Users are keyed by name, the others by ID. Users,
+    associations and wckeys are limited to the keys of the `affected` rows.
     """
-    view = to_wire.RegistryView(registry)
-    associations = sorted(
-        (row for row in list_rows(registry.associations) if row.cluster == cluster), key=view.sort_key
-    )
+
+    def select(kind: type[Row]) -> list[Any]:
+        """Return this registry's version of the affected rows of one type, except deleted ones."""
+        table = getattr(registry, TABLES[kind])
+        return list_rows({row.key: table[row.key] for row in affected if type(row) is kind and row.key in table})
+
+    view = to_wire.RegistryView(registry, version)
+    associations = sorted(select(Association), key=view.sort_key)
     licenses = [
         to_wire.resource_record(row, [cluster]) for row in list_rows(registry.resources) if cluster in row.allowed
     ]
     return {
         "TRES": {row.id: to_wire.tres_record(row) for row in list_rows(registry.tres)},
         "QOS": {row.id: view.qos(row) for row in list_rows(registry.qos)},
-        "USER": {row.name: view.user(row, cluster) for row in list_rows(registry.users)},
+        "USER": {row.name: view.user(row, cluster) for row in select(User)},
         "ASSOC": {row.id: view.association(row) for row in associations},
-        "WCKEY": {row.id: view.wckey(row) for row in list_rows(registry.wckeys) if row.cluster == cluster},
+        "WCKEY": {row.id: view.wckey(row) for row in select(WcKey)},
         "RES": {
             resource.id: replace(resource, clus_res_list=None, has_clus_res=0, clus_res_rec=share)
             for resource in licenses

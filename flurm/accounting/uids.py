@@ -27,7 +27,7 @@ MISSING_USER_GRACE_S = 600.0
 
 
 class UidResolver:
-    """A periodic background lookup of the uids of accounting users. Not thread-safe."""
+    """A periodic background lookup of the uids of accounting users. `poll_changes` must not overlap other calls."""
 
     def __init__(self) -> None:
         """Schedule the first uid lookups of all accounting users and of the frequently checked ones."""
@@ -43,7 +43,7 @@ class UidResolver:
         """Return, by user name, the uids that resolve within `wait_s`. `poll_changes` reports the rest."""
         if names:
             wait([self._look_up(map(User, names), Registry())], wait_s)
-        return {name: self._changes.pop(name)[1] for name in names if name in self._changes}
+        return {name: change[1] for name in names if (change := self._changes.pop(name, None))}
 
     def poll_changes(self, registry: Registry, requester_uids: Callable[[], Iterable[int]]) -> list[User]:
         """Start any due lookups and return updated rows for the users whose uid has changed.

@@ -41,8 +41,8 @@ def execute_admin_request(request: AdminRequest, system: ControllerSystem) -> Re
     match request:
         case Reconfigure():
             return env.control.reconfigure()
-        case ReadAccounts() if env.accounts is not None:
-            env.accounts.on_registry_changed()
+        case ReadAccounts(updates) if env.accounts is not None:
+            env.accounts.on_registry_changed(updates)
         case TakeOver():
             return _take_over(system)
         case Shutdown():

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from protocol.messages import DbUpdateObject
+
 __all__ = [
     "AdminRequest",
     "Notify",
@@ -66,6 +68,9 @@ class Notify(msgspec.Struct, frozen=True):
 
 class ReadAccounts(msgspec.Struct, frozen=True):
     """A request to reload users, accounts, associations and QOS from the accounting daemon."""
+
+    updates: tuple[DbUpdateObject, ...] = ()
+    """The announced changes. Without any, everything is reloaded."""
 
 
 AdminRequest = ReadAccounts | Reconfigure | Shutdown | SetLogLevel | SetDebugFlags | Show | TakeOver | Notify

@@ -502,14 +502,19 @@ def set_dampening_factor(record: wire.SetFsDampeningFactor, context: Context) ->
 def handle_accounting_update(record: object, context: Context) -> Action:
     """Handle ACCOUNTING_UPDATE_MSG and related messages from the accounting daemon.
 
-    The updates in the message are not trusted, so users, associations and QOS are reloaded from the daemon instead. The
+    The updates in the message are not trusted, so the records that they name are reloaded from the daemon instead. The
     exception is sacctmgr's RawUsage=, which arrives in no other way.
     """
-    updates = {item.type: item.objects or () for item in getattr(record, "update_list", ())}
+    announced = tuple(getattr(record, "update_list", ()))
+    updates = {item.type: item.objects or () for item in announced}
     associations = tuple(item.id for item in updates.get(UpdateType.REMOVE_ASSOC_USAGE, ()))
     if (qos := dict(map(_parse_qos_usage, updates.get(UpdateType.UPDATE_QOS_USAGE, ())))) or associations:
         return to_job_manager(SetUsage(context.uid, associations, qos, now_s=context.now_s))
-    return ReadAccounts() if context.cluster.accounting.backend == "daemon" else Rejected(Refusal.INVALID_ARGUMENT)
+    return (
+        ReadAccounts(announced)
+        if context.cluster.accounting.backend == "daemon"
+        else Rejected(Refusal.INVALID_ARGUMENT)
+    )
 
 
 def _parse_qos_usage(record: wire.DbQos | wire.DbQosWithUsage) -> tuple[int, float]:

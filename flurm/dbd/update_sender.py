@@ -64,7 +64,11 @@ class UpdateSender:
         Returns immediately after a failed delivery.
         """
         with self._changed:
-            self._changed.wait_for(lambda: self._retry_delay_s or not self._is_sending, until_s - time.monotonic())
+            version = self._latest.version  # later changes of other clients must not prolong the wait
+            self._changed.wait_for(
+                lambda: self._retry_delay_s or not self._is_sending or self._known.version >= version,
+                until_s - time.monotonic(),
+            )
 
     def reset_backoff(self) -> None:
         """Allow an immediate retry, because the controller has registered again."""

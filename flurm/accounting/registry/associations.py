@@ -253,7 +253,8 @@ def remove_rows(rows: list[Association], txn: RegistryTransaction) -> wire.DbdLi
     for row in rows:
         txn.update_row(Dbd.DBD_REMOVE_ASSOCS, row, deleted=True)
     remaining: dict[tuple[str, str], set[str]] = {}
-    for row in list_rows(txn.registry.associations):
+    users = {row.user for row in rows}
+    for row in (item for item in txn.registry.associations.values() if item.user in users and not item.deleted):
         remaining.setdefault((row.cluster, row.user), set()).add(row.account)
     without_default = []
     for row in (row for row in rows if row.user):

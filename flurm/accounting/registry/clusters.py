@@ -29,7 +29,7 @@ def _find_matching(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[C
 
 def get(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[wire.DbCluster]:
     """Return the matching clusters as slurmdbd records, without their TRES, nodes or usage."""
-    return [*map(to_wire.RegistryView(txn.registry).cluster, _find_matching(cond, txn))]
+    return [*map(to_wire.RegistryView(txn.registry, txn.version).cluster, _find_matching(cond, txn))]
 
 
 def _update(action: int, row: ClusterRecord, record: wire.DbCluster, txn: RegistryTransaction) -> None:

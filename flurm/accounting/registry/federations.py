@@ -39,7 +39,7 @@ def _find_matching(cond: wire.DbFederationCond, txn: RegistryTransaction) -> lis
 
 def get(cond: wire.DbFederationCond, txn: RegistryTransaction) -> wire.DbdFederations:
     """Handle DBD_GET_FEDERATIONS: return the matching federations with all their clusters."""
-    return wire.DbdFederations([*map(RegistryView(txn.registry).federation, _find_matching(cond, txn))])
+    return wire.DbdFederations([*map(RegistryView(txn.registry, txn.version).federation, _find_matching(cond, txn))])
 
 
 def add(request: wire.DbdFederations, txn: RegistryTransaction) -> None:

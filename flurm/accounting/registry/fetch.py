@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any
 
+from flurm.accounting.registry.scope import Scope
 from flurm.bridge.accounting import limits, tres
+from flurm.bridge.accounting.name_filters import rows_of_users
 from flurm.bridge.sanitize import sanitize_record
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import (
+    ROOT,
     Association,
     ClusterRecord,
     Federation,
@@ -27,7 +31,7 @@ from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 
-__all__ = ["diff_rows", "fetch_registry_rows"]
+__all__ = ["diff_rows", "fetch_changed_rows", "fetch_registry_rows"]
 
 
 def fetch_registry_rows(
@@ -42,21 +46,104 @@ def fetch_registry_rows(
     `uids_of` resolves the other users' names.
     """
     call_dbd = partial(_call_and_sanitize, call_dbd)
-    cond = wire.DbAssocCond(None, [cluster], without_parent_limits=1, with_raw_qos=1)
+    # Rows are read before those that they refer to, so that a concurrent addition leaves no dangling reference.
+    owned = list(_fetch_users(call_dbd, cluster, uids_of, cached, None))
+    yield from _fetch_shared_tables(call_dbd, cluster, cached)
+    yield from owned
+
+
+def fetch_changed_rows(
+    call_dbd: Callable[[int, Any], Any],
+    cluster: str,
+    uids_of: Callable[[list[str]], dict[str, int | None]],
+    cached: Registry,
+    scope: Scope,
+) -> list[Row]:
+    """Return the updated and deleted rows that bring the `scope` of `cached` up to date.
+
+    Everything is read if those rows do not fit the rest of `cached`, which has then missed a change.
+    """
+    if not scope.is_everything and cluster in cached.sites:
+        fetched = list(_fetch_scope(partial(_call_and_sanitize, call_dbd), cluster, uids_of, cached, scope))
+        rows = diff_rows(Registry().with_rows(_rows_in_scope(cached, scope)), fetched)
+        updated = cached.with_rows(rows)
+        if all(_reaches_root(updated, row) for row in rows if isinstance(row, Association) and not row.deleted):
+            return rows
+    return diff_rows(cached, list(fetch_registry_rows(call_dbd, cluster, uids_of, cached)))
+
+
+def _fetch_scope(
+    call_dbd: Callable[[int, Any], Any],
+    cluster: str,
+    uids_of: Callable[[list[str]], dict[str, int | None]],
+    cached: Registry,
+    scope: Scope,
+) -> Iterator[Row]:
+    """Yield the daemon's rows in a partial scope."""
+    if scope.users:
+        yield from _fetch_users(call_dbd, cluster, uids_of, cached, [*sorted(scope.users)])
+    if scope.accounts:
+        records = _fetch_associations(call_dbd, cluster, [*sorted(scope.accounts)], [""])
+        yield from (_association_row(record, cluster) for record in records if not record.user)
+    if scope.has_shared_tables:
+        yield from _fetch_shared_tables(call_dbd, cluster, cached)
+
+
+def _rows_in_scope(cached: Registry, scope: Scope) -> Iterator[Row]:
+    """Yield the cached rows in a partial scope."""
+    if scope.users:
+        yield from rows_of_users(cached.users.values(), scope.users, "name")
+        yield from rows_of_users(cached.associations.values(), scope.users)
+        yield from rows_of_users(cached.wckeys.values(), scope.users)
+    if scope.accounts:
+        yield from (row for row in cached.associations.values() if not row.user and row.account in scope.accounts)
+    if scope.has_shared_tables:
+        for table in (cached.sites, cached.federations, cached.tres, cached.qos, cached.resources):
+            yield from table.values()
+
+
+def _reaches_root(registry: Registry, row: Association) -> bool:
+    """Return whether all ancestors of an association exist and form no cycle."""
+    lineage = list(islice(registry.lineage(row), len(registry.associations)))
+    return lineage[-1].account == ROOT and not any(item.deleted for item in lineage)
+
+
+def _fetch_associations(
+    call_dbd: Callable[[int, Any], Any], cluster: str, accounts: list[str | None] | None, users: list[str | None] | None
+) -> Sequence[Any]:
+    """Return the matching association records without inherited limits."""
+    cond = wire.DbAssocCond(accounts, [cluster], user_list=users, without_parent_limits=1, with_raw_qos=1)
     cond.flags = AssocCondFlag.WOPL | AssocCondFlag.RAW_QOS
-    assocs = call_dbd(Dbd.DBD_GET_ASSOCS, cond).items or ()
-    keys = call_dbd(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond([cluster])).items or ()
+    return call_dbd(Dbd.DBD_GET_ASSOCS, cond).items or ()
+
+
+def _fetch_users(
+    call_dbd: Callable[[int, Any], Any],
+    cluster: str,
+    uids_of: Callable[[list[str]], dict[str, int | None]],
+    cached: Registry,
+    names: list[str | None] | None,
+) -> Iterator[Row]:
+    """Yield the named users with their associations and wckeys. None selects all, and account associations too."""
+    assocs = _fetch_associations(call_dbd, cluster, None, names)
+    keys = call_dbd(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond([cluster], user_list=names)).items or ()
+    cond = wire.DbUserCond(assoc_cond=wire.DbAssocCond(user_list=names), with_coords=1)
+    users = call_dbd(Dbd.DBD_GET_USERS, cond).items or ()
+    known = filter(None, (cached.users.get(record.name) for record in users))
+    uids = {user.name: user.uid for user in known if not user.deleted}
+    uids |= uids_of([record.name for record in users if record.name not in uids])
+    yield from _user_rows(users, uids, cluster, assocs, keys)
+    yield from (_association_row(record, cluster) for record in assocs)
+    yield from (WcKey(cluster, record.user, record.name, record.id) for record in keys)
+
+
+def _fetch_shared_tables(call_dbd: Callable[[int, Any], Any], cluster: str, cached: Registry) -> Iterator[Row]:
+    """Yield the cluster, its federation, and the TRES, QOS and resources."""
     yield ClusterRecord(cluster)
     yield from _fetch_federation(call_dbd, cluster, cached)
     for record in call_dbd(Dbd.DBD_GET_TRES, wire.DbTresCond()).items or ():
         yield Tres(tres.format_name(record.type, record.name), record.id)
     yield from _fetch_qos(call_dbd)
-    users = call_dbd(Dbd.DBD_GET_USERS, wire.DbUserCond(with_coords=1)).items or ()
-    uids = {name: user.uid for name, user in cached.users.items() if not user.deleted}
-    uids |= uids_of([record.name for record in users if record.name not in uids])
-    yield from _user_rows(users, uids, cluster, assocs, keys)
-    yield from (_association_row(record, cluster) for record in assocs)
-    yield from (WcKey(cluster, record.user, record.name, record.id) for record in keys)
     yield from _fetch_resources(call_dbd, cluster)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from flurm.accounting.registry.transaction import RegistryTransaction
-from flurm.bridge.accounting.name_filters import lowercase_names, matches_filter
+from flurm.bridge.accounting.name_filters import lowercase_names, matches_filter, rows_of_users
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.registry import Association, Registry
 from protocol.dbd_constants import AssocCondFlag as Flag
@@ -65,7 +65,7 @@ def _filter_by_user_and_account(
 ) -> list[Association]:
     """Keep the associations of the requested users and accounts, including subaccounts with SUB_ACCTS."""
     if users := set(lowercase_names(cond.user_list)):
-        rows = [row for row in rows if row.user in users]
+        rows = rows_of_users(rows, users)
     if (accounts := set(lowercase_names(cond.acct_list))) and Flag.SUB_ACCTS in flags:
         rows = [row for row in rows if any(item.account in accounts for item in registry.lineage(row))]
     elif accounts:

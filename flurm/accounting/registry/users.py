@@ -275,7 +275,7 @@ def remove(cond: wire.DbUserCond, txn: RegistryTransaction) -> wire.DbdLines:
         _check_removable(row, txn)
         if not all(map(txn.can_manage, row.coordinates)):
             raise access_denied_error()
-    assocs = [item for item in list_rows(txn.registry.associations) if item.user in rows]
+    assocs = list_rows({item.key: item for item in txn.registry.associations.values() if item.user in rows})
     if error_reply := associations.remove_rows(assocs, txn):
         return error_reply
     txn.put(*(item.with_(deleted=True) for item in txn.registry.wckeys.values() if item.user in rows))

@@ -6,7 +6,7 @@ import zlib
 from collections.abc import Iterable
 
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, list_reply, validate_name
-from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
+from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter, rows_of_users
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.registry import ClusterRecord, Registry, User, WcKey
 from flurm.net.persistent import PersistentRpcError
@@ -34,12 +34,14 @@ def find_wckeys(cond: wire.DbWckeyCond, txn: RegistryTransaction, others: Iterab
     With PrivateData=users, only the client's own are returned.
     """
     users = txn.registry.users
-    rows = list_rows({wckey.key: wckey for wckey in others} | dict(txn.registry.wckeys), cond.with_deleted)
+    rows = [*others, *txn.registry.wckeys.values()]
+    if cond.user_list:
+        rows = rows_of_users(rows, set(lowercase_names(cond.user_list)))
+    rows = list_rows({row.key: row for row in rows}, cond.with_deleted)
     return [
         row
         for row in sorted(rows, key=lambda row: (row.cluster, row.name))
         if matches_filter(row.name, cond.name_list)
-        and matches_filter(row.user, cond.user_list)
         and matches_filter(row.cluster, cond.cluster_list)
         and matches_filter(row.id, cond.id_list)
         and (not cond.only_defs or users.get(row.user, User("")).default_wckeys.get(row.cluster) == row.name)

@@ -10,11 +10,9 @@ new events. Slurm has no message for the audit trail, so that stays in each cont
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 import zlib
-from collections.abc import Callable, Iterable
-from functools import partial
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,10 +27,10 @@ from flurm.accounting.event_types import AccountingEvent, FlurmEventType, JobTex
 from flurm.accounting.events import full_state_events, job_state_events, job_text_events
 from flurm.accounting.events.nodes import cluster_tres_record, down_node_events
 from flurm.accounting.outbox import EventBatch, Outbox
-from flurm.accounting.registry.fetch import diff_rows, fetch_registry_rows
 from flurm.accounting.restore_corrections import build_restore_corrections
 from flurm.config.accounting import accounting_addresses
 from flurm.controller.accounting.embedded import EmbeddedBackend
+from flurm.controller.accounting.registry_sync import RegistrySync
 from flurm.core.commands import AccountingAcked
 from flurm.net.persistent import PersistentConnection, PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
@@ -47,7 +45,7 @@ from protocol.dbd_nested import NestedMessage, pack_messages, unpack_messages
 from protocol.errno import Errno
 from protocol.errors import EncodeError
 from protocol.persist import PersistTarget
-from protocol.versions import Version
+from protocol.versions import NEWEST, Version
 
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
@@ -57,8 +55,6 @@ __all__ = ["DbdAgent"]
 MESSAGES_PER_REQUEST = 500
 REGISTRY_SYNC_INTERVAL_S = 60.0
 """The daemon announces registry changes, but an announcement can be lost."""
-NEW_USER_LOOKUP_TIMEOUT_S = 1.0
-"""How long a registry sync waits for new users' uids. A user without one can still be found by name."""
 _RESTORE_MARKER_FILE = "restore"
 _NOOP_FEATURE_CHANGE = "-no feature is called so"
 _CLUSTER_CHANGED_CODES = (
@@ -104,7 +100,7 @@ class DbdAgent(EmbeddedBackend):
         self._addresses: list[tuple[str, int]] = []
         """The daemon's addresses when the configuration was last checked."""
         self._next_sync_s = 0.0
-        self._synced = threading.Event()
+        self._registry_sync = RegistrySync(self, self._uid_resolver, self._connect)
         self._db_index_map: dict[int, int] = {}
         self._delivered_upto = 0
         """The log index up to which nothing is left to send."""
@@ -122,15 +118,18 @@ class DbdAgent(EmbeddedBackend):
         self.store.outbox.add(index, time_s, [event for event in events if event[0] == FlurmEventType.AUDIT])
         self._dbd_outbox.add(index, time_s, [event for event in events if event[0] != FlurmEventType.AUDIT])
 
-    def on_registry_changed(self) -> None:
-        """Request a new copy of the daemon's users, accounts and QOS, and wait briefly for it.
+    def on_registry_changed(self, updates: Sequence[wire.DbUpdateObject]) -> None:
+        """Copy the announced changes from the daemon, so that they are in force when sacctmgr returns."""
+        if self.is_leader:  # a new leader copies everything
+            self._registry_sync.copy_announced(updates)
 
-        A new user is thus normally known when sacctmgr returns.
-        """
-        self._synced.clear()
-        self._next_sync_s = 0.0
-        self._synced.wait(2)
-        self._next_sync_s = 0.0  # slurmdbd shows coordinator changes only after it gets the reply
+    def _refresh_uids(self) -> None:
+        """Commit changes to users' uids, unless rows are being copied from the daemon."""
+        if self._registry_sync.write_lock.acquire(blocking=False):
+            try:
+                super()._refresh_uids()
+            finally:
+                self._registry_sync.write_lock.release()
 
     def report_drained(self, *, leaves: bool) -> None:
         """Tell the accounting daemon to mark this drained cluster as inactive in its federation.
@@ -186,8 +185,8 @@ class DbdAgent(EmbeddedBackend):
             self._register()
         elif self.must_announce:
             self._announce_to_siblings(self._connection)
-        if self._connection is not None and time.monotonic() >= self._next_sync_s:
-            self._sync_registry(self._connection)
+        if self._connection is not None:
+            self._keep_registry_current(self._connection)
         self._record_restore()
         if not self._finish_pending_restore():
             return False
@@ -384,9 +383,10 @@ class DbdAgent(EmbeddedBackend):
 
     def _connect(self) -> PersistentConnection:
         """Connect to the daemon from the controller's listen address, which it passes on to clients and siblings."""
-        config = self.config
+        config, registered = self.config, self._connection
+        version = NEWEST if registered is None else registered.version  # slurmdbd logs each version that it refuses
         return connect_to_accounting(
-            accounting_addresses(config), self.local_cluster, self._env.authority.signer, config.slurmctld_host
+            accounting_addresses(config), self.local_cluster, self._env.authority.signer, config.slurmctld_host, version
         )
 
     def _register(self) -> None:
@@ -420,22 +420,22 @@ class DbdAgent(EmbeddedBackend):
             connection.ask(Dbd.DBD_MODIFY_CLUSTERS, wire.DbdModifyClusters(cond, change))
             connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
 
+    def _keep_registry_current(self, connection: PersistentConnection) -> None:
+        """Run the reads of the daemon's registry that are due."""
+        if self._registry_sync.is_stale or time.monotonic() >= self._next_sync_s:
+            self._sync_registry(connection)
+        self._registry_sync.recheck()
+
     def _sync_registry(self, connection: PersistentConnection) -> None:
         """Register new TRES with the daemon, then copy its users, accounts and QOS into the cluster state."""
-        self._next_sync_s, cached = time.monotonic() + REGISTRY_SYNC_INTERVAL_S, self.registry()
+        self._next_sync_s, cached = time.monotonic() + REGISTRY_SYNC_INTERVAL_S, self._registry_sync.begin_full_copy()
         tracked = (
             name.partition("/") for name in self._env.published.cluster.accounting.tracked if name not in cached.tres
         )
         if new := [wire.DbTresNoalloc(type=kind, name=name) for kind, _, name in tracked]:
             connection.ask(Dbd.DBD_ADD_TRES, wire.DbdTres(new))
         connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
-        uids_of = partial(self._uid_resolver.resolve_new_users, wait_s=NEW_USER_LOOKUP_TIMEOUT_S)
-        rows = diff_rows(cached, list(fetch_registry_rows(connection.ask, self.local_cluster, uids_of, cached)))
-        for first in range(0, len(rows), 20 * MESSAGES_PER_REQUEST):
-            if not self.commit(self.registry().version, rows[first : first + 20 * MESSAGES_PER_REQUEST], ()):
-                self._next_sync_s = 0.0
-        if self._next_sync_s:  # otherwise the registry changed while it was being read
-            self._synced.set()
+        self._registry_sync.copy_all(connection, cached)
 
     def _send(self, connection: PersistentConnection, events: Iterable[AccountingEvent]) -> None:
         """Send events to the daemon, and record whether it reports that the cluster's TRES changed."""

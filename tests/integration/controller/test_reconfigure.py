@@ -102,6 +102,7 @@ def test_dbd_agent_reconnects_to_new_accounting_host(monkeypatch, tmp_path):
         _connection=None,
         _addresses=[],
         _registered_at=None,
+        _registry_sync=SimpleNamespace(is_stale=False, recheck=lambda: None),
         _dbd_outbox=SimpleNamespace(pending_batches=0, seal_batch=lambda: None, oldest_batches=dict),
         store=SimpleNamespace(directory=tmp_path),
     )

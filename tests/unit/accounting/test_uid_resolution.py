@@ -15,6 +15,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.info.stats import Counters
 from flurm.bridge.shares import share_info
 from flurm.config import Config
+from flurm.controller.accounting import registry_sync
 from flurm.controller.accounting.dbd_agent import DbdAgent
 from flurm.core.records.registry import Association, Registry, User
 from flurm.core.records.reservations import Reservation
@@ -44,7 +45,8 @@ class FakeAgent(DbdAgent):
         store = SimpleNamespace(outbox=idle, is_open=False, url=None, roll_up=lambda _: False, purge=lambda *_: False)
         AccountingBackend.__init__(self, store)
         cluster = SimpleNamespace(accounting=SimpleNamespace(tracked=()))
-        self._env, self._synced = SimpleNamespace(published=SimpleNamespace(cluster=cluster)), threading.Event()
+        self._env = SimpleNamespace(published=SimpleNamespace(cluster=cluster))
+        self._registry_sync = registry_sync.RegistrySync(self, self._uid_resolver, None)
         self._env.counters = Counters()
         self.local_registry, self.dbd_users, self.logins, self.responsive = Registry(), {}, {}, threading.Event()
         self.responsive.set()
@@ -143,7 +145,7 @@ def test_readded_user_does_not_get_old_uid(agent):
 
 
 def test_agent_does_not_block_on_unresponsive_name_service(agent, monkeypatch):
-    monkeypatch.setattr("flurm.controller.accounting.dbd_agent.NEW_USER_LOOKUP_TIMEOUT_S", 0)
+    monkeypatch.setattr("flurm.controller.accounting.registry_sync.NEW_USER_LOOKUP_TIMEOUT_S", 0)
     name_service.clear_cache()
     agent.responsive.clear()
     FakeAgent.ahead_s, agent.logins["bob"] = 61, 5003
