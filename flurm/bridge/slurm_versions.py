@@ -30,8 +30,8 @@ def rejects_unsatisfiable_jobs(version: int) -> bool:
 
 
 def queues_oversized_jobs(version: int) -> bool:
-    """Return whether a job larger than its partitions waits for nodes to be added, as since 25.11.2."""
-    return version >= Version.V25_11
+    """Return whether a job larger than its partitions waits for more nodes, as until 23.11 and since 25.11.2."""
+    return version <= Version.V23_11 or version >= Version.V25_11
 
 
 def rejects_empty_partition(version: int) -> bool:

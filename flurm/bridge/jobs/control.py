@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from flurm.bridge import name_service, slurm_versions, step_ids
@@ -30,6 +30,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
+from flurm.core.reservations.access import reservation_names
 from flurm.core.steps.lifecycle import jobs_with_step
 from protocol import messages as wire
 from protocol.constants import (
@@ -386,13 +387,13 @@ class _KillFilter:
             for name, value in (
                 ("account", record.account),
                 ("qos", record.qos),
-                ("reservation", record.reservation),
                 ("wckey", record.wckey),
             )
             if value is not None
         }
         self._name = record.job_name
         self._partition = record.partition
+        self._reservation = record.reservation
         self._state = None if record.state == JOB_STATE_END else record.state
         self._nodes = None if record.nodelist is None else set(expand_untrusted(record.nodelist))
         self.user_id = name_service.uid_of(record.user_name) if record.user_name else None
@@ -400,7 +401,7 @@ class _KillFilter:
     @property
     def has_criteria(self) -> bool:
         """Whether the `scancel --ctld` filter has any criterion other than the job state."""
-        others = self._name, self._partition, self._nodes, self.user_id
+        others = self._name, self._partition, self._reservation, self._nodes, self.user_id
         return bool(self._spec) or any(value is not None for value in others)
 
     def matches(self, job: Job) -> bool:
@@ -410,6 +411,8 @@ class _KillFilter:
         if self._name is not None and job.script.name != self._name:
             return False
         if self._partition is not None and self._partition not in (job.partition, *job.spec.partitions):
+            return False
+        if self._reservation is not None and self._reservation not in reservation_names(job.spec):
             return False
         if self.user_id is not None and job.spec.user_id != self.user_id:
             return False
@@ -421,19 +424,38 @@ class _KillFilter:
 def _find_matching(job_filter: _KillFilter, context: Context) -> Iterator[Target]:
     """Yield a selector for each unfinished job that matches scancel's filter and the caller may change."""
     cluster = context.cluster
-    for job in map(cluster.jobs.__getitem__, sorted({*cluster.pending, *cluster.active})):
-        if can_modify_job(cluster, job, context.uid) and job_filter.matches(job):
-            yield _record_target(job)
+    jobs = map(cluster.jobs.__getitem__, sorted({*cluster.pending, *cluster.active}))
+    return _job_targets(job for job in jobs if can_modify_job(cluster, job, context.uid) and job_filter.matches(job))
 
 
 def _filter_targets(targets: list[Target], job_filter: _KillFilter, cluster: Cluster) -> Iterator[Target]:
-    """Yield the job selectors that match scancel's filter, testing each record of an array separately."""
+    """Yield the job selectors that match scancel's filter, testing each array record and hetjob component."""
     for target in targets:
         jobs = resolve_target(cluster, target)
         if jobs and jobs[0].array is not None:
             yield from (_record_target(job, target.tasks) for job in jobs if job_filter.matches(job))
+        elif len(jobs) > 1 or (jobs and jobs[0].is_het_follower):
+            yield from _job_targets(filter(job_filter.matches, jobs))
         elif jobs and job_filter.matches(jobs[0]):
             yield target
+
+
+def _job_targets(jobs: Iterable[Job]) -> Iterator[Target]:
+    """Yield selectors that cover each job record once. A hetjob's leader must come before its other components.
+
+    The leader stands for the whole hetjob. So does a pending component, without which the others could never start.
+    """
+    whole_hetjobs = set[int]()
+    for job in jobs:
+        if not job.het_components:
+            yield _record_target(job)
+        elif (leader_id := job.het_components[0]) in whole_hetjobs:
+            continue
+        elif job.id == leader_id or job.is_pending:
+            whole_hetjobs.add(leader_id)
+            yield Target(leader_id)
+        else:
+            yield Target(job.id)
 
 
 def _unfinished_array_targets(target: Target, cluster: Cluster) -> list[Target]:

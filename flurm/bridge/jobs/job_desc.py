@@ -24,7 +24,7 @@ from flurm.core.records.dependency_index import SINGLETON
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
 from flurm.core.select import gres_request
-from flurm.core.select.features import is_expression
+from flurm.core.select.features import has_zero_count, is_expression
 from flurm.core.select.licenses import may_request
 from flurm.core.select.topology_block import CONSOLIDATE_SEGMENTS, EXCLUSIVE_TOPO, SPREAD_SEGMENTS, hierarchies_of
 from flurm.core.steps.distribution import ARBITRARY, distribution_method
@@ -117,6 +117,10 @@ def _validate_requirements(record: JobDescription, fields: Changes, context: Con
     """Validate a job's features, dependency syntax, reservation, licenses and GRES."""
     if fields.get("features") and not is_expression(str(fields["features"])):
         return Rejected(Refusal.INVALID_FEATURE)
+    if fields.get("features") and has_zero_count(str(fields["features"])):
+        return Rejected(Refusal.INVALID_FEATURE)
+    if fields.get("prefer") and has_zero_count(str(fields["prefer"])):
+        return Rejected(Refusal.INVALID_PREFER)
     if fields.get("batch_features") and not is_expression(str(fields["batch_features"])):
         return Rejected(Refusal.BATCH_CONSTRAINT)
     if _mixes_separators(record.dependency or "") and slurm_versions.rejects_mixed_separators(context.version):

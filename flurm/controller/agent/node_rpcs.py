@@ -69,6 +69,8 @@ __all__ = [
 ]
 
 SHUTDOWN_THREADS = 16
+SHUTDOWN_DOWN_NODES_S = 10.0
+"""How long a shutdown goes on contacting nodes that are not up, each of which may take a timeout."""
 TERMINATE_RETRY_DELAY_S = 30.0
 UNANSWERED_LAUNCH_RETRIES = 3
 MAX_REVOKED_RETRIES = 8
@@ -644,7 +646,7 @@ def _prompt_renewal(task: AgentTask, attempt: int, cluster: Cluster, node: Node,
 
 
 def shut_down_node_daemons(cluster: Cluster, env: BaseEnvironment) -> None:
-    """Ask all node daemons to shut down, skipping unreachable ones."""
+    """Ask all node daemons to shut down, including those of DOWN nodes."""
 
     def send_shutdown(node: Node) -> None:
         """Send REQUEST_SHUTDOWN to one node's daemon. A failure is only logged."""
@@ -658,6 +660,14 @@ def shut_down_node_daemons(cluster: Cluster, env: BaseEnvironment) -> None:
 
     with create_thread_pool("sends shutdown requests to nodes", SHUTDOWN_THREADS) as executor:
         list(executor.map(send_shutdown, (node for node in cluster.nodes.values() if node.is_up)))
+        others = [
+            node
+            for node in cluster.nodes.values()
+            if not (node.is_up or node.is_powered_off or node.state is NodeState.FUTURE)
+        ]
+        others.sort(key=lambda node: bool(node.flags & NodeFlag.NO_RESPOND))
+        deadline_s = env.clock.monotonic() + SHUTDOWN_DOWN_NODES_S
+        list(executor.map(lambda node: send_shutdown(node) if env.clock.monotonic() < deadline_s else None, others))
 
 
 _SRUN_HANDLERS = {

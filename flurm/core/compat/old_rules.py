@@ -216,6 +216,7 @@ VERSION_4 = rule_table(
 VERSION_5 = rule_table(
     replace(topology_block.block_request_of, v5.block_request_of),
     replace(demand.frees_system_cores, v5.frees_system_cores),
+    replace(partitions.is_partition_needed, v5.is_partition_needed),
 )
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5}

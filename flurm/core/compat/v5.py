@@ -1,6 +1,8 @@
 """Rules of machine version 5 that version 6 changed. Earlier versions use them too."""
 
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.select.request import ResourceRequest
 from flurm.core.select.topology_block import BlockRequest
@@ -14,3 +16,8 @@ def block_request_of(cluster: Cluster, request: ResourceRequest, partition: Part
 def frees_system_cores(cluster: Cluster, count: int) -> bool:
     """Return False: --core-spec could only add to the cores that a node reserves for the system."""
     return False
+
+
+def is_partition_needed(cluster: Cluster, name: str, jobs: list[Job]) -> bool:
+    """Let completing jobs, too, prevent the deletion of their partition."""
+    return any(job.state is JobState.PENDING or job.partition == name for job in jobs)

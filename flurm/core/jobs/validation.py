@@ -57,7 +57,8 @@ def _check_prefer_batch_deadline(cluster: Cluster, command: SubmitJob) -> Reject
     ):
         return Rejected(Refusal.BATCH_CONSTRAINT)
     too_late = command.strict and misses_deadline(cluster, spec, max(command.now_s, spec.begin_s))
-    return Rejected(Refusal.INVALID_TIME_LIMIT) if too_late else None
+    code = Refusal.INVALID_TIME_MIN_LIMIT if spec.time_min_min else Refusal.INVALID_TIME_LIMIT
+    return Rejected(code) if too_late else None
 
 
 def check_against_queue(cluster: Cluster, command: SubmitJob) -> Rejected | None:

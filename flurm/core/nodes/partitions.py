@@ -131,8 +131,21 @@ def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
 
 @versioned
 def is_partition_needed(cluster: Cluster, name: str, jobs: list[Job]) -> bool:
-    """Return whether one of the jobs that list a partition is pending or runs in it."""
-    return any(job.state is JobState.PENDING or job.partition == name for job in jobs)
+    """Return whether one of the jobs that list a partition is pending or runs in it.
+
+    A completing job counts only if it may still return to the queue by itself.
+    """
+    return any(
+        job.state is JobState.PENDING
+        or (job.partition == name and (not job.state.is_finished or _may_requeue_itself(cluster, job)))
+        for job in jobs
+    )
+
+
+def _may_requeue_itself(cluster: Cluster, job: Job) -> bool:
+    """Return whether a completing job may be requeued by scrontab, or by its exit code after a timeout."""
+    has_exit_rule = bool(cluster.settings.requeue_exit or cluster.settings.requeue_exit_hold)
+    return job.is_recurring or (job.state is JobState.TIMEOUT and job.can_requeue and has_exit_rule)
 
 
 @versioned

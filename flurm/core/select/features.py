@@ -110,6 +110,14 @@ def is_expression(text: str, *, is_accepted: bool = False) -> bool:
     return True
 
 
+def has_zero_count(text: str) -> bool:
+    """Return whether an expression asks for a feature on zero nodes, as in `[a*0]`.
+
+    New requests are refused for this. The parser accepts it, because stored jobs may have it.
+    """
+    return "*0" in text and re.search(r"\*0+(?![0-9])", text) is not None
+
+
 def check(text: str | None, known_features: Container[str]) -> Refusal | None:
     """Return INVALID_FEATURE if an expression is malformed or names an unknown feature, else None."""
     try:

@@ -37,7 +37,7 @@ from tests.support.bridge.request_helpers import (
     recorded_message,
     releases_with_message,
 )
-from tests.support.core.world import World
+from tests.support.core.world import World, spec_and_script
 
 
 def to_command(message, record, uid=ALICE, **kwargs):
@@ -243,6 +243,32 @@ def test_kill_jobs_filters_each_array_record_separately(fields, remaining):
         to_command("REQUEST_KILL_JOBS", wire.KillJobs(**{"state": 12, "signal": 9, **fields}), state=world.cluster)
     )
     assert [format_job_id(job) for job in sorted_records(world.cluster, 1) if not job.state.is_finished] == remaining
+
+
+@pytest.mark.parametrize(("name", "count"), [("r1", 1), ("r2", 1), ("r", 0), ("r1,r2", 0)])
+def test_kill_jobs_matches_each_reservation_of_a_job(name, count):
+    world = World()
+    job = world.job(world.submit())
+    state = world.cluster.with_(
+        jobs=world.cluster.jobs.set(job.id, job.with_(spec=job.spec.with_(reservation="r1,r2")))
+    )
+    record = wire.KillJobs(state=12, signal=9, reservation=name)
+    assert len(to_command("REQUEST_KILL_JOBS", record, state=state).targets) == count
+
+
+@pytest.mark.parametrize("ids", [[], ["1"]])
+@pytest.mark.parametrize(
+    ("is_running", "name", "remaining"), [(True, "x", []), (True, "y", [1]), (False, "y", []), (False, "z", [1, 2])]
+)
+def test_kill_jobs_filters_each_hetjob_component(ids, is_running, name, remaining):
+    world = World()
+    first, second = (c.SubmitJob(now_s=world.now_s, **spec_and_script(user_id=ALICE, name=item)) for item in "xy")
+    world.do(first.with_(other_components=(second,)))
+    if is_running:
+        world.schedule()
+    record = wire.KillJobs(state=12, signal=9, job_name=name, jobs_array=ids)
+    world.do(to_command("REQUEST_KILL_JOBS", record, state=world.cluster))
+    assert [job for job in (1, 2) if not world.state(job).is_finished] == remaining
 
 
 def test_verbose_kill_jobs_targets_each_array_record_and_unknown_job():

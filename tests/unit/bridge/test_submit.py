@@ -19,6 +19,7 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select.gres_request import TRES_FIELDS, GresRequest, gres_requests_of
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL64, MessageType
+from protocol.versions import Version
 from tests.support.bridge.request_helpers import (
     ALICE,
     BOB,
@@ -26,6 +27,7 @@ from tests.support.bridge.request_helpers import (
     RELEASES,
     ROOT,
     SLURM,
+    VERSIONS,
     FakeBlobStore,
     dispatch_request,
     make_job_description,
@@ -130,6 +132,18 @@ def test_rejection_of_unsatisfiable_jobs_depends_on_client_release():
     assert [
         submit_command(make_job_description(), release=release).allow_oversized for release in ("24.11", "26.05")
     ] == [False, True]
+
+
+def test_oversized_job_of_23_11_client_is_queued(monkeypatch):
+    monkeypatch.setitem(VERSIONS, "23.11", Version.V23_11)
+    assert submit_command(make_job_description(), release="23.11").allow_oversized
+
+
+@pytest.mark.parametrize("text", ["[a*0]", "a*00", "[a*1&b*0]", "(a|b)*0"])
+def test_feature_count_of_zero_is_rejected(text):
+    assert rejection_code(make_job_description(features=text)) is Refusal.INVALID_FEATURE
+    assert rejection_code(make_job_description(prefer=text)) is Refusal.INVALID_PREFER
+    assert submit_command(make_job_description(features=text.replace("*0", "*01")))
 
 
 def test_priority_zero_holds():

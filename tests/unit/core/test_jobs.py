@@ -238,6 +238,13 @@ def test_strict_submit_rejects_oversized_job_and_unknown_dependency():
     assert world.submit_rejected(strict=True, dependency="afterok:99999") is Refusal.DEPENDENCY
 
 
+def test_error_for_missed_deadline_names_the_option_that_is_too_long():
+    world = World()
+    options = {"strict": True, "deadline_s": world.now_s + 600, "time_limit_min": 30}
+    assert world.submit_rejected(**options) is Refusal.INVALID_TIME_LIMIT
+    assert world.submit_rejected(time_min_min=20, **options) is Refusal.INVALID_TIME_MIN_LIMIT
+
+
 def test_priority_cannot_be_set_on_held_job():
     world = World()
     job_id = world.submit(hold=True)

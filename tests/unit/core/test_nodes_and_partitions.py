@@ -421,3 +421,30 @@ def test_other_fields_are_updated_when_state_change_is_rejected():
     world = World()
     command = c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n1", state="resume", changes={"weight": 7})
     assert (world.do(command), world.node("n1").weight) == (Rejected(Refusal.INVALID_NODE_STATE), 7)
+
+
+@pytest.mark.parametrize(("version", "is_deleted"), [(5, False), (6, True)])
+def test_partition_with_only_completing_jobs_can_be_deleted(version, is_deleted):
+    world = World(begin=EMPTY_CLUSTER.with_(machine_version=version))
+    job = world.start(partition="long")
+    world.kill(job)
+    assert world.job(job).is_completing
+    world.do(c.DeletePartition(now_s=world.now_s, user_id=ROOT, name="long"))
+    assert ("long" not in world.cluster.partitions) == is_deleted
+    world.start()
+    world.finish_epilogs(job)
+    assert world.is_idle("n2")
+
+
+def test_requeued_job_keeps_its_partition_while_completing():
+    world = World()
+    world.requeue(world.start(partition="long"))
+    assert rejection_code(world.do(c.DeletePartition(now_s=1, user_id=ROOT, name="long"))) is Refusal.PARTITION_IN_USE
+
+
+def test_timed_out_job_keeps_its_partition_until_its_exit_code_is_known():
+    world = World(settings=Settings(default_memory_per_cpu_mib=100, requeue_exit=(3,)))
+    job = world.start(partition="long", time_limit_min=1)
+    world.do(c.ExpireJobs(now_s=world.now_s + 600, ids=(job,), state=JobState.TIMEOUT))
+    assert world.state(job) is JobState.TIMEOUT
+    assert rejection_code(world.do(c.DeletePartition(now_s=1, user_id=ROOT, name="long"))) is Refusal.PARTITION_IN_USE
