@@ -32,6 +32,7 @@ from flurm.util.keepalive import enable_keepalive
 from protocol.auth import CredentialError
 from protocol.auth.authenticator import AccessDenied
 from protocol.constants import MessageType
+from protocol.dbd_constants import PersistFlag
 from protocol.errno import Errno
 from protocol.errors import DecodeError, EncodeError
 from protocol.messages import ReturnCode
@@ -107,7 +108,9 @@ def _authenticate(
     session = ClientSession(
         env.accounts, uid, opening.version, cluster, arrival.peer[0], (host.removeprefix("::ffff:"), port)
     )
-    return session, server.accept(opening.version)
+    # Without this flag, sacctmgr converts user names to lower case before it sends them.
+    flags = PersistFlag.P_USER_CASE if env.accounts.config.preserve_case_user else 0
+    return session, server.accept(opening.version, flags=flags)
 
 
 def _check_user_may_connect(backend: AccountingBackend, uid: int) -> None:

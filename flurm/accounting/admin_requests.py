@@ -15,7 +15,7 @@ from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, LogLevel
 from protocol.constants import DbdMessageType as Dbd
-from protocol.dbd_constants import PURGE_BASE, PurgeFlag
+from protocol.dbd_constants import PURGE_BASE, PersistFlag, PurgeFlag
 from protocol.dbd_nested import NestedMessage
 from protocol.errno import Errno
 from protocol.versions import Version
@@ -32,6 +32,8 @@ def get_config(request: wire.DbdGetConfig, session: ClientSession) -> NestedMess
     if session.version >= Version.V26_05:
         conf = wire.DbdConf(config.accounting_archive_dir, dbd_addr=host, dbd_host=host, dbd_port=port, track_wckey=1)
         conf.debug_level, conf.syslog_debug, conf.max_time_range = LogLevel.INFO, LogLevel.NOT_SET, INFINITE
+        if config.preserve_case_user:
+            conf.parameters, conf.persist_conn_rc_flags = "PreserveCaseUser", PersistFlag.P_USER_CASE
         for kind, age in ages.items():
             setattr(conf, f"purge_{kind}", age or NO_VAL)
         return NestedMessage(Dbd.DBD_GOT_CONFIG, conf)
@@ -41,6 +43,7 @@ def get_config(request: wire.DbdGetConfig, session: ClientSession) -> NestedMess
         "AuthType": f"auth/{config.auth_type}",
         "DbdAddr": host,
         "DbdPort": port,
+        **({"Parameters": "PreserveCaseUser"} if config.preserve_case_user else {}),
         "PrivateData": ",".join(sorted(config.private_data)) or "none",
         **{PURGE_KINDS[kind][0]: format_purge_age(age) for kind, age in ages.items()},
         "SlurmUser": config.slurm_user,

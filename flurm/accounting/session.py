@@ -136,6 +136,7 @@ class ClientSession:
             name=name_service.user_name(self.uid) or str(self.uid),
             version=self.version,
             private_data=config.private_data,
+            preserves_user_case=config.preserve_case_user,
             uid_of=name_service.uid_ignoring_case,
             jobs_of=self._active_jobs_of,
             jobs_in=self._active_jobs_in_qos,

@@ -248,7 +248,8 @@ class AccountingStore:
         """Open the database and load any chunks of job history that a backup restore left on disk."""
         from flurm.accounting.history.database import Database
 
-        database = Database(self.url or f"sqlite:///{quote(str(make_directory(self.directory)))}/history.db")
+        url = self.url or f"sqlite:///{quote(str(make_directory(self.directory)))}/history.db"
+        database = Database(url, create=not self._cluster)  # only flurmdbd's store belongs to no cluster
         if files := sorted(self._restore_dir.glob("*")):
             self._load_backup_pages(database, files)
         return database

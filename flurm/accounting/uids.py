@@ -4,7 +4,8 @@ A name service outage looks exactly like a deleted user, so a user who is not fo
 reassigned. Privileges follow the uid, so privileged users are checked every few seconds and keep it only for a grace
 period.
 
-The registry stores names in lower case. A login with capitals may be found only after its uid has made a request.
+Without PreserveCaseUser, the registry stores names in lower case, and a login with capitals may be found only after its
+uid has made a request.
 """
 
 from __future__ import annotations

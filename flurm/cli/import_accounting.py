@@ -29,7 +29,8 @@ def run(url: str, slurm_conf: str | None, *, dry_run: bool, as_json: bool) -> No
         user = DaemonUser(config.slurm_user, "SlurmUser")
         user.check_can_become(CODE_PATHS)
         user.become()
-        result = import_slurmdbd(url, None if dry_run else Database(config.accounting_url or ""), uid_of)
+        target = None if dry_run else Database(config.accounting_url or "", create=True)
+        result = import_slurmdbd(url, target, uid_of, preserve_case=config.preserve_case_user)
     except (AccountingUnavailableError, ConfigError, DaemonError) as error:
         raise click.ClickException(str(error)) from error
     if as_json:

@@ -197,6 +197,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     no_in_addr_any: bool = False
     nohold_on_prolog_fail: bool = False
     oom_kill_step: bool = False
+    preserve_case_user: bool = False
     task_binding: str | None = None
     # TaskPluginParam=Verbose: report the CPU binding of tasks.
     tells_task_binding: bool = False

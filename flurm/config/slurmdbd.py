@@ -64,7 +64,7 @@ SLURMDBD_CONF = Grammar(
         *key_group(
             Support.SUPPORTED, "",
             *(key for key in SLURM_CONF.keys if key.name in _SHARED_KEYS),
-            *_text_keys("ArchiveDir DbdAddr DbdBackupHost DbdHost LogFile PidFile"),
+            *_text_keys("ArchiveDir DbdAddr DbdBackupHost DbdHost LogFile Parameters PidFile"),
             *_text_keys("StorageHost StorageLoc StorageParameters StoragePass StorageUser"),
             Key("DbdPort", U16), Key("StoragePort", U16), Key("DebugLevel", LEVEL),
             *(Key(purge, ValueType("age", parse_purge_age)) for purge, _ in PURGE_KINDS.values()),
@@ -78,7 +78,7 @@ SLURMDBD_CONF = Grammar(
         *key_group(
             Support.DIFFERS, UNSUPPORTED_NOTE,
             *_text_keys("AllowNoDefAcct AllResourcesAbsolute ArchiveJobEnv ArchiveJobScript ArchiveScript DefaultQOS"),
-            *_text_keys("DisableArchiveCommands DisableCoordDBD DisableRollups MaxQueryTimeRange Parameters"),
+            *_text_keys("DisableArchiveCommands DisableCoordDBD DisableRollups MaxQueryTimeRange"),
             *_text_keys("PurgeJobEnvAfter PurgeJobScriptAfter StorageBackupHost StoragePassScript TLSParameters"),
             *_text_keys("TLSType TrackSlurmctldDown"),
         ),
@@ -149,6 +149,11 @@ def load_slurmdbd_conf(explicit_path: str | None = None) -> DbdConfig:
         raise ConfigError(
             "permissions are too open for a file that may hold passwords; run `chmod 600` on it", file=str(path)
         )
+    for option in filter(None, map(str.strip, values.get("Parameters", "").split(","))):
+        if option.lower() == "preservecaseuser":
+            shared["preserve_case_user"] = True
+        elif option.lower() not in _DISABLED_VALUES:
+            warnings.append(f"{path}: Parameters={option} is {UNSUPPORTED_NOTE}")
     toml_config = load(find_config_file())
     shared |= {
         "munge_key": toml_config.munge_key,

@@ -18,7 +18,7 @@ from protocol.dbd_constants import PersistType
 from protocol.errno import Errno, errno_text
 from protocol.errors import DecodeError
 from protocol.messages.replies import PersistInit, PersistReply
-from protocol.persist import InitRefused, PersistClient, PersistState, PersistTarget, ReplyReceived
+from protocol.persist import InitAccepted, InitRefused, PersistClient, PersistState, PersistTarget, ReplyReceived
 from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST, Version
 
@@ -78,6 +78,8 @@ class PersistentConnection:
             raise PersistentRpcError(opened.reply.rc, opened.reply.comment)
         self._socket.settimeout(timeout_s)
         self.version = self._client.version or OLDEST
+        self.flags = opened.reply.flags if isinstance(opened, InitAccepted) else 0
+        """The `PersistFlag` bits with which the peer accepted the connection."""
 
     def ask(self, msg_type: int, record: Record | None = None) -> Any:
         """Send a request and return the body of its response."""

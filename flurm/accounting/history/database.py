@@ -42,6 +42,11 @@ _SCHEMA_LOCK_SQL = {
     "postgresql": ("SELECT 1 FROM pg_advisory_lock(6819)", "SELECT pg_advisory_unlock(6819)"),
     "mysql": ("SELECT GET_LOCK('flurm_revision', 600)", "SELECT RELEASE_LOCK('flurm_revision')"),
 }
+_CREATE_DATABASE = {
+    "postgresql": ("postgres", "SELECT 1 FROM pg_database WHERE datname = :name", "ENCODING 'UTF8' TEMPLATE template0"),
+    "mysql": ("information_schema", "SELECT 1 FROM schemata WHERE schema_name = :name", "CHARACTER SET utf8mb4"),
+}
+"""By dialect: a database that always exists, the query that finds another one, and the options for a new one."""
 _alembic_lock = threading.Lock()
 """Alembic keeps the running migration in module globals."""
 _revision = sa.table("flurm_revision", sa.column("version_num"))
@@ -80,8 +85,11 @@ class Database:
     `AccountingUnavailableError` if the database fails.
     """
 
-    def __init__(self, url: str) -> None:
-        """Connect to the accounting database at `url`, and create or migrate its tables."""
+    def __init__(self, url: str, *, create: bool = False) -> None:
+        """Connect to the accounting database at `url`, and create or migrate its tables.
+
+        With `create`, a database that the server does not have is created first.
+        """
         self._engine = create_engine(url)
         self._write_lock = threading.RLock()
         self.corruption: str | None = None
@@ -90,11 +98,24 @@ class Database:
         """SQLite's file and its inode."""
         if self._engine.name == "sqlite":
             sa.event.listen(self._engine, "connect", _tune_sqlite)
+        elif create:
+            self._create_if_missing()
         self.ensure_schema()
         self._create_missing_tables()
         if self._engine.name == "sqlite":
             file = Path(self._engine.url.database or "").absolute()
             self._sqlite_file = file, _inode(file)
+
+    def _create_if_missing(self) -> None:
+        """Create the database on its server if connecting fails because it does not exist."""
+        try:
+            with self.reading():
+                return
+        except AccountingUnavailableError as error:
+            # psycopg gives no code for a failed connection, but the text names the database in every language.
+            name = self._engine.url.database
+            if not (name and name in str(error) and _create_database(self._engine.url, name)):
+                raise
 
     def ensure_schema(self) -> None:
         """Create the tables in an empty database, or migrate an older schema."""
@@ -179,6 +200,29 @@ class Database:
     def close(self) -> None:
         """Close the pooled connections."""
         self._engine.dispose()
+
+
+def _create_database(url: sa.URL, name: str) -> bool:
+    """Create a database. Return False if it exists or the server cannot be asked.
+
+    Raises `AccountingUnavailableError` if the server refuses.
+    """
+    default_database, exists_sql, options = _CREATE_DATABASE[url.get_backend_name()]
+    engine = create_engine(url.set(database=default_database).render_as_string(hide_password=False))
+    is_missing = False
+    try:
+        with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+            if is_missing := not connection.scalar(sa.text(exists_sql), {"name": name}):
+                quoted = engine.dialect.identifier_preparer.quote_identifier(name)
+                connection.exec_driver_sql(f"CREATE DATABASE {quoted} {options}")
+                log.info("created the accounting database", name=name)
+    except sa.exc.DBAPIError as error:
+        if is_missing:
+            reason = " ".join(str(error.orig).split())
+            raise AccountingUnavailableError(f"cannot create the accounting database {name}: {reason}") from error
+    finally:
+        engine.dispose()
+    return is_missing
 
 
 def _is_corruption(error: object) -> bool:

@@ -71,7 +71,12 @@ def _tres_record(txn: RegistryTransaction, tres_id: int, count: int = 0) -> wire
 
 def get_clusters(cond: wire.DbClusterCond, txn: RegistryTransaction, connection: sa.Connection) -> wire.DbdClusters:
     """Handle DBD_GET_CLUSTERS: return clusters with their current TRES and nodes, and usage if requested."""
-    records = clusters.get(cond, txn)
+    records = [
+        cluster
+        for cluster in clusters.get(cond, txn)
+        if not txn.registry.sites[cluster.name or ""].deleted  # slurmdbd remembers a deleted cluster only for its jobs
+        or connection.scalar(sa.select(t.jobs.c.cluster).where(t.jobs.c.cluster == cluster.name).limit(1))
+    ]
     for cluster in records:
         for event in connection.execute(
             t.events.select().where(columns_equal(t.events, cluster=cluster.name, node_name="", end=t.NEVER))

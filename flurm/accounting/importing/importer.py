@@ -34,15 +34,17 @@ class ImportCounts(NamedTuple):
     left: dict[str, int]
 
 
-def import_slurmdbd(url: str, target: Database | None, uid_of: Callable[[str], int | None]) -> ImportCounts:
+def import_slurmdbd(
+    url: str, target: Database | None, uid_of: Callable[[str], int | None], *, preserve_case: bool = False
+) -> ImportCounts:
     """Import the slurmdbd database at `url` into `target`, or do a dry run if `target` is None.
 
-    Raises `AccountingUnavailableError`.
+    `preserve_case` keeps the capitals in user names. Raises `AccountingUnavailableError`.
     """
     if target is not None and registry_store.load_latest(target, INITIAL_REGISTRY).version:
         raise AccountingUnavailableError(_NOT_EMPTY_MESSAGE)
     with open_slurmdbd_database(url) as source:
-        registry = read_registry(source, uid_of)
+        registry = read_registry(source, uid_of, preserve_case=preserve_case)
         imported = Counter({name: len(getattr(registry, name)) for name in TABLES.values()})
         for table, source_rows, cluster in history.read_tables(source, registry):
             rows, key = history.convert_rows(table, source_rows, cluster), table.primary_key.columns.keys()

@@ -22,10 +22,12 @@ _WIRE_FIELD_BY_COLUMN = {
 Defaults = dict[str, dict[str, str]]
 
 
-def read_registry(source: SlurmdbdReader, uid_of: Callable[[str], int | None]) -> r.Registry:
+def read_registry(
+    source: SlurmdbdReader, uid_of: Callable[[str], int | None], *, preserve_case: bool = False
+) -> r.Registry:
     """Read the clusters, accounts, users, associations, QOS and related rows from slurmdbd's tables.
 
-    Names are lowercased even if slurmdbd preserved their case.
+    Names are lowercased, except that `preserve_case` keeps users' names as the user table spells them.
     """
     accounts: Defaults = defaultdict(dict)
     wckeys: Defaults = defaultdict(dict)
@@ -53,10 +55,16 @@ def read_registry(source: SlurmdbdReader, uid_of: Callable[[str], int | None]) -
     for row in source.rows("acct_coord"):
         if not row["deleted"]:
             coordinated[ascii_lower(row["user"])].append(ascii_lower(row["acct"]))
+    spellings = {}
     for row in source.rows("user"):
         name, level = ascii_lower(row["name"]), min(max(row["admin_level"], 1), 3)
         user_fields = tuple(sorted(coordinated[name])), accounts[name], wckeys[name]
-        rows.append(r.User(name, uid_of(row["name"]), level, *user_fields, deleted=bool(row["deleted"])))
+        spellings[name] = row["name"] if preserve_case else name
+        rows.append(r.User(spellings[name], uid_of(row["name"]), level, *user_fields, deleted=bool(row["deleted"])))
+    rows = [
+        item.with_(user=spellings.get(item.user, item.user)) if isinstance(item, r.Association | r.WcKey) else item
+        for item in rows
+    ]
     owners = {row.user for row in rows if isinstance(row, r.Association | r.WcKey)} - {"", r.ROOT}
     return r.INITIAL_REGISTRY.with_rows([*(r.User(name, deleted=True) for name in owners), *rows])
 

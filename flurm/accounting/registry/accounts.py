@@ -148,16 +148,16 @@ def remove(cond: wire.DbAccountCond, txn: RegistryTransaction) -> wire.DbdLines:
 
 def add_coordinators(request: wire.DbdAccountCoords, txn: RegistryTransaction) -> None:
     """Handle DBD_ADD_ACCOUNT_COORDS. `sacctmgr load` sends it before adding the users and accounts."""
-    accounts, names = lowercase_names(request.acct_list), lowercase_names(request.cond.assoc_cond.user_list)
+    accounts, names = lowercase_names(request.acct_list), map(txn.user_name, request.cond.assoc_cond.user_list or ())
     if not all(map(txn.can_manage, accounts)):
         raise access_denied_error()
-    for user in (txn.registry.users.get(name, User(validate_name(name), deleted=True)) for name in names):
+    for user in (txn.registry.users.get(name, User(name, deleted=True)) for name in names):
         txn.update_row(Dbd.DBD_ADD_ACCOUNT_COORDS, user, coordinates=tuple(sorted({*user.coordinates, *accounts})))
 
 
 def remove_coordinators(request: wire.DbdAccountCoords, txn: RegistryTransaction) -> wire.DbdLines:
     """Handle DBD_REMOVE_ACCOUNT_COORDS and return the removed user and account pairs."""
-    users = list_rows(txn.registry.users, names=request.cond.assoc_cond.user_list)
+    users = txn.find_users(request.cond.assoc_cond.user_list)
     accounts = set(lowercase_names(request.acct_list))
     pairs = [
         (user.name, coordinated)

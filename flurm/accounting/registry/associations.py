@@ -64,9 +64,10 @@ def target_clusters(cond: wire.DbAddAssocCond, txn: RegistryTransaction) -> list
 
 
 def add_all(request: wire.DbdAssocs, txn: RegistryTransaction) -> None:
-    """Handle DBD_ADD_ASSOCS: add each listed association."""
+    """Handle DBD_ADD_ASSOCS: add each listed association, and its user if that is new."""
     for record in request.items or ():
-        add(Association(*lowercase_names([record.cluster, record.acct, record.user, record.partition])), record, txn)  # type: ignore[arg-type]
+        cluster, account, partition = lowercase_names([record.cluster, record.acct, record.partition])
+        add(Association(cluster, account, txn.ensure_user(record.user) if record.user else "", partition), record, txn)
 
 
 def add(row: Association, record: wire.DbAssocMembers, txn: RegistryTransaction) -> bool:
@@ -93,7 +94,9 @@ def add(row: Association, record: wire.DbAssocMembers, txn: RegistryTransaction)
         parent="" if row.user else parent,
         partition=validate_name(row.partition) if row.user and row.partition else "",
     )
-    _check_default_qos([update(Dbd.DBD_ADD_ASSOCS, row, record, txn)], txn)
+    row = update(Dbd.DBD_ADD_ASSOCS, row, record, txn)
+    if row.user:  # as in slurmdbd, an account may get access to its default QOS later
+        _check_default_qos([row], txn)
     if row.user and row.cluster not in registry.users[row.user].default_accounts:
         _make_default(row, txn)
     return True
@@ -205,7 +208,8 @@ def modify(request: wire.DbdModifyAssocs, txn: RegistryTransaction) -> wire.DbdL
             _check_move(row, parent, txn)
         if update(Dbd.DBD_MODIFY_ASSOCS, row, record, txn, parent=parent) != row or not record.parent_acct:
             output.append(format_association(row) + (f" of {row.parent}" if row.parent else ""))
-    _check_default_qos(with_descendants(txn.registry, rows), txn)
+    if record.qos_list or record.parent_acct or "def_qos_id" in limits.changed_names(record):
+        _check_default_qos(with_descendants(txn.registry, rows), txn)
     if not output and txn.version >= Version.V23_02:
         raise no_change_error()
     return list_reply(output)

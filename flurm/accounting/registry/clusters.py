@@ -58,7 +58,7 @@ def modify(request: wire.DbdModifyClusters, txn: RegistryTransaction) -> wire.Db
 
 def remove(cond: wire.DbClusterCond, txn: RegistryTransaction) -> wire.DbdLines:
     """Handle DBD_REMOVE_CLUSTERS: remove clusters with their associations and wckeys, but keep their history."""
-    rows = {row.name: row for row in _find_matching(cond, txn)}
+    rows = {row.name: row for row in _find_matching(cond, txn) if not row.deleted}
     assocs = [item for item in list_rows(txn.registry.associations) if item.cluster in rows]
     if error_reply := associations.remove_rows(assocs, txn):
         return error_reply

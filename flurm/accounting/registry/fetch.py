@@ -92,7 +92,7 @@ def _fetch_scope(
 def _rows_in_scope(cached: Registry, scope: Scope) -> Iterator[Row]:
     """Yield the cached rows in a partial scope."""
     if scope.users:
-        yield from rows_of_users(cached.users.values(), scope.users, "name")
+        yield from (user for name, user in cached.users.items() if name.lower() in scope.users)
         yield from rows_of_users(cached.associations.values(), scope.users)
         yield from rows_of_users(cached.wckeys.values(), scope.users)
     if scope.accounts:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 from flurm.accounting.event_types import AccountingEvent, FlurmEventType
+from flurm.bridge.accounting.name_filters import NameList, capitalized_names, list_rows, lowercase_names
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Association, Registry, Row, User
 from flurm.net.persistent import PersistentRpcError
+from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno
 from protocol.messages import DbdLines, DbTxn
 from protocol.versions import NEWEST
@@ -45,6 +48,8 @@ class RegistryTransaction:
     jobs_of: Callable[[Sequence[Association]], list[tuple[int, Association]]] = lambda associations: []
     jobs_in: Callable[[Sequence[int]], list[int]] = lambda qos_ids: []
     events: list[AccountingEvent] = field(default_factory=list)
+    preserves_user_case: bool = False
+    """Whether new users keep the capitals in their names (PreserveCaseUser). Lookups always ignore case."""
 
     @property
     def user(self) -> User | None:
@@ -62,7 +67,39 @@ class RegistryTransaction:
 
     def is_caller(self, name: str) -> bool:
         """Return whether `name` is the client's own user."""
-        return self.user is not None and self.user.name == name
+        return self.user is not None and ascii_lower(self.user.name) == ascii_lower(name)
+
+    @cached_property
+    def _spellings(self) -> dict[str, set[str]]:
+        """The user names with capitals that may be stored, by their lower-case form."""
+        return capitalized_names(self.registry.users)
+
+    def find_users(self, names: NameList, with_deleted: object = False) -> list[User]:
+        """Return the users with these names in any case, or all users if there are no names."""
+        users = self.registry.users
+        keys = (key for name in lowercase_names(names) for key in (name, *self._spellings.get(name, ())))
+        return list_rows({key: users[key] for key in keys if key in users} if names else users, with_deleted)
+
+    def spell_new_user(self, name: str | None) -> str:
+        """Return the name to store for a new or renamed user. Raises `PersistentRpcError` if it is invalid."""
+        lower = validate_name(name)
+        if not (name and self.preserves_user_case):
+            return lower
+        self._spellings.setdefault(lower, set()).add(name)
+        return name
+
+    def user_name(self, name: str | None) -> str:
+        """Return the name under which a user is stored, or would be stored if added now."""
+        existing = self.find_users([name])
+        return existing[0].name if existing else self.spell_new_user(name)
+
+    def ensure_user(self, name: str, admin_level: int = 1) -> str:
+        """Add a user who does not exist yet, and return the stored name."""
+        row = User(self.user_name(name))
+        if not self.registry.has(row):
+            row = row.with_(uid=self.uid_of(row.name), coordinates=self.registry.users.get(row.name, row).coordinates)
+            self.update_row(Dbd.DBD_ADD_USERS, row, admin_level=admin_level)
+        return row.name
 
     def can_manage(self, account: str, cluster: str | None = None) -> bool:
         """Return whether the client is an operator or coordinates the account.

@@ -47,7 +47,7 @@ def _find_matching(cond: wire.DbUserCond, txn: RegistryTransaction, clusters: Na
 
     return [
         row
-        for row in list_rows(txn.registry.users, cond.with_deleted, cond.assoc_cond.user_list)
+        for row in txn.find_users(cond.assoc_cond.user_list, cond.with_deleted)
         if cond.admin_level in (0, row.admin_level)
         and has_matching_default(row.default_accounts, cond.def_acct_list)
         and has_matching_default(row.default_wckeys, cond.def_wckey_list)
@@ -112,15 +112,14 @@ def _checked_admin_level(row: User, record: wire.DbUser, txn: RegistryTransactio
 def _add(name: str, record: wire.DbUser, txn: RegistryTransaction) -> bool:
     """Add a user. Return False if the user already exists."""
     if is_new := not txn.registry.has(User(name)):
-        row = User(name, txn.uid_of(name), coordinates=txn.registry.users.get(name, User(name)).coordinates)
-        txn.update_row(Dbd.DBD_ADD_USERS, row, admin_level=_checked_admin_level(row, record, txn))
+        txn.ensure_user(name, _checked_admin_level(User(name), record, txn))
     return is_new
 
 
 def add(request: wire.DbdUsers, txn: RegistryTransaction) -> None:
     """Handle DBD_ADD_USERS: add users with their associations and wckeys."""
     for record in request.items or ():
-        name = validate_name(record.name)
+        name = txn.user_name(record.name)
         is_new = _add(name, record, txn)
         associations.add_all(wire.DbdAssocs(record.assoc_list), txn)
         wckeys.add_all(wire.DbdWckeys(record.wckey_list), txn)
@@ -131,7 +130,8 @@ def add(request: wire.DbdUsers, txn: RegistryTransaction) -> None:
 def add_on_clusters(request: wire.DbdAddUsers, txn: RegistryTransaction) -> str:
     """Handle DBD_ADD_USERS_COND: add each user to each selected account, cluster and wckey, and return a summary."""
     cond, record = request.cond, request.rec
-    names, clusters = [validate_name(item) for item in cond.user_list or ()], associations.target_clusters(cond, txn)
+    names = [*{validate_name(item): txn.user_name(item) for item in cond.user_list or ()}.values()]
+    clusters = associations.target_clusters(cond, txn)
     parents = list(product(clusters, lowercase_names(cond.acct_list)))
     skipped = [f"No account {a} on cluster {c}, skipping." for c, a in parents if not txn.registry.association(c, a)]
     new = [name for name in names if _add(name, record, txn)]
@@ -239,8 +239,8 @@ def modify(request: wire.DbdModifyUsers, txn: RegistryTransaction) -> wire.DbdLi
         updated = txn.registry.users[row.name]
         defaults = {"default_accounts": updated.default_accounts, "default_wckeys": updated.default_wckeys}
         txn.update_row(Dbd.DBD_MODIFY_USERS, row, admin_level=_checked_admin_level(row, record, txn), **defaults)
-        if record.name and validate_name(record.name) != row.name:
-            _rename(txn.registry.users[row.name], validate_name(record.name), txn)
+        if record.name and (new_name := txn.spell_new_user(record.name)) != row.name:
+            _rename(txn.registry.users[row.name], new_name, txn)
     return list_reply(row.name for row in rows)
 
 
@@ -255,7 +255,7 @@ def _check_removable(row: User, txn: RegistryTransaction) -> None:
 def _rename(row: User, name: str, txn: RegistryTransaction) -> None:
     """Rename a user. The user's associations and wckeys keep their ids and therefore their history."""
     _check_removable(row, txn)
-    if txn.registry.has(User(name)):
+    if any(other.name != row.name for other in txn.find_users([name])):
         raise PersistentRpcError(Errno.ESLURM_BAD_NAME, f"User '{name}' already exists")
     owned: list[Association | WcKey] = [*txn.registry.associations.values(), *txn.registry.wckeys.values()]
     for owned_row in owned:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, list_reply, validate_name
 from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter, rows_of_users
 from flurm.core.outcome import AdminLevel
+from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ClusterRecord, Registry, User, WcKey
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
@@ -68,9 +69,9 @@ def add(row: WcKey, txn: RegistryTransaction, *, is_default: bool) -> bool:
 
 
 def add_all(request: wire.DbdWckeys, txn: RegistryTransaction) -> None:
-    """Handle DBD_ADD_WCKEYS: add each listed wckey."""
+    """Handle DBD_ADD_WCKEYS: add each listed wckey, and its user if that is new."""
     for record in request.items or ():
-        cluster, user = lowercase_names([record.cluster, record.user])
+        cluster, user = ascii_lower(record.cluster or ""), txn.ensure_user(record.user) if record.user else ""
         add(WcKey(cluster, user, validate_name(record.name)), txn, is_default=record.is_def == 1)
 
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from itertools import filterfalse
 from typing import TypeVar
 
 from flurm.core.records.name_case import ascii_lower
-from flurm.core.records.registry import Row
+from flurm.core.records.registry import Association, Row, WcKey
 
-__all__ = ["NameList", "list_rows", "lowercase_names", "matches_filter", "rows_of_users"]
+__all__ = ["NameList", "capitalized_names", "list_rows", "lowercase_names", "matches_filter", "rows_of_users"]
 
 R = TypeVar("R", bound=Row)
+_Owned = TypeVar("_Owned", Association, WcKey)
 NameList = Sequence[str | None] | None
 
 
@@ -30,6 +33,17 @@ def list_rows(table: Mapping[str, R], with_deleted: object = False, names: NameL
     return [row for row in map(table.__getitem__, sorted(keys)) if with_deleted or not row.deleted]
 
 
-def rows_of_users(rows: Iterable[R], names: Container[str], field: str = "user") -> list[R]:
-    """Return the rows whose user is among the lower-case `names`. PreserveCaseUser stores names with capitals."""
-    return [row for row in rows if (name if (name := getattr(row, field)).islower() else ascii_lower(name)) in names]
+def capitalized_names(names: Iterable[str]) -> dict[str, set[str]]:
+    """Group the names that have capitals, which PreserveCaseUser allows, by their lower-case form."""
+    spellings: dict[str, set[str]] = {}
+    for name in filterfalse(str.islower, names):
+        spellings.setdefault(ascii_lower(name), set()).add(name)
+    return spellings
+
+
+def rows_of_users(rows: Iterable[_Owned], names: AbstractSet[str]) -> list[_Owned]:
+    """Return the associations or wckeys whose user, in any case, is among the lower-case `names`."""
+    rows = list(rows)
+    spellings = capitalized_names({row.user for row in rows})
+    wanted = {*names, *(spelling for name in names for spelling in spellings.get(name, ()))}
+    return [row for row in rows if row.user in wanted]

@@ -22,7 +22,7 @@ from flurm.core.records.registry import (
 from flurm.core.records.state_cache import StateCache
 from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES
-from protocol.dbd_constants import ResourceType
+from protocol.dbd_constants import ClusterFlag, ResourceType
 from protocol.versions import OLDEST, Version
 from protocol.wire import Bits
 
@@ -133,7 +133,7 @@ class RegistryView:
             fed_name=row.federation,
             fed_id=row.fed_id,
             fed_state=row.fed_state,
-            flags=row.flags,
+            flags=row.flags | (ClusterFlag.DELETED if row.deleted and self._version >= Version.V26_05 else 0),
             id=row.id,
             name=row.name,
             plugin_id_select=SELECT_CONS_TRES,

@@ -21,6 +21,7 @@ from flurm.net.persistent import PersistentConnection, PersistentRpcError, conne
 from flurm.net.rpc import UnreachableError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import PersistFlag
 from protocol.errors import EncodeError
 from protocol.versions import NEWEST
 
@@ -53,6 +54,11 @@ class AccountingClient:
     def version(self) -> int:
         """The protocol version agreed with the server."""
         return self._connection.version
+
+    def spell_user(self, name: str) -> str:
+        """Return a user name as it must be sent: in lower case, unless the server has PreserveCaseUser."""
+        lower = ascii_lower(name)
+        return name if name == lower or self._connection.flags & PersistFlag.P_USER_CASE else lower
 
     def fetch_items(self, message_type: int, cond: Any) -> list[Any]:
         """Send a query and return the records in its response."""

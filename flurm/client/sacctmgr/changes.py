@@ -120,6 +120,7 @@ def _add_with_associations(command: ParsedCommand) -> str:
     get = command.filters.get
     cond = wire.DbAddAssocCond(get("accounts"), command.limits, get("clusters"), get("partitions"), get("users"))
     if command.kind == "user":
+        cond.user_list = [*map(command.client.spell_user, command.users_as_typed)]
         keys = [*get("wckeys", ()), command.record.default_wckey]
         cond.wckey_list = [*dict.fromkeys(filter(None, keys))] or None
     message_type, request, title = {

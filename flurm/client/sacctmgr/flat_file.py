@@ -103,6 +103,8 @@ class DumpLine(NamedTuple):
     name: str
     parent: str
     pairs: list[tuple[str, str, str]]
+    spelling: str
+    """The name as written. `name` is in lower case."""
 
 
 class DumpEntry(NamedTuple):
@@ -156,7 +158,7 @@ def _parse_line(number: int, text: str, parent: str) -> DumpLine:
         raise ValueError(f"expected a line such as \"Parent - '{ROOT}'\" before this line")
     if title == "Parent" and pairs:
         raise ValueError(f"{pairs[0][0]} belongs on the Account line; a Parent line contains only the account name")
-    return DumpLine(number, title, ascii_lower(name), parent, pairs)
+    return DumpLine(number, title, ascii_lower(name), parent, pairs, name)
 
 
 def _scan_value(text: str, offset: int) -> tuple[str, int]:

@@ -233,7 +233,9 @@ class _Loader:
         """Add a missing user or account, or update an existing account or the cluster."""
         name, current = line.name, self.current
         if line.title == "User" and name not in current.users:
-            current.users[name] = user = wire.DbUser(desired.admin_level or AdminLevel.NONE, name=name)
+            current.users[name] = user = wire.DbUser(
+                desired.admin_level or AdminLevel.NONE, name=self.client.spell_user(line.spelling)
+            )
             self.client.call(Dbd.DBD_ADD_USERS, wire.DbdUsers([user]))
         elif line.title == "Account" and name not in current.accounts:
             organization = desired.organization or (name if line.parent == ROOT else line.parent)

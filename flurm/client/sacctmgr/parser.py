@@ -56,7 +56,9 @@ _LIST_FILTERS = {
     "user": "adminlevel defaultaccount defaultwckey",
 }
 """Additional filters that only `list` accepts."""
-_NEW_NAME = v.FieldSpec("NewName", "name")
+_NEW_NAME = v.FieldSpec(
+    "NewName", "name", v.FieldType(lambda text, client: client.spell_user(text), lambda value, _: value)
+)
 _NEVER_EMPTY = ("parent_acct", "flags", "default_acct", "name")
 """Fields for which an empty value is a mistake. For a QOS list or a federation, it clears the field."""
 _AMBIGUOUS_PREFIXES = (
@@ -98,6 +100,7 @@ class ParsedCommand:
         self.client, self.entity = client, ENTITY_SPECS[self.kind]
         self.record, self.limits = self.entity.make_record(), wire.DbAssocMembers()
         self.filters: dict[str, list[Any]] = {}
+        self.users_as_typed: list[str] = []
         self.switches: set[str] = set()
         self.has_where = "where" in map(str.lower, args[1:])
         list_filters = f"format {self.entity.filters} {_LIST_FILTERS.get(self.kind, '')}"
@@ -149,6 +152,7 @@ class ParsedCommand:
             raise ValueError(f"{key}= requires a value")
         else:
             self.filters.setdefault(matched, []).extend(split_commas(ascii_lower(text)))
+            self.users_as_typed += split_commas(text) if matched == "users" else []
 
     def _accepted_keywords(self, *, allow_filters: bool, allow_values: bool) -> dict[str, Any]:
         """Map each accepted keyword to its filter name or `FieldSpec`. A field hides a filter of the same name."""

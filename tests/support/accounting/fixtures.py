@@ -9,6 +9,7 @@ import pytest
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr import command
 from flurm.config.records import Config
+from protocol.dbd_constants import PersistFlag
 from protocol.versions import NEWEST
 from tests.support.accounting.harness import AccountingHarness
 from tests.support.accounting.sandbox import accounting_skip_reason
@@ -35,7 +36,10 @@ def sacctmgr(harness, monkeypatch, capsys):
 
     def run_sacctmgr(line, by=0):
         """Run a command line as the UID `by`, and return (exit code, output lines)."""
-        client = AccountingClient(SimpleNamespace(ask=harness.client(by, full_reply=True), version=NEWEST), "cluster")
+        flags = PersistFlag.P_USER_CASE if harness.config.preserve_case_user else 0
+        client = AccountingClient(
+            SimpleNamespace(flags=flags, ask=harness.client(by, full_reply=True), version=NEWEST), "cluster"
+        )
         monkeypatch.setattr(command, "open_accounting", lambda *_: nullcontext(client))
         status = command.run(["-inP", *shlex.split(line)], lambda: SimpleNamespace(config=Config()))
         return status, capsys.readouterr().out.splitlines()

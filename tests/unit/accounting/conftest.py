@@ -1,1 +1,1 @@
-from tests.support.accounting.fixtures import harness  # noqa: F401
+from tests.support.accounting.fixtures import harness, sacctmgr  # noqa: F401

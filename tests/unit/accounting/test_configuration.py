@@ -76,3 +76,9 @@ def test_unreachable_database_error_hides_password(url):
     with pytest.raises(AccountingUnavailableError) as error:
         import_slurmdbd(url.format(*free_ports(1)), None, int)
     assert "secret" not in str(error.value)
+
+
+def test_only_unsupported_parameters_give_a_warning(tmp_path):
+    config = load_conf(tmp_path, "DbdHost=a\nParameters=preservecaseuser,PreserveCaseResource\n")
+    assert config.preserve_case_user
+    assert ["Parameters=PreserveCaseResource is ignored" in text for text in config.warnings] == [True]
