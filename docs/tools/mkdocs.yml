@@ -93,6 +93,7 @@ nav:
           - administration/prolog-and-epilog.md
           - administration/job-submit-plugins.md
           - administration/spank.md
+          - administration/node-features.md
           - administration/burst-buffers.md
       - Multiple clusters:
           - administration/multi-cluster.md

@@ -11,9 +11,11 @@ from flurm.core.select.demand import Demand
 def unbootable_nodes(cluster: Cluster) -> int:
     """Return the mask of the nodes that cannot reboot now although their cores may be free."""
     return cluster.mask_of(
-        node.name
-        for node in cluster.nodes.values()
-        if node.job_boot or any(cluster.jobs[job_id].state is JobState.SUSPENDED for job_id in node.jobs)
+        [
+            node.name
+            for node in cluster.nodes.values()
+            if node.job_boot or any(cluster.jobs[job_id].state is JobState.SUSPENDED for job_id in node.jobs)
+        ]
     )
 
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
+from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import JobSpec
 from flurm.core.select import changeable_features, extra_constraints
 
 _INVALID_CHANGEABLE = (
@@ -36,3 +40,15 @@ def resolve(fields: dict[str, object], owner_uid: int, context: Context) -> Reje
                 return Rejected(code, "no node has these features active, and AllowUserBoot does not list the user")
             fields["is_boot_user"] = is_listed
     return None
+
+
+def resolve_imported(settings: Settings, spec: JobSpec, extra: str | None) -> JobSpec:
+    """Add the derived fields to a job that slurmctld has already accepted."""
+    helpers = settings.feature_helpers
+    if helpers and not {str(spec.user_id), spec.user_name}.isdisjoint(helpers.allowed_users):
+        spec = spec.with_(is_boot_user=True)
+    if extra and settings.has_extra_constraints:
+        with suppress(ValueError):  # Free text from before the option was set filters nothing.
+            extra_constraints.parse(extra)
+            spec = spec.with_(extra_constraint=extra)
+    return spec

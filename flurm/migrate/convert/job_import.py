@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 
+from flurm.bridge.jobs import node_constraints
 from flurm.bridge.jobs.owner import check_job_group, with_unverified_group
 from flurm.bridge.sanitize import restore_text
 from flurm.core.jobs.defaults import with_default_memory
@@ -87,6 +88,7 @@ def import_job(
     elif runs_script(info) and not JobState(info.job_state & 0xFF).is_finished:
         builder.partial_job_count += 1
         spec = spec.with_(open_mode=parse_open_mode(snapshot.scripts.get(_script_job_id(info), b"")))
+    spec = node_constraints.resolve_imported(builder.cluster.settings, spec, script.extra)
     try:
         job = convert_job(info, spec, script, builder.cluster, array, snapshot.fetched_s)
     except LookupError:

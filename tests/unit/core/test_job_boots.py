@@ -11,11 +11,12 @@ from flurm.core.nodes.job_boot_tick import is_tick_due
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import FeatureHelper, HelperSettings
+from flurm.core.records.power import PowerSaving
 from flurm.core.recovery import outstanding_effects
 from protocol import messages as wire
 from protocol.constants import MessageType
 from tests.support.bridge.request_helpers import dispatch_request, make_job_description, make_request_context
-from tests.support.core.world import ALICE, BOB, World
+from tests.support.core.world import ALICE, BOB, World, spec_and_script
 
 HELPERS = HelperSettings(
     (FeatureHelper("a", "/h"), FeatureHelper("b", "/h"), FeatureHelper("r", "/r", True)), (("a", "b"),)
@@ -164,6 +165,27 @@ def test_ordinary_user_cannot_request_a_reboot():
     record = wire.JobDescription(job_id_str=str(world.submit()), reboot=1)
     context = make_request_context(ALICE, state=world.cluster)
     assert dispatch_request(MessageType.REQUEST_UPDATE_JOB, record, context).code is Refusal.ACCESS_DENIED
+
+
+def test_heterogeneous_job_waits_for_the_reboot_of_a_later_component():
+    world = make_world(2)
+    first, second = (c.SubmitJob(now_s=world.now_s, **spec_and_script(user_id=ALICE, features=name)) for name in "ab")
+    world.do(first.with_(other_components=(second,)))
+    assert [world.job(job).awaits_power_up for job in world.schedule()] == [True, True]
+
+
+@pytest.mark.parametrize(("active", "reboots"), [("a", True), ("b", False)])
+def test_sleeping_node_reboots_only_if_it_powers_up_without_the_feature(active, reboots):
+    world = make_world(power=PowerSaving(resume_program="/up", suspend_program="/down"))
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=0, names="n1", state="power_down"))
+    for _ in range(2):
+        world.do(c.PowerSaveTick(now_s=world.now_s))
+        world.do(c.ProgramDone(world.node("n1").power_run, now_s=world.now_s))
+        world.now_s += 1000
+    job = allocate(world, features="b")
+    world.do(c.PowerSaveTick(now_s=world.now_s))
+    register(world, active)
+    assert (RebootNode("n1") if reboots else LaunchBatch(job)) in world.effects
 
 
 def test_helpers_conf_is_read_as_windows_saves_it(tmp_path):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.bridge.jobs.node_constraints import resolve_imported
 from flurm.core import commands as c
 from flurm.core.records.enums import Reason, Refusal
 from protocol import messages as wire
@@ -56,6 +57,11 @@ def test_malformed_or_oversized_extra_is_rejected(site):
 
 def test_extra_is_free_text_by_default():
     assert request(ConfiguredSite(*NODES), "junk").command.spec.extra_constraint is None
+
+
+def test_imported_job_keeps_a_valid_extra_constraint(site):
+    spec, settings = site.job(site.submit()).spec, site.cluster.settings
+    assert [resolve_imported(settings, spec, text).extra_constraint for text in ("a=1", "junk")] == ["a=1", None]
 
 
 def test_node_extra_must_be_json(site):
