@@ -60,6 +60,16 @@ def test_a_job_is_submitted_changed_released_and_cancelled(server, version):
     assert server.job(job_id)["job_state"] == ["CANCELLED"]
 
 
+def test_block_options_are_stored_and_the_segment_size_is_fixed(server):
+    client, base, flags = server.client(USER), "/slurm/v0.0.44", ["SPREAD_SEGMENTS", "CONSOLIDATE_SEGMENTS"]
+    body = submit_body(hold=True, segment_size=number(2), flags=flags, shared=["topo"])
+    job_id = client.request("POST", f"{base}/job/submit", body).json["job_id"]
+    assert client.request("POST", f"{base}/job/{job_id}", {"segment_size": number(4)}).status != 200
+    (job,) = client.request("GET", f"{base}/job/{job_id}").json["jobs"]
+    assert (job["segment_size"], job["shared"]) == (2, ["topo"]) and {*flags} <= {*job["flags"]}
+    client.request("DELETE", f"{base}/job/{job_id}")
+
+
 def test_user_cannot_update_cancel_or_submit_for_another_user(server):
     job_id, client = server.submit(name="mine"), server.client(OTHER)
     assert client.request("POST", f"{SLURM}/job/{job_id}", {"name": "renamed"}).status == 422
