@@ -258,7 +258,7 @@ class Errno(IntEnum):
     ESLURM_NODE_ALREADY_EXISTS = 2168, ""
     ESLURM_NODE_TABLE_FULL = 2169, ""
     ESLURM_INVALID_RELATIVE_QOS = 2170, ""
-    ESLURM_INVALID_EXTRA = 2171, ""
+    ESLURM_INVALID_EXTRA = 2171, "Invalid extra constraints specification"
     ESLURM_JOB_SIGNAL_FAILED = 2172, ""
     ESLURM_SIGNAL_JOBS_INVALID = 2173, "Neither jobs nor a filter to choose them by were given"
     ESLURM_RES_CORES_PER_GPU_UNIQUE = 2174, ""

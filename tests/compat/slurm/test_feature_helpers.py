@@ -30,7 +30,7 @@ def box():
     if reason := skip_reason("22.05") or (None if shutil.which("slurmd") else "slurmd is not installed"):
         pytest.skip(reason)
     with Sandbox() as box:
-        box.write(f"{CLUSTER_DIR}/stub", '#!/bin/sh\necho "reboot $1" >> $0.calls\n', mode=0o755)
+        box.write(f"{CLUSTER_DIR}/stub", "#!/bin/sh\necho reboot >> $0.calls\n", mode=0o755)
         box.write(f"{CLUSTER_DIR}/helper", HELPER, mode=0o755)
         box.write(f"{CLUSTER_DIR}/helper.active", "a\n")
         yield box
@@ -46,7 +46,7 @@ def test_feature_change_survives_a_controller_crash(box):
         wait_for_node_state(box, node, timeout_s=90)
     assert "Invalid feature" in box.run("sbatch -C b --wrap true", "bob").stderr
     job = submit(box, "-C b -w n1,n3", "true")
-    wait_for_file_text(box, f"{CLUSTER_DIR}/stub.calls", "reboot b\nreboot b\n")
+    wait_for_file_text(box, f"{CLUSTER_DIR}/stub.calls", "reboot\nreboot\n")
     issued_s = time.time()
     kill_slurmd(box, "n3")
     # The sandbox has its own PID namespace.

@@ -27,8 +27,8 @@ RECORD_BY_LINE_KEY = {
     "PartitionName": PartitionConfig,
     "NodeSet": PartitionConfig,
 }
-LOAD_TIME_ONLY = {"exclusive", "sockets_per_board"}
-"""Settings that are not stored, because the loader derives others from them."""
+LOAD_TIME_ONLY = {"exclusive", "node_features_plugins", "sockets_per_board"}
+"""Settings that only the loader reads, to derive others from them."""
 
 ROWS = [(key, Config) for key in SLURM_CONF.keys if key.name not in OPTION_LIST_KEYS]
 ROWS += [(key, RECORD_BY_LINE_KEY[name]) for name, record in SLURM_CONF.records.items() for key in record.keys]
