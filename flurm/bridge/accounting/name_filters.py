@@ -44,6 +44,6 @@ def capitalized_names(names: Iterable[str]) -> dict[str, set[str]]:
 def rows_of_users(rows: Iterable[_Owned], names: AbstractSet[str]) -> list[_Owned]:
     """Return the associations or wckeys whose user, in any case, is among the lower-case `names`."""
     rows = list(rows)
-    spellings = capitalized_names({row.user for row in rows})
+    spellings: dict[str, set[str]] = capitalized_names({row.user for row in rows})
     wanted = {*names, *(spelling for name in names for spelling in spellings.get(name, ()))}
     return [row for row in rows if row.user in wanted]

@@ -52,7 +52,7 @@ class RegistrySync:
         self.write_lock = threading.Lock()
         """Held from reading rows until they are committed, so that older rows never replace newer ones."""
         self._copied = NOTHING
-        """What the worker has copied since `copy_all` last began. Guarded by `write_lock`."""
+        """The scope that the worker has copied since `copy_all` last began. Guarded by `write_lock`."""
         self._queue_lock = threading.Lock()
         self._queued, self._to_recheck, self._recheck_s = NOTHING, NOTHING, 0.0
         self._queued_done: Future[None] | None = None

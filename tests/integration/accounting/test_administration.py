@@ -92,3 +92,15 @@ def test_shutdown_reaches_down_node():
     with AccountingSandbox(Deployment("embedded", controller="flurm", nodes="slurmd"), nodes=("n1",)) as sandbox:
         sandbox.check_output("pgrep -x slurmd && scontrol update node=n1 state=down reason=test && scontrol shutdown")
         sandbox.wait_until("! pgrep -x slurmd")
+
+
+@thorough_only
+def test_import_preserves_case(monkeypatch):
+    monkeypatch.setattr(sandboxes, "DBD_CONF", f"{sandboxes.DBD_CONF}Parameters=PreserveCaseUser\n")
+    with AccountingSandbox(Deployment("slurmdbd", "mariadb")) as sandbox:
+        sandbox.check_output("sacctmgr -i add user MiXed account=root")
+        sandboxes.kill_and_wait(sandbox, sandboxes.DBD_PID)
+        conf = sandboxes.DBD_ENV["FLURM_CONF"]
+        sandbox.check_output(f"FLURM_CONF={conf} flurm import --accounting {sandboxes.MARIADB_URL}")
+        sandbox.start_dbd("flurmdbd")
+        assert sandbox.check_output("sacctmgr -nP list user mixed withassoc format=user,account") == "MiXed|root\n"
