@@ -69,8 +69,14 @@ def create_engine(url: str) -> sa.Engine:
     dialect = driver_url.get_backend_name()
     level = {"isolation_level": "READ COMMITTED"} if dialect == "mysql" else {}
     try:
+        # Reusing the most recent connection fills one SQLite page cache instead of one for each pooled connection.
         return sa.create_engine(
-            driver_url, connect_args=_CONNECT_ARGS[dialect], pool_pre_ping=True, max_overflow=32, **level
+            driver_url,
+            connect_args=_CONNECT_ARGS[dialect],
+            pool_pre_ping=True,
+            max_overflow=32,
+            pool_use_lifo=True,
+            **level,
         )
     except ImportError:
         raise AccountingUnavailableError(
