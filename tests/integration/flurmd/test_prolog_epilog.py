@@ -551,5 +551,5 @@ def test_reboot_program_receives_requested_features(site):
 
 
 def test_reboot_program_may_include_arguments(tmp_path):
-    health_and_reboot._run_reboot_program(f"cd {tmp_path} && touch now", "a;b c", "")
+    health_and_reboot._run_reboot_program(f"cd {tmp_path} && touch now", "a;b c", "", "n1")
     assert {path.name for path in tmp_path.iterdir()} == {"now", "a;b c"}

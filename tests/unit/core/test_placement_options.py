@@ -34,7 +34,7 @@ def request(site, extra):
     return dispatch_request(MessageType.REQUEST_SUBMIT_BATCH_JOB, make_job_description(extra=extra), context)
 
 
-@pytest.mark.keys("SchedulerParameters=extra_constraints")
+@pytest.mark.keys("SchedulerParameters.extra_constraints")
 def test_job_runs_on_the_node_whose_extra_matches(site):
     for text in MATCHING.split():
         job = site.start(extra_constraint=request(site, text).command.spec.extra_constraint)
@@ -69,14 +69,14 @@ def test_node_extra_must_be_json(site):
     assert dispatch_request(MessageType.REQUEST_UPDATE_NODE, record, context).code is Refusal.INVALID_EXTRA
 
 
-@pytest.mark.keys("SchedulerParameters=pack_serial_at_end")
+@pytest.mark.keys("SchedulerParameters.pack_serial_at_end")
 def test_serial_jobs_fill_nodes_from_the_end():
     site = ConfiguredSite("SchedulerParameters=pack_serial_at_end", *NODES)
     assert site.nodes_of(site.start(num_tasks=2)) == ["m1"]
     assert [site.nodes_of(site.start()) for _ in range(5)] == [["m3"]] * 4 + [["m2"]]
 
 
-@pytest.mark.keys("PreemptParameters=min_exempt_priority")
+@pytest.mark.keys("PreemptParameters.min_exempt_priority")
 @pytest.mark.parametrize(("priority", "state"), [(99, "PREEMPTED"), (100, "RUNNING")])
 def test_job_at_min_exempt_priority_is_not_preempted(priority, state):
     preemption = "PreemptType=preempt/partition_prio", "PreemptMode=CANCEL", "PreemptParameters=min_exempt_priority=100"
