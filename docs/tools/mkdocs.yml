@@ -61,7 +61,7 @@ nav:
       - Setup:
           - administration/configuration.md
           - administration/deployment.md
-      - administration/hosts.md
+          - administration/hosts.md
           - administration/migrating-from-slurm.md
           - administration/high-availability.md
       - Nodes:

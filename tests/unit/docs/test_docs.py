@@ -5,6 +5,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+import yaml
 
 from docs.tools import build_site, reference
 from docs.tools.formatting import escape
@@ -44,6 +45,13 @@ def test_navigation_must_match_the_pages(tmp_path: Path) -> None:
         "docs/new.md is not in the navigation; add it to docs/tools/mkdocs.yml",
         "docs/gone.md is listed in docs/tools/mkdocs.yml but does not exist",
     ]
+
+
+def test_each_navigation_entry_names_one_page() -> None:
+    """YAML joins an entry with the lines that are indented further, which drops their pages without an error."""
+    events = yaml.parse(build_site.CONFIG.read_text(encoding="utf-8"))
+    values = [event.value for event in events if isinstance(event, yaml.ScalarEvent)]
+    assert [value for value in values if value.count(".md") > 1] == []
 
 
 def test_changelog_links_point_into_the_site(tmp_path: Path) -> None:
