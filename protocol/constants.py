@@ -725,7 +725,10 @@ class GresFlag(IntFlag):
     HAS_TYPE = 0x4
     COUNT_ONLY = 0x8
     SHARED = 0x200
+    ONE_SHARING = 0x400
     EXPLICIT = 0x1000
+    FLURM_ALL_SHARING = 0x80000000
+    """Sent only by flurmd, whose earlier releases omit ONE_SHARING even where it applies."""
 
 
 class TaskDistribution(IntEnum):

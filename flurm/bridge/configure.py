@@ -154,6 +154,8 @@ def _build_settings(config: Config) -> Settings:
         user_triggers=config.allow_user_triggers,
         cpus_per_gpu=config.def_cpu_per_gpu,
         memory_per_gpu_mib=config.def_mem_per_gpu,
+        shared_gres_least_loaded="ll_shared_gres" in config.select_type_parameters.lower(),
+        shared_gres_spans_gpus="multiple_sharing_gres_pj" in config.select_type_parameters.lower(),
         selection=tuple(option for option in SELECT_TYPE_PARAMETERS if option in config.select_type_parameters.lower()),
         allows_spec_resources=config.allow_spec_resources_usage,
         keeps_partitions=config.keep_part_info,

@@ -35,7 +35,7 @@ from flurm.config.slurmconf.compatibility import (
 )
 from flurm.config.slurmdbd import SLURMDBD_CONF, UNSUPPORTED_NOTE, load_slurmdbd_conf
 from flurm.node.config_check import node_config_grammars
-from flurm.node.gres.conf import gres_conf_errors
+from flurm.node.gres.conf import gres_conf_errors, gres_conf_warnings
 
 _BLOCKS_START = "the controller cannot start on this host until this is fixed"
 _CAN_START, _CANNOT_START = "FLURM can start with this file", "FLURM cannot start with this file"
@@ -124,6 +124,7 @@ def _check_slurm_conf(file: str) -> _CheckResult:
         warnings += companion.warnings
         if companion.path.endswith(GRES_CONF.file):
             warnings += [f"{item}; flurmd cannot start with this error" for item in gres_conf_errors(companion)]
+            warnings += map(str, gres_conf_warnings(companion))
     warnings = [item for item in dict.fromkeys(warnings) if item not in map(str, errors)]
     return errors, warnings, check_compatibility(conf, companions), outcome
 

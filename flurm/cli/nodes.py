@@ -14,6 +14,7 @@ from flurm.console.formatting import format_value
 from flurm.node import inventory
 from flurm.node.gres.conf import format_node_gres, gres_conf_lines
 from flurm.node.gres.detect import GpuHost, detect_gpus
+from flurm.node.gres.host import GpuDriverError
 
 
 @click.group(name="nodes")
@@ -101,7 +102,11 @@ def detect(root: Path) -> None:
     Example:
       flurm nodes detect
     """
-    hardware, gpus = inventory.detect_hardware(), detect_gpus(GpuHost(inventory.core_cpus(), root))
+    host = GpuHost(inventory.core_cpus(), root, lambda text: click.echo(f"warning: {text}", err=True))
+    try:
+        hardware, gpus = inventory.detect_hardware(), detect_gpus(host)
+    except GpuDriverError as error:
+        raise click.ClickException(str(error)) from error
     topology = (
         f"Sockets={hardware.sockets} CoresPerSocket={hardware.cores_per_socket} "
         f"ThreadsPerCore={hardware.threads_per_core}"

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import structlog
 
 from flurm.config import Config, SlurmdConfig
 from flurm.config.accounting import has_extern_steps
@@ -203,7 +204,7 @@ def _resource_settings(config: Config, name: str, hostname: str, gres: str | Non
     If a slurm.conf declares no GPU type, GPUs are not managed and all jobs can use them.
     """
     conf_dir, detects = program_settings(config).conf_dir, config.slurm_conf is None or GPU in (config.gres_types or "")
-    host = GpuHost(inventory.core_cpus())
+    host = GpuHost(inventory.core_cpus(), warn=structlog.get_logger(__name__).warning)
     devices = load_gres_devices(name, gres, conf_dir, host, detects=detects, as_slurmd=config.slurm_conf is not None)
     cgroup_conf = config.cgroup | _read_cgroup_conf(Path(conf_dir, CGROUP_CONF.file))
     confines = cgroups.enforced_constraints(systemd_scope.job_cgroup_root())

@@ -8,7 +8,7 @@ from typing import Any
 
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.gres import NO_INDEX, SHARED_GRES, Device, Devices, Grants
+from flurm.core.records.gres import MPS, NO_INDEX, SHARED_GRES, Device, Devices, Grants
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import Step
@@ -25,25 +25,39 @@ MAX_DEVICES = 1024
 """The maximum number of devices with one GRES name on a node."""
 
 
-def parse_registered_devices(gres_info: bytes, version: int) -> Devices:
+def parse_registered_devices(
+    gres_info: bytes, version: int, *, is_flurmd: bool = True, with_sharing_modes: bool = True
+) -> Devices:
     """Return the devices that a node reports in its registration, or none if the data is malformed."""
     try:
         lines = unpack(wire.GresFoundList, bytes(gres_info), version).rec if gres_info else []
     except DecodeError:
         return ()
     devices, numbered, counted = list[Device](), Counter[str](), Counter[Device]()
+    flags_by_name = Counter[str]()  # A scheduling flag on one line applies to all of the node's lines with that name.
     for line in lines:
-        name, is_explicit = line.name or "", bool(line.config_flags & GresFlag.EXPLICIT)
-        device = Device(name, NO_INDEX, line.type_name or "", is_explicit=is_explicit)
+        flags_by_name[line.name or ""] |= line.config_flags
+    for line in lines:
+        flags = flags_by_name[name := line.name or ""]
+        device = Device(name, NO_INDEX, line.type_name or "", is_explicit=bool(flags & GresFlag.EXPLICIT))
         if not line.config_flags & GresFlag.HAS_FILE:
             counted[device] += min(line.count, 1 << 53)
             continue
         links = tuple(int(item[:4]) if item.isdecimal() else 0 for item in line.links.split(",")) if line.links else ()
         device = device.with_(cores=parse_tasks(line.cpus or "", 1 << 16) or 0, links=links)
+        if with_sharing_modes and name in SHARED_GRES:
+            device = device.with_(one_sharing=_one_sharing(name, flags, is_flurmd=is_flurmd))
         for count in [line.count] if name in SHARED_GRES else [1] * min(line.count, MAX_DEVICES - numbered[name]):
             devices.append(device.with_(index=numbered[name], count=count))
             numbered[name] += 1
     return (*devices, *(item.with_(count=count) for item, count in counted.items() if count))
+
+
+def _one_sharing(name: str, flags: int, *, is_flurmd: bool) -> bool | None:
+    """Return whether a shared GRES is limited to one GPU, or None if it has the default mode."""
+    if flags & GresFlag.ONE_SHARING:
+        return None if name == MPS else True
+    return False if name == MPS and (flags & GresFlag.FLURM_ALL_SHARING or not is_flurmd) else None
 
 
 def job_gres_states(job: Job, cluster: Cluster) -> list[wire.GresJobState]:

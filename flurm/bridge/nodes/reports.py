@@ -132,7 +132,12 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
         labels=_startup_labels(record) if capabilities.supports_node_labels(cluster) else {},
         drain_reason=reason if record.status in _PROLOG_FAULTS else None,
         min_memory_percent=_min_memory_percent(name, context),
-        reported_gres=node_gres.parse_registered_devices(record.gres_info, context.version)
+        reported_gres=node_gres.parse_registered_devices(
+            record.gres_info,
+            context.version,
+            is_flurmd=bool(record.flags & FLURMD_FLAG),
+            with_sharing_modes=capabilities.supports_gres_sharing_modes(cluster),
+        )
         if capabilities.supports_reported_gres(context.cluster)
         else None,
     )

@@ -134,3 +134,8 @@ def supports_block_options(cluster: Cluster) -> bool:
 def supports_managed_config(cluster: Cluster) -> bool:
     """Return whether the state can store revisions of the configuration."""
     return cluster.machine_version >= 5
+
+
+def supports_gres_sharing_modes(cluster: Cluster) -> bool:
+    """Return whether a registration can carry the gres.conf flags one_sharing and all_sharing."""
+    return cluster.machine_version >= 6

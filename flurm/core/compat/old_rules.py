@@ -57,7 +57,7 @@ from flurm.core.nodes import updates as node_updates
 from flurm.core.policy import priority, usage
 from flurm.core.records import tables
 from flurm.core.scripts import mail, prolog_epilog, triggers
-from flurm.core.select import demand, free_resources, memory, placement, topology_block
+from flurm.core.select import demand, free_resources, gres_request, memory, placement, topology_block
 from flurm.core.steps import lifecycle as step_lifecycle
 
 VERSION_1 = rule_table(
@@ -214,6 +214,7 @@ VERSION_4 = rule_table(
 )
 
 VERSION_5 = rule_table(
+    replace(gres_request.gres_policy, v5.gres_policy),
     replace(topology_block.block_request_of, v5.block_request_of),
     replace(demand.frees_system_cores, v5.frees_system_cores),
     replace(partitions.is_partition_needed, v5.is_partition_needed),

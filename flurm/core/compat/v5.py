@@ -4,6 +4,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
+from flurm.core.select.gres_request import GresPolicy
 from flurm.core.select.request import ResourceRequest
 from flurm.core.select.topology_block import BlockRequest
 
@@ -21,3 +22,8 @@ def frees_system_cores(cluster: Cluster, count: int) -> bool:
 def is_partition_needed(cluster: Cluster, name: str, jobs: list[Job]) -> bool:
     """Let completing jobs, too, prevent the deletion of their partition."""
     return any(job.state is JobState.PENDING or job.partition == name for job in jobs)
+
+
+def gres_policy(cluster: Cluster) -> GresPolicy:
+    """Count only the requested sockets, and give a whole-node job all of an `explicit` GRES that it requests."""
+    return GresPolicy()

@@ -124,6 +124,10 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     quarantine: QuarantineSettings | None = None
     """None if quarantine is off, and before machine version 5."""
     fence_lease_s: int = 10
+    shared_gres_least_loaded: bool = False
+    """Whether shards and MPS come from the least loaded GPU (LL_SHARED_GRES)."""
+    shared_gres_spans_gpus: bool = False
+    """Whether a job's shards or MPS on a node may come from several GPUs (MULTIPLE_SHARING_GRES_PJ)."""
     packs_serial_at_end: bool = False
     has_extra_constraints: bool = False
     can_reboot: bool = False

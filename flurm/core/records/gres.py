@@ -45,6 +45,8 @@ class Device(Record, frozen=True, cache_hash=True):
     is_consumed: bool = True
     is_explicit: bool = False
     """Whether the device must be requested explicitly, even in a whole-node allocation."""
+    one_sharing: bool | None = None
+    """Whether only one of the node's GPUs may serve this shared GRES at a time. None means true only for MPS."""
 
     def __post_init__(self) -> None:
         """Convert `cores` to a `Mask` if it was given as a plain integer."""

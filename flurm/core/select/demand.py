@@ -8,13 +8,13 @@ the job uses only one.
 import msgspec
 
 from flurm.core.compat.dispatch import versioned
-from flurm.core.records.cluster import Cluster, Settings
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select import changeable_features, features, node_names, oversubscription
 from flurm.core.select.gres_budget import cpus_for_gres, min_gres_counts
-from flurm.core.select.gres_request import GresRequest, gres_requests_of
+from flurm.core.select.gres_request import GresRequest, gres_policy, gres_requests_of
 from flurm.core.select.memory import MemoryDemand, default_memory_fields, resolve_memory
 from flurm.core.select.partition_cpu_limits import CpuQuota, quota_of
 from flurm.core.select.per_node_limits import NodeCaps
@@ -174,7 +174,7 @@ def demand_of(cluster: Cluster, request: ResourceRequest, partition: Partition) 
     """
     if request.memory_is_default:
         request = request._replace(**default_memory_fields(cluster.settings, request, partition))
-    options, gres_requests = cluster.settings.selection, _gres_with_defaults(cluster.settings, request, partition)
+    options, gres_requests = cluster.settings.selection, _gres_with_defaults(cluster, request, partition)
     for gres in gres_requests:
         request = _resize_for_gres(request, gres, gres_requests)
     if "cr_one_task_per_core" in options and not request.ntasks_per_core:
@@ -252,10 +252,11 @@ def _with_gres(
     )
 
 
-def _gres_with_defaults(settings: Settings, request: ResourceRequest, partition: Partition) -> tuple[GresRequest, ...]:
+def _gres_with_defaults(cluster: Cluster, request: ResourceRequest, partition: Partition) -> tuple[GresRequest, ...]:
     """Return a request's GRES with the CPUs and memory per GPU resolved from its tasks and the settings."""
-    resolved = []
+    resolved, settings = [], cluster.settings
     for gres in gres_requests_of(request):
+        gres = gres._replace(policy=gres_policy(cluster))
         if gres.per_task and request.overcommit:
             gres = gres._replace(per_task=0, per_job=gres.per_task * (request.num_tasks or 1))
         if gres.name == GPU:

@@ -8,6 +8,8 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from flurm.core.compat.dispatch import versioned
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import GPU, SHARED_GRES, Device, Grant, parse_gres_count
 
@@ -25,6 +27,31 @@ class InvalidGresError(ValueError):
         self.refusal = refusal
 
 
+class GresPolicy(NamedTuple):
+    """The cluster's rules for turning a GRES request into devices."""
+
+    least_loaded: bool = False
+    """Whether shards and MPS come from the GPU with the smallest allocated fraction."""
+    spans_gpus: bool = False
+    """Whether shards and MPS may come from several GPUs of a node."""
+    counts_allocated_sockets: bool = False
+    """Whether a per-socket count applies to every allocated socket instead of only to --sockets-per-node."""
+    limits_explicit: bool = False
+    """Whether a whole-node job gets only the requested amount of a GRES that is flagged `explicit`."""
+
+
+@versioned
+def gres_policy(cluster: Cluster) -> GresPolicy:
+    """Return the cluster's rules for selecting GRES devices."""
+    settings = cluster.settings
+    return GresPolicy(
+        settings.shared_gres_least_loaded,
+        settings.shared_gres_spans_gpus,
+        counts_allocated_sockets=True,
+        limits_explicit=True,
+    )
+
+
 class GresRequest(NamedTuple):
     """The requested counts of one GRES, with the CPUs and memory per unit. 0 means unspecified."""
 
@@ -36,11 +63,17 @@ class GresRequest(NamedTuple):
     per_task: int = 0
     cpus_per_gres: int = 0
     memory_per_gres_mib: int = 0
+    policy: GresPolicy = GresPolicy()
 
     @property
     def is_job_level(self) -> bool:
         """Whether only a job total is given, so that the controller chooses the count for each node."""
         return not (self.per_node or self.per_socket or self.per_task)
+
+    @property
+    def follows_sockets(self) -> bool:
+        """Whether the count on a node depends on how many sockets the job gets there."""
+        return self.per_socket > 0 and self.policy.counts_allocated_sockets and not (self.per_job or self.per_node)
 
     def matches(self, device: Device | Grant) -> bool:
         """Return whether a device has the requested name and, if one is specified, type."""
@@ -106,8 +139,8 @@ def _parse_requests(texts: tuple[str | None, ...]) -> tuple[GresRequest, ...]:
     if any(gres_type and (name, "") in keys for name, gres_type in keys):
         raise InvalidGresError(Refusal.INVALID_GRES_TYPE)
     requests = tuple(
-        GresRequest(
-            *key, *(item.get(key, 0) for item in amounts), *(item.get((key[0], ""), 0) for item in (cpus, memory))
+        GresRequest._make(
+            (*key, *(e.get(key, 0) for e in amounts), *(e.get((key[0], ""), 0) for e in (cpus, memory)), GresPolicy())
         )
         for key in keys
     )

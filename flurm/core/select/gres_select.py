@@ -1,7 +1,8 @@
 """Selection of GRES devices on a node, for jobs and for the steps within a job.
 
 Devices come from the socket with the most free cores and from as few sockets as possible. Devices linked to those
-already chosen are preferred. A job's shards or MPS share on a node come from one GPU, the fullest that has enough.
+already chosen are preferred. A job's shards or MPS share on a node come from one GPU, the fullest that has enough,
+unless the request's `GresPolicy` says otherwise.
 """
 
 from collections import Counter
@@ -70,9 +71,11 @@ def _subtract_grants(devices: Devices, taken: Grants) -> Devices:
 def _conflicts(use: Grant, device: Device) -> bool:
     """Return whether an allocated GPU, shard or MPS amount makes a device unusable.
 
-    A GPU is used in one way at a time (whole, shards or MPS), and a node's MPS server serves one GPU.
+    A GPU is used in one way at a time (whole, shards or MPS), and a one_sharing GRES uses one GPU per node.
     """
-    return use.name != device.name if use.index == device.index else use.name == device.name == MPS
+    if use.index == device.index:
+        return use.name != device.name
+    return use.name == device.name and (device.name == MPS if device.one_sharing is None else device.one_sharing)
 
 
 def _is_same_device(device: Device, name: str, index: int, gres_type: str) -> bool:
@@ -90,7 +93,18 @@ def has_all(available: Devices, grants: Grants) -> bool:
 def max_count(available: Devices, request: GresRequest) -> int:
     """Return the largest amount that a request could get from the available devices."""
     counts = [item.count for item in available if request.matches(item)]
-    return max(counts, default=0) if request.name in SHARED_GRES else sum(counts)
+    if request.name not in SHARED_GRES:
+        return sum(counts)
+    unit = share_unit(request)
+    return sum(count - count % unit for count in counts) if unit else max(counts, default=0)
+
+
+def share_unit(request: GresRequest) -> int:
+    """Return the unit in which a request's shards or MPS may be split over GPUs, or 0 if they may not.
+
+    One task's amount always comes from one GPU.
+    """
+    return request.per_task or 1 if request.policy.spans_gpus and request.name in SHARED_GRES else 0
 
 
 @lru_cache(4096)
@@ -100,13 +114,47 @@ def free_count(devices: Devices, taken: Grants, held: Grants, request: GresReque
 
 
 def select_devices(
-    available: Devices, request: GresRequest, count: int, sockets: Sequence[int], *, spread: bool = False
+    available: Devices,
+    request: GresRequest,
+    count: int,
+    sockets: Sequence[int],
+    *,
+    spread: bool = False,
+    installed: Devices = (),
 ) -> Devices | None:
     """Choose devices for `count` units and return them with the amounts taken, or None if too few.
 
-    `sockets` lists core masks in order of preference. With `spread`, use as many sockets as possible.
+    `sockets` lists core masks in order of preference. With `spread`, use as many sockets as possible. `installed` has
+    the devices with their full amounts, from which their load is computed.
     """
+    if request.name in SHARED_GRES and (request.policy.least_loaded or request.policy.spans_gpus):
+        return _select_shares(available, request, count, tuple(sockets), installed)
     return _select_devices(available, request, count, tuple(sockets), spread)
+
+
+@lru_cache(1024)
+def _select_shares(
+    available: Devices, request: GresRequest, count: int, sockets: tuple[int, ...], installed: Devices
+) -> Devices | None:
+    """Choose shards or MPS under LL_SHARED_GRES or MULTIPLE_SHARING_GRES_PJ, from one GPU if possible."""
+    totals = {item.index: item.count for item in installed if request.matches(item) and request.policy.least_loaded}
+    candidates = sorted(
+        filter(request.matches, available),
+        key=lambda item: (_socket_rank(item, sockets), -item.count / (totals.get(item.index) or item.count or 1)),
+    )
+    if (single := next((item for item in candidates if item.count >= count), None)) is not None:
+        return (single.with_(count=count),)
+    chosen, unit = [], share_unit(request)
+    for device in candidates if unit else ():
+        if amount := min(count, device.count - device.count % unit):
+            chosen.append(device.with_(count=amount))
+            count -= amount
+    return None if count else tuple(chosen)
+
+
+def _socket_rank(device: Device, sockets: tuple[int, ...]) -> int:
+    """Return the position of the first socket that has affinity to a device, or the number of sockets."""
+    return next((n for n, cores in enumerate(sockets) if cores & (device.cores or -1)), len(sockets))
 
 
 @lru_cache(1024)
@@ -114,7 +162,7 @@ def _select_devices(
     available: Devices, request: GresRequest, count: int, sockets: tuple[int, ...], spread: bool
 ) -> Devices | None:
     socket_of = {
-        item: next((n for n, cores in enumerate(sockets) if cores & (item.cores or -1)), len(sockets))
+        item: _socket_rank(item, sockets)
         for item in available
         if request.matches(item) and (request.name not in SHARED_GRES or item.count >= count)
     }

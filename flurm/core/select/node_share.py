@@ -16,6 +16,7 @@ from flurm.core.records.resources import Resources
 from flurm.core.select import gres_select
 from flurm.core.select.demand import Demand
 from flurm.core.select.gres_budget import GresBudget
+from flurm.core.select.gres_sockets import SocketChoice, socket_choices
 from flurm.core.select.partition_cpu_limits import socket_masks
 
 
@@ -36,6 +37,8 @@ def idle_capacity(demand: Demand, node: Node) -> int:
 
 def capacity(demand: Demand, avail: NodeAvailability) -> int:
     """Return the CPUs that a node can give to a job's tasks, or 0 if it cannot meet the minimum."""
+    if demand.gres and any(request.follows_sockets for request in demand.gres):
+        return max((capacity(choice.demand, part) for choice, part in _socket_choices(demand, avail)), default=0)
     node, cores, memory, _ = avail
     if (demand.whole_nodes and cores != node.job_cores) or (demand.all_memory and memory < node.job_memory_mib):
         return 0
@@ -78,6 +81,8 @@ def select_share(demand: Demand, avail: NodeAvailability, cpus: int, counts: Seq
 
     `counts` holds the node's device count for each GRES request.
     """
+    if demand.gres and any(request.follows_sockets for request in demand.gres):
+        return _select_by_sockets(demand, avail, cpus, counts)
     node, free = avail.node, _allowed_cores(demand, avail)
     picked = _select_gres(demand, avail, cpus, counts) if demand.gres else ()
     if picked is None:
@@ -102,6 +107,27 @@ def select_share(demand: Demand, avail: NodeAvailability, cpus: int, counts: Seq
     return NodeShare(node.index, cores, Resources(cpus, needed or memory), grants)
 
 
+def _socket_choices(demand: Demand, avail: NodeAvailability) -> list[tuple[SocketChoice, NodeAvailability]]:
+    """Return the socket choices of a job with --gpus-per-socket, each with the part of the node that it may use."""
+    choices = socket_choices(demand, avail.node, _allowed_cores(demand, avail), avail.gres)
+    return [(choice, avail._replace(cores=avail.cores & choice.cores)) for choice in choices]
+
+
+def _select_by_sockets(demand: Demand, avail: NodeAvailability, cpus: int, counts: Sequence[int]) -> NodeShare | None:
+    """Select the share of a job with --gpus-per-socket.
+
+    Single-CPU tasks are spread over all sockets that have devices. Other jobs get as few sockets as possible.
+    """
+    cores = avail.node.cores if demand.whole_nodes else _cores_for(demand, avail.node, cpus)
+    target_sockets, share = cores if demand.is_cyclic or demand.whole_nodes else 1, None
+    for sockets, (choice, part) in enumerate(_socket_choices(demand, avail), max(1, demand.sockets)):
+        if share is not None and (sockets > target_sockets or not choice.is_local):
+            break
+        if capacity(choice.demand, part) >= cpus:
+            share = select_share(choice.demand, part, max(cpus, choice.demand.min_node_cpus), counts) or share
+    return share
+
+
 def _granted_gres_and_memory(demand: Demand, avail: NodeAvailability, picked: Devices) -> tuple[Devices, int]:
     """Return the devices that a job gets, more than `picked` on a whole node, and their --mem-per-gpu total in MiB."""
     needed = sum(
@@ -111,7 +137,9 @@ def _granted_gres_and_memory(demand: Demand, avail: NodeAvailability, picked: De
         if request.matches(device)
     )
     if demand.whole_nodes:
-        picked = _whole_node_gres(avail.gres, demand)
+        requested, picked = picked, _whole_node_gres(avail.gres, demand)
+        if any(request.policy.limits_explicit for request in demand.gres):
+            picked = (*(e for e in picked if not e.is_explicit), *(e for e in requested if e.is_explicit))
         per_gpu_mib = max((request.memory_per_gres_mib for request in demand.gres), default=0)
         needed = max(needed, min(avail.memory_mib, per_gpu_mib * sum(e.count for e in picked if e.name == GPU)))
     return picked, needed
@@ -238,7 +266,10 @@ def _select_gres(demand: Demand, avail: NodeAvailability, cpus: int, counts: Seq
     spread = demand.enforces_binding and needed > (sockets[0] & avail.cores).bit_count()
     for request, count in zip_longest(demand.gres, counts):
         amount = count or request.min_per_node(cpus // demand.task_cpus, demand.sockets)
-        selections.append(gres_select.select_devices(available, request, amount, sockets, spread=spread))
+        installed = node.devices if request.policy.least_loaded else ()
+        selections.append(
+            gres_select.select_devices(available, request, amount, sockets, spread=spread, installed=installed)
+        )
     return None if None in selections else tuple(item for selection in selections for item in selection or ())
 
 

@@ -22,6 +22,7 @@ from flurm.core.select.gres_budget import GresBudget, can_satisfy_all, distribut
 from flurm.core.select.gres_request import (
     GresRequest,
     InvalidGresError,
+    gres_policy,
     gres_requests_of,
     parse_gres_counts,
     valid_gres_requests_of,
@@ -121,16 +122,16 @@ def _inherits_all_gres(spec: StepSpec) -> bool:
     return not spec.ntasks_per_tres and not any("gres" in text or "none" in text.lower() for text in texts if text)
 
 
-def _gres_requests(job: Job, spec: StepSpec) -> tuple[GresRequest, ...]:
+def _gres_requests(cluster: Cluster, job: Job, spec: StepSpec) -> tuple[GresRequest, ...]:
     """Parse a step's GRES requests, converting per-socket counts to per-node counts. Raises `InvalidGresError`."""
     sockets = job.spec.sockets_per_node or 1
     return tuple(
-        gres._replace(per_node=gres.per_node or gres.per_socket * sockets, per_socket=0)
+        gres._replace(per_node=gres.per_node or gres.per_socket * sockets, per_socket=0, policy=gres_policy(cluster))
         for gres in gres_requests_of(spec)
     )
 
 
-def _inherit_job_gres(job: Job, spec: StepSpec) -> StepSpec:
+def _inherit_job_gres(cluster: Cluster, job: Job, spec: StepSpec) -> StepSpec:
     """Return the step spec with GRES options inherited from its job. Raises `InvalidGresError`.
 
     A step without GRES options gets the job's per-task GRES if it has no more tasks than the job. In a whole-node job,
@@ -138,6 +139,8 @@ def _inherit_job_gres(job: Job, spec: StepSpec) -> StepSpec:
     """
     if spec.external:
         return spec
+    if spec.tres_per_socket and _repeats_per_socket_request(cluster, job, spec):
+        return spec.with_(tres_per_socket=None, tres_per_node=None)
     if not _inherits_all_gres(spec):
         return spec.with_(tres_per_task=None) if _conflicts_with_job_gres(job, spec) else spec
     requests, tasks = (
@@ -155,6 +158,16 @@ def _inherit_job_gres(job: Job, spec: StepSpec) -> StepSpec:
     if job.spec.tres_per_node:
         return spec.with_(tres_per_node=job.spec.tres_per_node)
     return spec if requests else spec.with_(tres_per_node="none")
+
+
+def _repeats_per_socket_request(cluster: Cluster, job: Job, spec: StepSpec) -> bool:
+    """Return whether a step only repeats its job's --gpus-per-socket and --gres, and so gets all of its devices."""
+    return (
+        gres_policy(cluster).counts_allocated_sockets
+        and not (job.allocation and job.allocation.whole_nodes)
+        and valid_gres_requests_of(spec) == valid_gres_requests_of(job.spec)
+        and _inherits_all_gres(spec.with_(tres_per_socket=None, tres_per_node=None))
+    )
 
 
 def _conflicts_with_job_gres(job: Job, spec: StepSpec) -> bool:
@@ -187,8 +200,8 @@ def allocate_step(
     if isinstance(parsed, Refusal):
         return parsed
     try:
-        spec, required = _inherit_job_gres(job, parsed.spec), set(parsed.listed)
-        requests = _gres_requests(job, spec)
+        spec, required = _inherit_job_gres(cluster, job, parsed.spec), set(parsed.listed)
+        requests = _gres_requests(cluster, job, spec)
     except InvalidGresError as error:
         return error.refusal
     free = [
@@ -391,7 +404,9 @@ def _distribute_resources(
             return Refusal.INVALID_GRES
         for index, offer in enumerate(offers):
             if (
-                selected := gres_select.select_devices(offer.free_devices, gres, device_counts[index][gres], ())
+                selected := gres_select.select_devices(
+                    offer.free_devices, gres, device_counts[index][gres], (), installed=offer.all_devices
+                )
             ) is None:
                 return Refusal.INVALID_GRES
             picked[index] += selected

@@ -20,6 +20,7 @@ __all__ = ["NO_NODE_GRES", "GresMismatchError", "NodeGres", "compute_gres_access
 
 _COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE")
 """Values inherited from a submitting job would be wrong on any node."""
+_UUID_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
 _STALE_VARIABLES = (*ENV_VAR_BY_FLAG.values(), *_COUNT_VARIABLES, "SLURM_STEP_GPUS")
 
 
@@ -44,6 +45,8 @@ class _GresAllocation(NamedTuple):
     devices: list[GresDevice]
     indexes: list[int]
     amount: int
+    shares: Sequence[int] = ()
+    """The shards or MPS amount on each allocated device, if the credential lists them."""
 
 
 def compute_gres_access(
@@ -65,7 +68,9 @@ def compute_gres_access(
         allowed |= {file for index in allocation.indexes for file in allocation.devices[index].files}
         bindings = _bind_tasks(allocation, tasks or [0], tres_bind, renumber=node_gres.constrains_devices)
         for local_id, (task_devices, notice) in enumerate(bindings):
-            variables[local_id] |= _task_variables(allocation, task_devices, global_ids_var)
+            variables[local_id] |= _task_variables(
+                allocation, task_devices, global_ids_var, renumber=node_gres.constrains_devices
+            )
             if tasks and notice:
                 notices[local_id] = notice
     stale = _STALE_VARIABLES if device_files else _COUNT_VARIABLES
@@ -85,7 +90,9 @@ def _bind_tasks(
     bind_spec, indexes = binding.bind_spec_for(allocation.name, tres_bind), allocation.indexes
     device_cores = [allocation.devices[index].cores for index in indexes]
     numbers = list(range(len(indexes))) if renumber else indexes
-    bound_by_task = binding.bind_devices(bind_spec if indexes else "", device_cores, task_cores, numbers)
+    bound_by_task = binding.bind_devices(
+        bind_spec if indexes else "", device_cores, task_cores, numbers, allocation.shares
+    )
     for local_id, bound in enumerate(bound_by_task):
         is_unmatched = bool(indexes) and not bound
         devices = {indexes[index]: numbers[index] for index in ([0] if is_unmatched else bound)}
@@ -132,11 +139,34 @@ def _allocations(devices: Sequence[GresDevice], states: Sequence[Any], node_inde
         if (
             amount := sum(sum(entry.gres_cnt_node_alloc[node_index : node_index + 1]) for entry in matching)
         ) or indexes:
-            allocations.append(_GresAllocation(name, named_devices, indexes, amount))
+            shares = _shares_by_device(matching, node_index, indexes) if name in SHARED_GRES else ()
+            allocations.append(_GresAllocation(name, named_devices, indexes, amount, shares))
     return allocations
 
 
-def _task_variables(allocation: _GresAllocation, numbers: dict[int, int], global_ids_var: str) -> dict[str, str]:
+def _shares_by_device(states: Sequence[Any], node_index: int, indexes: list[int]) -> list[int]:
+    """Return the shards or MPS amount on each of these devices. Prolog requests and old credentials list none."""
+    nodes = (node for state in states for node in getattr(state, "node", ())[node_index : node_index + 1])
+    rows = [node.gres_per_bit_alloc for node in nodes if node.gres_per_bit_alloc]
+    return [sum(sum(row[index : index + 1]) for row in rows) for index in indexes] if rows else []
+
+
+def _visible_id(allocation: _GresAllocation, index: int, number: int, variable: str, *, renumber: bool) -> str:
+    """Return how a variable such as CUDA_VISIBLE_DEVICES names the device that a task knows as `number`."""
+    device = allocation.devices[index]
+    if uuid := device.uuid or (
+        device.vendor_uuid if "env_uuid" in device.flags and variable in _UUID_VARIABLES else ""
+    ):
+        return uuid
+    if (position := device.runtime_index) is not None:
+        others = (allocation.devices[other].runtime_index for other in allocation.indexes)
+        number = sum(other is not None and other < position for other in others) if renumber else position
+    return str(number + device.unmanaged_before)
+
+
+def _task_variables(
+    allocation: _GresAllocation, numbers: dict[int, int], global_ids_var: str, *, renumber: bool
+) -> dict[str, str]:
     """Return one task's variables for a GRES. `numbers` maps node device indexes to the numbers it sees."""
     devices = [allocation.devices[index] for index in numbers]
     if allocation.name == "nic" and devices:
@@ -146,15 +176,16 @@ def _task_variables(allocation: _GresAllocation, numbers: dict[int, int], global
         return {}
     variables = {"SLURM_GPUS_ON_NODE": str(len(allocation.indexes) or allocation.amount)}
     if devices:
-        visible = ",".join(allocation.devices[index].uuid or str(number) for index, number in numbers.items())
-        variables |= dict.fromkeys(devices[0].env_var_names[: 1 if allocation.name == MPS else None], visible) | {
-            global_ids_var: ",".join(map(str, numbers))
-        }
+        for name in devices[0].env_var_names[: 1 if allocation.name == MPS else None]:
+            variables[name] = ",".join(
+                _visible_id(allocation, *pair, name, renumber=renumber) for pair in numbers.items()
+            )
+        variables[global_ids_var] = ",".join(map(str, numbers))
         variables |= {"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if "nvidia_gpu_env" in devices[0].flags else {}
     if allocation.name == SHARD:
         variables["SLURM_SHARDS_ON_NODE"] = str(allocation.amount)
     if allocation.name == MPS and devices:
-        variables["CUDA_MPS_ACTIVE_THREAD_PERCENTAGE"] = str(
-            max(1, 100 * allocation.amount // max(1, devices[0].count))
-        )
+        # The percentage applies to every GPU, so the smallest share keeps the job within its allocation.
+        amount = min(allocation.shares, default=allocation.amount // len(allocation.indexes))
+        variables["CUDA_MPS_ACTIVE_THREAD_PERCENTAGE"] = str(max(1, 100 * amount // max(1, devices[0].count)))
     return variables

@@ -17,12 +17,17 @@ def bind_spec_for(name: str, text: str | None) -> str:
 
 
 def bind_devices(
-    bind_spec: str, device_cores: Sequence[int], task_cores: Sequence[int], numbers: Sequence[int]
+    bind_spec: str,
+    device_cores: Sequence[int],
+    task_cores: Sequence[int],
+    numbers: Sequence[int],
+    shares: Sequence[int] = (),
 ) -> list[list[int]]:
     """Return the indexes of the GRES devices that --gpu-bind or --tres-bind gives to each task.
 
     `device_cores` and `task_cores` are core masks, with 0 for any core. `numbers` are the device numbers that maps and
-    masks refer to. A task whose entry names none of the step's devices gets none.
+    masks refer to. A task whose entry names none of the step's devices gets none. `shares` has the amount on each
+    device if the GRES is shards or MPS.
     """
     mode, _, argument = re.sub(r"^(verbose,)?([\w.-]+:(?=per_task))?", "", bind_spec).partition(":")
     all_devices = list(range(len(device_cores)))
@@ -36,6 +41,8 @@ def bind_devices(
             return near
         case "single":
             return _assign_balanced(near, len(device_cores), 1, max(1, values[0]))
+        case "per_task" if shares:
+            return _assign_shares(near, shares, values[0])
         case "per_task":
             return _assign_balanced(near, len(device_cores), values[0], 1)
         case "map" | "mask" as kind:
@@ -68,4 +75,14 @@ def _assign_balanced(near: list[list[int]], count: int, per_task: int, tasks_per
         assigned.append(sorted(index for *_, index in ranked[:per_task]))
         for index in assigned[-1]:
             uses[index] += 1
+    return assigned
+
+
+def _assign_shares(near: list[list[int]], shares: Sequence[int], per_task: int) -> list[list[int]]:
+    """Give each task one GPU on which `per_task` of the step's shares are left, preferring the nearest."""
+    remaining, assigned = list(shares), []
+    for nearby in near:
+        *_, best = min((-min(left, per_task), index not in nearby, index) for index, left in enumerate(remaining))
+        remaining[best] -= per_task
+        assigned.append([best])
     return assigned

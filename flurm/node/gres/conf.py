@@ -19,17 +19,23 @@ from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import GRES_CONF
 from flurm.config.slurmconf.parser import ParsedFile, Setting
 from flurm.core.jobs.targets import format_tasks, parse_tasks
-from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES, Devices, parse_gres_count, parse_node_gres
+from flurm.core.records.gres import GPU, SHARED_GRES, Devices, parse_gres_count, parse_node_gres
 from flurm.node.gres.detect import DETECTORS, GpuHost, detect_gpus
-from flurm.node.gres.device import ENV_VAR_BY_FLAG, GresDevice
+from flurm.node.gres.device import GresDevice
+from flurm.node.gres.flags import INHERITED_FLAGS, ineffective_flags, inherit_env_flags, merge_flags, parse_flags
+from flurm.node.gres.host import GpuDriverError
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["expand_setting", "format_node_gres", "gres_conf_errors", "gres_conf_lines", "load_gres_devices"]
+__all__ = [
+    "expand_setting",
+    "format_node_gres",
+    "gres_conf_errors",
+    "gres_conf_lines",
+    "gres_conf_warnings",
+    "load_gres_devices",
+]
 
 ConfLine = dict[str, Setting]
-_FLAGS = {*ENV_VAR_BY_FLAG, "no_gpu_env", "countonly", "explicit"}
-_SHARING = {MPS: {"one_sharing"}, SHARD: {"all_sharing"}}
-"""The sharing flags that are accepted because they match the built-in behaviour."""
 
 
 def load_gres_devices(
@@ -45,11 +51,21 @@ def load_gres_devices(
     mode = _autodetect_mode(lines)
     expects_gpus = any(entry.name == GPU for entry in declared_gres) if gres else detects
     gpus = sorted((entry for entry in configured if entry.name == GPU and entry.files), key=_file_sort_key)
-    if mode or (expects_gpus and not gpus):
-        detected = [_with_declared_type(entry, declared_gres) for entry in detect_gpus(host, mode or "full")]
-        gpus = _merge_detected(gpus, detected)
-    devices = _in_index_order(gpus, configured, declared_gres)
     must_be_found = as_slurmd if mode is None else mode != "off"
+    if mode or (expects_gpus and not gpus):
+        try:
+            detected = [_with_general_flags(entry, configured) for entry in detect_gpus(host, mode or "full")]
+        except GpuDriverError as error:
+            host.warn(f"{error}; this node reports no GPUs until flurmd is reconfigured or restarted")
+            gpus, configured, must_be_found = [], [entry for entry in configured if entry.name != GPU], True
+            declared_gres = tuple(entry for entry in declared_gres if entry.name not in SHARED_GRES)
+        else:
+            gpus = _merge_detected(gpus, [_with_declared_type(entry, declared_gres) for entry in detected])
+    devices = _in_index_order(gpus, configured, declared_gres)
+    if any("env_uuid" in entry.flags and not (entry.uuid or entry.vendor_uuid) for entry in devices):
+        host.warn(
+            "gres.conf sets Flags=env_uuid, but not every GPU has a detected UUID; jobs get device numbers for those"
+        )
     known = {*(entry.name for entry in devices), *([GPU] if must_be_found else [])}
     return (
         *devices,
@@ -65,7 +81,7 @@ def _configured_devices(lines: list[ConfLine], conf_dir: str) -> list[GresDevice
             raise ConfigError(
                 "this device file is listed twice", file=f"{conf_dir}/{GRES_CONF.file}", key="File", value=files[0]
             )
-    return devices
+    return list(inherit_env_flags(devices))
 
 
 def _in_index_order(gpus: list[GresDevice], configured: list[GresDevice], declared_gres: Devices) -> list[GresDevice]:
@@ -95,6 +111,29 @@ def gres_conf_errors(parsed: ParsedFile, nodes: Collection[str] | None = None) -
             yield error
 
 
+def gres_conf_warnings(parsed: ParsedFile) -> Iterator[ConfigError]:
+    """Yield the settings of gres.conf that have no effect, or another one than in slurmd, with the consequence."""
+    lines = _record_lines(parsed)
+    modes = {e["AutoDetect"].value.lower() for e in (parsed.effective_settings(), *lines) if "AutoDetect" in e}
+    for line in lines:
+        if "Name" not in line:
+            unused = (setting for key, setting in line.items() if key not in ("NodeName", "AutoDetect"))
+            yield from (setting.error("has no effect on a line without Name") for setting in unused)
+            continue
+        name, has_files = line["Name"].value, "File" in line or "MultipleFiles" in line
+        line_modes = {line["AutoDetect"].value.lower()} if "AutoDetect" in line else modes
+        if flags := line.get("Flags"):
+            has_uuids = bool(line_modes - {"off", "oneapi", "nrt"}) or not (line_modes or has_files)
+            yield from map(flags.error, ineffective_flags(name, {*flags.value.lower().split(",")}, has_uuids=has_uuids))
+        for setting in filter(None, map(line.get, ("Cores", "CPUs", "Links"))):
+            if name in SHARED_GRES:
+                yield setting.error(f"has no effect; {name} uses the value of its GPU")
+            elif not has_files:
+                yield setting.error("has no effect on a line without File")
+            elif name == GPU and line_modes - {"off"}:
+                yield setting.error("flurmd uses this value even if AutoDetect finds another; slurmd drains the node")
+
+
 def format_node_gres(devices: Sequence[GresDevice]) -> str:
     """Return the Gres setting for a node with these devices, such as `gpu:a100:2`."""
     counts = Counter(f"{entry.name}:{entry.type}".rstrip(":") for entry in devices)
@@ -103,7 +142,9 @@ def format_node_gres(devices: Sequence[GresDevice]) -> str:
 
 def gres_conf_lines(node: str, devices: Sequence[GresDevice]) -> Iterator[str]:
     """Yield the gres.conf lines that describe a node's devices."""
-    if any(entry.uuid for entry in devices) or list(devices) != sorted(devices, key=_file_sort_key):
+    if any(entry.uuid or entry.runtime_index or entry.unmanaged_before for entry in devices) or list(devices) != sorted(
+        devices, key=_file_sort_key
+    ):
         yield f"NodeName={node} AutoDetect=full"
         return
     for entry in devices:
@@ -133,7 +174,10 @@ def _read_node_lines(path: Path, node: str) -> list[ConfLine]:
 
 def _record_lines(parsed: ParsedFile) -> list[ConfLine]:
     """Return each Name or NodeName line of gres.conf as a dict of its settings, including the first."""
-    return [{kind: entry.name, **entry.settings} for kind, records in parsed.records.items() for entry in records]
+    records = [(kind, entry) for kind, entries in parsed.records.items() for entry in entries]
+    files = list(dict.fromkeys(entry.name.file for _, entry in records))
+    records.sort(key=lambda pair: (files.index(pair[1].name.file), pair[1].name.line))
+    return [{kind: entry.name, **entry.settings} for kind, entry in records]
 
 
 def expand_setting(setting: Setting) -> list[str]:
@@ -174,9 +218,7 @@ def _parse_device_attributes(line: ConfLine) -> GresDevice:
         raise cores_setting.error("expected core indexes such as 0-3,8")
     if not re.fullmatch(r"(-?[0-9]{1,4}(,|$))*", text.get("Links", "")):
         raise line["Links"].error("expected a link count for each device, with -1 for the device itself")
-    flags = tuple(filter(None, text.get("Flags", "").lower().split(",")))
-    if not _FLAGS.issuperset({*flags} - _SHARING.get(text["Name"], set())):
-        raise line["Flags"].error(f"expected one or more of {', '.join(sorted(_FLAGS))}")
+    flags = parse_flags(line.get("Flags"))
     return GresDevice(text["Name"], text.get("Type", ""), (), count, cores, text.get("Links", ""), flags)
 
 
@@ -188,6 +230,14 @@ def _with_declared_type(device: GresDevice, declared_gres: Devices) -> GresDevic
     return replace(device, type=max(matches, key=len, default=device.type))
 
 
+def _with_general_flags(device: GresDevice, configured: list[GresDevice]) -> GresDevice:
+    """Give a detected GPU the flags of the GPU lines that name no file and match its model."""
+    for entry in configured:
+        if entry.name == GPU and not entry.files and entry.type.lower() in device.type:
+            device = replace(device, flags=merge_flags(device.flags, entry.flags))
+    return device
+
+
 def _merge_detected(configured: list[GresDevice], detected_devices: list[GresDevice]) -> list[GresDevice]:
     """Merge configured and detected devices. Values from gres.conf override detected ones."""
     unmatched, devices = list(configured), []
@@ -195,7 +245,9 @@ def _merge_detected(configured: list[GresDevice], detected_devices: list[GresDev
         if override := next((entry for entry in unmatched if {*entry.files} <= {*device.files}), None):
             unmatched.remove(override)
             device = replace(
-                device, **{k: v for k in ("type", "cores", "links", "flags") if (v := getattr(override, k))}
+                device,
+                flags=merge_flags(device.flags, override.flags),
+                **{k: v for k in ("type", "cores", "links") if (v := getattr(override, k))},
             )
         devices.append(device)
     return [*devices, *unmatched]
@@ -205,8 +257,14 @@ def _spread_shares(lines: list[GresDevice], gpus: list[GresDevice]) -> list[Gres
     """Return one shard or MPS entry for every GPU, even an unshared one, spreading unassigned counts evenly."""
     per_gpu, extra = divmod(sum(line.count for line in lines if not line.files), len(gpus) or 1)
     explicit = [sum(line.count for line in lines if line.files and {*line.files} <= {*gpu.files}) for gpu in gpus]
+    flags = tuple(flag for line in lines for flag in line.flags)
     return [
-        replace(gpu, name=lines[0].name, count=explicit[n] + per_gpu + (n < extra))
+        replace(
+            gpu,
+            name=lines[0].name,
+            flags=merge_flags(tuple(flag for flag in gpu.flags if flag in INHERITED_FLAGS), flags),
+            count=explicit[n] + per_gpu + (n < extra),
+        )
         for n, gpu in enumerate(gpus)
         if lines
     ]

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.core.jobs.targets import format_tasks
-from flurm.core.records.gres import GPU, SHARED_GRES
+from flurm.core.records.gres import GPU, MPS, SHARED_GRES
 from protocol.constants import GresFlag
 from protocol.messages.gres import GresFound, GresFoundList, plugin_id
 
@@ -19,6 +19,8 @@ ENV_VAR_BY_FLAG = {
     "opencl_env": "GPU_DEVICE_ORDINAL",
 }
 """The environment variable that lists the visible GPUs, by gres.conf flag."""
+ENV_FLAGS = frozenset({*ENV_VAR_BY_FLAG, "no_gpu_env"})
+"""The gres.conf flags that select those variables."""
 
 
 class GresDevice(msgspec.Struct, frozen=True):
@@ -36,6 +38,12 @@ class GresDevice(msgspec.Struct, frozen=True):
     flags: tuple[str, ...] = ()
     uuid: str = ""
     """The identifier that programs use for the device, if it is not the device number."""
+    vendor_uuid: str = ""
+    """The detected UUID, which replaces the device number under Flags=env_uuid."""
+    runtime_index: int | None = None
+    """The position among the node's GRES GPUs in the order of the vendor's runtime, if that is not the index."""
+    unmanaged_before: int = 0
+    """The number of GPUs that the runtime lists earlier but that are not GRES, such as integrated graphics."""
 
     @property
     def env_var_names(self) -> tuple[str, ...]:
@@ -59,6 +67,10 @@ def build_gres_report(devices: Iterable[GresDevice], cpus: int, version: int) ->
             GresFlag.SHARED: device.name in SHARED_GRES,
             GresFlag.COUNT_ONLY: "countonly" in device.flags,
             GresFlag.EXPLICIT: "explicit" in device.flags,
+            GresFlag.ONE_SHARING: "all_sharing" not in device.flags
+            if device.name == MPS
+            else "one_sharing" in device.flags,
+            GresFlag.FLURM_ALL_SHARING: device.name == MPS and "all_sharing" in device.flags,
         }
         records.append(
             GresFound(

@@ -10,11 +10,15 @@ from typing import Any
 from flurm.core.records.gres import GPU
 from flurm.node.gres.detect import GpuHost, detect_gpus
 from flurm.node.gres.device import GresDevice, present_devices
+from flurm.node.gres.host import GpuDriverError
 
 
 def check_gpus(expected: int, devices: Sequence[GresDevice] | None, root: Path = Path("/")) -> str | None:
     """Describe missing or faulty GPUs, or return None. Without `devices`, the GPUs are detected below `root`."""
-    present = present_devices(detect_gpus(GpuHost(root=root)) if devices is None else devices)
+    try:
+        present = present_devices(detect_gpus(GpuHost(root=root)) if devices is None else devices)
+    except GpuDriverError:
+        present = []  # The NVIDIA check below names the error.
     count = sum(device.count for device in present if device.name == GPU)
     problems = [f"{count} of {expected} present"] if count < expected else []
     if (root / "proc/driver/nvidia").exists():

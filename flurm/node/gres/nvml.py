@@ -11,17 +11,24 @@ from typing import Any
 from msgspec.structs import replace
 
 from flurm.node.gres.device import GresDevice
+from flurm.node.gres.host import GpuDriverError, GpuHost
 
 __all__ = ["add_nvml_details"]
 
 
-def add_nvml_details(by_bus: dict[str, GresDevice], root: Path) -> list[GresDevice]:
-    """Return the GPUs with their NVLinks, or replaced by their MIG instances; unchanged without NVML."""
+def add_nvml_details(by_bus: dict[str, GresDevice], host: GpuHost) -> list[GresDevice]:
+    """Return the GPUs with their NVLinks, or replaced by their MIG instances; unchanged without NVML.
+
+    Raises GpuDriverError if NVML is installed but fails, as it does after a driver upgrade without a reboot.
+    """
     import pynvml  # Imported only on hosts with NVIDIA GPUs.
 
     try:
         pynvml.nvmlInit()
-    except pynvml.NVMLError:
+    except pynvml.NVMLError as error:
+        if error.value != pynvml.NVML_ERROR_LIBRARY_NOT_FOUND:
+            raise GpuDriverError(f"nvmlInit failed ({error}); check the NVIDIA driver with nvidia-smi") from error
+        host.warn("libnvidia-ml.so.1 was not found; NVIDIA GPUs are detected without NVLinks and MIG instances")
         return list(by_bus.values())
 
     def query(name: str, *arguments: object) -> Any:
@@ -32,23 +39,25 @@ def add_nvml_details(by_bus: dict[str, GresDevice], root: Path) -> list[GresDevi
             return None
 
     try:
-        return list(_query_gpus(query, by_bus, root, pynvml.NVML_NVLINK_MAX_LINKS))
+        return list(_query_gpus(query, by_bus, host, pynvml.NVML_NVLINK_MAX_LINKS))
     finally:
         pynvml.nvmlShutdown()
 
 
 def _query_gpus(
-    query: Callable[..., Any], by_bus: dict[str, GresDevice], root: Path, max_links: int
+    query: Callable[..., Any], by_bus: dict[str, GresDevice], host: GpuHost, max_links: int
 ) -> Iterator[GresDevice]:
     """Yield the GPUs and MIG instances that NVML reports.
 
     If any GPU uses MIG, no GPU has links and all are identified by UUID.
     """
     handles = {bus: handle for bus in by_bus if (handle := query("GetHandleByPciBusId", bus)) is not None}
+    for bus in sorted(by_bus.keys() - handles.keys()):
+        host.warn(f"NVML cannot open the GPU at {bus}, so it is not reported; check it with nvidia-smi")
     mig_buses = {bus for bus, handle in handles.items() if (query("GetMigMode", handle) or [0])[0]}
     for bus, handle in handles.items():
         if bus in mig_buses:
-            yield from _mig_instances(query, handle, by_bus[bus], root)
+            yield from _mig_instances(query, handle, by_bus[bus], host.root)
         elif mig_buses:
             yield replace(by_bus[bus], uuid=query("GetUUID", handle) or "")
         else:
@@ -56,7 +65,8 @@ def _query_gpus(
             remotes = filter(None, (query("GetNvLinkRemotePciInfo", handle, link) for link in active_links))
             peers = Counter(f"{pci.domain:04x}:{pci.bus:02x}:{pci.device:02x}.0" for pci in remotes)
             links = ",".join("-1" if other == bus else str(peers[other]) for other in handles)
-            yield replace(by_bus[bus], links=links if peers.keys() & handles.keys() else "")
+            uuid = query("GetUUID", handle) or by_bus[bus].vendor_uuid
+            yield replace(by_bus[bus], vendor_uuid=uuid, links=links if peers.keys() & handles.keys() else "")
 
 
 def _mig_instances(query: Callable[..., Any], handle: object, gpu: GresDevice, root: Path) -> Iterator[GresDevice]:

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slurm, thorough_only]
 DIFFERENT_CORE_IDS = (25, 32, 57, 132, 177, 184, 199, 220)
 """Zero-based table rows with the same nodes, core counts and GPUs but other cores. FLURM prefers lower sockets."""
 KNOWN_DIFFERENCES = {
-    "Slurm gives fewer or more cards than --gpus-per-socket on --sockets-per-node come to": (2, 11, 34, 100),
+    "Slurm gives fewer GPUs than --gpus-per-socket times --sockets-per-node": (2, 11, 100),
     "of nodes that fit as well, FLURM takes the first": (30, 79, 80, 112, 133),
     "of cards that fit as well, FLURM takes the lowest, at the fewest sockets": (10, 67, 97, 140, 212),
     "FLURM fills the first or the required node; Slurm leaves more to the other": (47, 76, 93, 113, 190),

@@ -219,12 +219,9 @@ def test_check_config_reports_errors_and_differences():
 
 def test_check_config_warns_about_gres_conf_that_flurmd_rejects(tmp_path):
     (tmp_path / "slurm.conf").write_text("")
-    (tmp_path / "gres.conf").write_text("Name=nic Count=2\nNodeName=n[1-2] Name=shard Count=8 Flags=one_sharing\n")
+    (tmp_path / "gres.conf").write_text("Name=nic Count=2\nNodeName=n[1-2] Name=shard Count=8 Flags=fast\n")
     output = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")]).output
-    assert (
-        f"Warnings (1):\n  {tmp_path}/gres.conf:2: Flags = 'one_sharing': expected" in output
-        and "flurmd cannot" in output
-    )
+    assert f"Warnings (1):\n  {tmp_path}/gres.conf:2: Flags = 'fast': expected" in output and "flurmd cannot" in output
 
 
 def test_check_config_accepts_valid_file():

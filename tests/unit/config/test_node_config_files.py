@@ -42,7 +42,7 @@ def test_file_unreadable_by_controller_is_skipped(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     ("file", "text"),
-    [("gres.conf", "NodeName=n2 Name=shard Count=4 Flags=one_sharing"), ("job_container.conf", "BsePath=/x")],
+    [("gres.conf", "NodeName=n2 Name=shard Count=4 Flags=fast"), ("job_container.conf", "BsePath=/x")],
 )
 def test_error_that_affects_no_daemon_is_ignored(tmp_path, file, text):
     check(tmp_path, file, text)

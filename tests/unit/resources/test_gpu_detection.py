@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.bridge.nodes.gres import parse_registered_devices
+from flurm.cli import check_config
 from flurm.cli.nodes import command
 from flurm.config import ConfigError
 from flurm.node.gres.allocated import GresMismatchError, NodeGres, compute_gres_access
@@ -25,7 +26,7 @@ class FakeDeviceTree:
     """A fake root file system for a host with four cores of two threads each."""
 
     def __init__(self, root):
-        self.root = root
+        self.root, self.warnings = root, []
 
     def write(self, name, text=""):
         (self.root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -49,16 +50,22 @@ class FakeDeviceTree:
     def detect(self, gres=None, conf="", **options):
         """Write `conf` as gres.conf and return the devices of node n1."""
         self.write("gres.conf", conf.replace("DEV", f"{self.root}/dev"))
-        return load_gres_devices("n1", gres, self.root, GpuHost([(n, n + 4) for n in range(4)], self.root), **options)
+        return load_gres_devices(
+            "n1", gres, self.root, GpuHost([(n, n + 4) for n in range(4)], self.root, self.warnings.append), **options
+        )
 
 
 def _raise_not_supported(*_):
     raise pynvml.NVMLError(pynvml.NVML_ERROR_NOT_SUPPORTED)
 
 
+def _raise_library_not_found():
+    raise pynvml.NVMLError(pynvml.NVML_ERROR_LIBRARY_NOT_FOUND)
+
+
 @pytest.fixture
 def tree(tmp_path, monkeypatch):
-    monkeypatch.setattr(pynvml, "nvmlInit", _raise_not_supported)
+    monkeypatch.setattr(pynvml, "nvmlInit", _raise_library_not_found)
     return FakeDeviceTree(tmp_path)
 
 
@@ -224,3 +231,60 @@ def test_binding_to_unallocated_gpu_falls_back_to_first_with_notice():
 
 def test_job_without_gpus_does_not_inherit_parent_gpu_variables():
     assert compute_gres_access(NodeGres(), [], 0).drop_stale({"SLURM_GPUS_ON_NODE": "1", "SLURM_JOB_GPUS": "0"}) == {}
+
+
+@pytest.mark.parametrize("conf", ["", "AutoDetect=nvml\nName=gpu File=DEV/nvidia0"])
+def test_failed_nvml_init_is_logged_and_reports_no_gpus(tree, monkeypatch, conf):
+    tree.add_nvidia_gpus(0)
+    monkeypatch.setattr(pynvml, "nvmlInit", _raise_not_supported)
+    assert tree.detect("gpu:1,shard:4", conf) == ()
+    assert "nvmlInit failed" in tree.warnings[0]
+
+
+def test_integrated_graphics_count_only_on_request(tree):
+    tree.write("sys/bus/pci/devices/0000:00:02.0/vendor", "0x8086")
+    tree.write("sys/class/drm/renderD128/dev")
+    (tree.root / "sys/class/drm/renderD128/device").symlink_to(tree.root / "sys/bus/pci/devices/0000:00:02.0")
+    tree.add_drm_device(0)
+    tree.add_drm_device(1, vendor="0x1002", **{"hwmon/hwmon0/in1_input": 900})
+    assert [len(tree.detect(conf=f"AutoDetect={mode}")) for mode in ("full", "oneapi", "rsmi")] == [0, 1, 1]
+    tree.add_drm_device(2, vendor="0x1002")
+    assert visibility_for(tree.detect(), 1, 1).variables[0]["ROCR_VISIBLE_DEVICES"] == "1"
+
+
+def test_amd_partitions_are_gpus_with_their_own_uuids(tree):
+    tree.write("sys/bus/pci/devices/0000:05:00.0/product_name", "MI300X")
+    tree.write("sys/class/kfd/kfd/topology/nodes/0/properties", "simd_count 0")
+    for n in range(8):
+        tree.add_drm_device(n)
+        text = f"simd_count 152\ndrm_render_minor {128 + n}\nlocation_id {0x500 + n}\nunique_id {n + 1}"
+        tree.write(f"sys/class/kfd/kfd/topology/nodes/{n + 4}/properties", text)
+    gpus = tree.detect(conf="AutoDetect=rsmi\nName=gpu Flags=env_uuid")
+    assert format_node_gres(gpus) == "gpu:mi300x:8"
+    assert visibility_for(gpus, 0b100, 8).variables[0]["ROCR_VISIBLE_DEVICES"] == "GPU-0000000000000003"
+
+
+def test_later_lines_of_the_same_type_inherit_environment_flags(tree):
+    gpus = tree.detect(conf="Name=gpu File=/a0 Flags=amd_gpu_env\nName=gpu File=/a1\nName=gpu Type=b File=/a2")
+    assert [len(gpu.env_var_names) for gpu in gpus] == [1, 1, 4]
+
+
+@pytest.mark.parametrize(
+    ("line", "mode"), [("mps", None), ("mps Flags=all_sharing", False), ("shard Flags=one_sharing", True)]
+)
+def test_sharing_flags_reach_the_controller(tree, line, mode):
+    tree.add_nvidia_gpus(0)
+    report = pack(build_gres_report(tree.detect(conf=f"Name={line}"), 8, NEWEST), NEWEST)
+    assert parse_registered_devices(report, NEWEST)[1].one_sharing is mode
+    assert parse_registered_devices(report, NEWEST, with_sharing_modes=False)[1].one_sharing is None
+
+
+def test_check_config_names_flags_without_effect(tree):
+    tree.write("slurm.conf")
+    tree.write("gres.conf", "Name=gpu File=/a Flags=env_uuid,all_sharing")
+    output = CliRunner().invoke(check_config.command, [str(tree.root / "slurm.conf")]).output
+    assert "env_uuid needs AutoDetect" in output and "all_sharing have no effect" in output
+
+
+def test_each_task_gets_the_gpu_that_holds_its_shards():
+    assert bind_devices("per_task:2", [0, 0], [0] * 3, [0, 1], [4, 2]) == [[0], [0], [1]]

@@ -60,7 +60,10 @@ def assign_detected_devices(cluster: Cluster, node: Node) -> tuple[Cluster, list
         assert job.allocation is not None
         shares = list(job.allocation.shares)
         index = next(index for index, share in enumerate(shares) if share.node == node.index)
-        actual = _match_grants(shares[index].gres, gres_select.available_devices(node.devices, taken))
+        available = gres_select.available_devices(node.devices, taken)
+        actual = _match_grants(shares[index].gres, available)
+        if actual is None and cluster.settings.shared_gres_spans_gpus:
+            actual = _match_grants(shares[index].gres, available, spans_gpus=True)
         if actual is None:
             unsatisfied.append(job.id)
         shares[index] = shares[index].with_(gres=actual or ())
@@ -70,11 +73,11 @@ def assign_detected_devices(cluster: Cluster, node: Node) -> tuple[Cluster, list
     return put_node(cluster, node.with_(used_gres=taken)), unsatisfied
 
 
-def _match_grants(provisional: Grants, available: Devices) -> Grants | None:
+def _match_grants(provisional: Grants, available: Devices, *, spans_gpus: bool = False) -> Grants | None:
     """Map GRES allocated before a node powered up to its real devices, or return None if too few.
 
     The same devices are used if available, or else as many of the same kinds. The fractions of a shared GPU must all
-    come from one device.
+    come from one device, except with `spans_gpus`.
     """
     if gres_select.has_all(available, provisional):
         return provisional
@@ -83,7 +86,7 @@ def _match_grants(provisional: Grants, available: Devices) -> Grants | None:
         count = grant.count
         for device in gres_select.available_devices(available, matched):
             is_same_kind = device.name == grant.name and grant.type in ("", device.type)
-            if count and is_same_kind and (device.name not in SHARED_GRES or device.count >= count):
+            if count and is_same_kind and (spans_gpus or device.name not in SHARED_GRES or device.count >= count):
                 matched, count = (*matched, device.grant(min(count, device.count))), count - min(count, device.count)
         if count:
             return None

@@ -1,0 +1,37 @@
+"""Shared GRES, per-socket counts and explicit GRES get the amounts that Slurm 26.05 gives."""
+
+import pytest
+
+from flurm.core.records.gres import gres_totals
+from tests.support.resources.gpu_site import DETECTED, GpuSite
+
+
+def test_least_loaded_gpu_provides_shards():
+    site = GpuSite("SelectTypeParameters=CR_Core,LL_SHARED_GRES")
+    assert [site.gres_indexes(site.run_gres(f"shard:{n}"))[0] for n in (1, 1, 2, 1, 3, 1, 3)] == [0, 2, 1, 3, 0, 2, 3]
+
+
+def test_shards_of_a_job_and_its_step_span_gpus():
+    site = GpuSite("SelectTypeParameters=CR_Core,MULTIPLE_SHARING_GRES_PJ")
+    step = site.create_step(site.run_gres("shard:6"), tres_per_node="gres/shard:6")
+    assert [grant.count for grant in step.shares[0].gres] == [4, 2]
+
+
+def test_one_sharing_limits_shards_to_one_gpu():
+    site = GpuSite(detected=tuple(e.with_(one_sharing=True) if e.name == "shard" else e for e in DETECTED))
+    assert [site.job(site.run_gres("shard:3")).allocation is None for _ in range(2)] == [False, True]
+
+
+@pytest.mark.parametrize(("version", "cpus", "gpus"), [(6, 1, 1), (6, 2, 2), (6, 6, 2), (5, 6, 1)])
+def test_gpus_per_socket_counts_allocated_sockets(version, cpus, gpus):
+    site = GpuSite()
+    site.cluster = site.cluster.with_(machine_version=version)
+    job = site.run(cpus, tres_per_socket="gres/gpu:1", sockets_per_node=1, max_nodes=1)
+    assert len(site.gres_indexes(job)) == gpus
+    assert len(site.create_step(job, tres_per_socket="gres/gpu:1").shares[0].gres) == gpus
+
+
+def test_exclusive_job_gets_only_the_requested_amount_of_explicit_gres():
+    site = GpuSite(detected=tuple(e.with_(is_explicit=e.name == "scratch") for e in DETECTED))
+    totals = gres_totals(site.job(site.run_gres("scratch:5", exclusive=0)).allocation.gres)
+    assert (totals["scratch"], totals["gpu"]) == (5, 4)
