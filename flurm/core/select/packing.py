@@ -29,7 +29,7 @@ from flurm.core.select.distribute import NodeCapacities
 from flurm.core.select.eligible import feature_masks, idle_capacities
 from flurm.core.select.exponential_search import first_sufficient
 from flurm.core.select.free_resources import FreeResources, NodeLayout, mask_of
-from flurm.core.select.gres_select import free_count
+from flurm.core.select.gres_budget import GresBudget, min_gres_counts
 from flurm.core.select.node_share import idle_capacity
 from flurm.core.select.topology_block import BlockRequest, BlockSearch
 from flurm.core.select.topology_tree import candidate_masks
@@ -182,9 +182,11 @@ def _fewest_nodes(demand: Demand, layout: NodeLayout, candidates: int) -> int:
     counts = [demand.min_nodes, demand.required.bit_count()]
     if demand.min_nodes < demand.max_nodes:
         nodes = [node for node, type_mask in layout.node_types if type_mask & candidates]
-        counts.append(-(-demand.cpus // max(1, *map(idle_capacities(layout, demand), nodes))))
+        capacity_of, minimums = idle_capacities(layout, demand), min_gres_counts(demand.gres, 1, demand.sockets)
+        budgets = [GresBudget(node.devices, capacity_of(node), node.job_memory_mib) for node in nodes]
+        counts.append(-(-demand.cpus // max(1, *(budget.cpus for budget in budgets))))
         for gres in demand.gres:
-            counts.append(-(-gres.per_job // max(1, *(free_count(node.devices, (), (), gres) for node in nodes))))
+            counts.append(-(-gres.per_job // max(1, *(budget.max_count(gres, minimums) for budget in budgets))))
     return max(counts)
 
 

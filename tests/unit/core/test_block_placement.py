@@ -6,6 +6,7 @@ from flurm.bridge.info.nodes import NodeInfoCache
 from flurm.config.errors import ConfigError
 from flurm.core import commands as c
 from flurm.core.records.enums import Refusal
+from flurm.core.records.gres import Device
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.resources import Resources
 from flurm.core.select.topology_block import CONSOLIDATE_SEGMENTS, EXCLUSIVE_TOPO, SPREAD_SEGMENTS
@@ -14,6 +15,7 @@ from protocol import messages as wire
 from protocol.constants import MessageType, NodeStateFlag, PartitionFlag
 from protocol.hostlist import fold
 from protocol.versions import NEWEST
+from tests.support.resources.gpu_site import FACTS
 from tests.support.scheduling.site import SchedulingSite, make_spec, run_hetjob
 
 TOPO = {"exclusive": EXCLUSIVE_TOPO}
@@ -66,6 +68,19 @@ def test_job_that_never_fits_the_blocks_is_rejected(options, refusal):
     site = block_site()
     site.submit(**whole(options["min_nodes"]))  # The cached answer for this job must not be reused.
     assert site.submit(**options) is refusal
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [({}, "g[3-4]"), ({"mem_per_tres": "gres:gpu:600"}, "g[1-4]"), ({"cpus_per_tres": "gres:gpu:3"}, "g[1-4]")],
+)
+def test_gpu_job_spans_the_blocks_that_its_cpus_and_memory_per_gpu_need(options, expected):
+    lines = "TopologyPlugin=topology/block", "GresTypes=gpu", "NodeName=g[1-4] CPUs=4 RealMemory=1000 Gres=gpu:2"
+    site = SchedulingSite(*lines, topology="BlockName=a Nodes=g[1-2]\nBlockName=b Nodes=g[3-4]\n")
+    facts, devices = FACTS.with_(cpus=4, real_memory_mib=1000), (Device("gpu", 0), Device("gpu", 1))
+    for name in ("g1", "g2", "g3", "g4"):
+        site.execute(c.RegisterNode(name, facts, (), reported_gres=devices, now_s=site.now_s))
+    assert nodes_of(site, site.run(num_tasks=None, tres_per_job="gres:gpu:4", **options)) == expected
 
 
 def test_version_5_accepts_required_nodes_in_too_many_blocks():
