@@ -213,11 +213,11 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     `qos` is the first of them while the job is pending, and the chosen one once it has started.
     """
     fault_tolerance: FaultTolerance = NO_FAULT_TOLERANCE
+    """The job's retry, fencing and stall options, including those that it inherited from its partition."""
     extra_constraint: str | None = None
     """The --extra text, if it was set under SchedulerParameters=extra_constraints."""
     is_boot_user: bool = False
     """Whether AllowUserBoot of helpers.conf listed the owner when the job's features were set."""
-    """The job's retry, fencing and stall options, including those that it inherited from its partition."""
     segment_size: int = 0
     """The number of nodes in each segment under topology/block (--segment), or 0 for a job without segments."""
 

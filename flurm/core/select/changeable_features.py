@@ -13,7 +13,8 @@ from flurm.core.select import features
 
 MAX_ALTERNATIVES = 32
 Alternatives = tuple[frozenset[str], ...]
-_NODE_GROUPS = StateCache[None, list[tuple[Node, int]]]("node_order shape_version")
+_NODE_GROUPS = StateCache[None, list[tuple[Node, int]]]("settings node_order shape_version")
+"""A forecast reaches the same `shape_version` with other features, and only its `settings` tell it apart."""
 
 
 def alternatives(settings: Settings, text: str | None) -> Alternatives | None:

@@ -13,6 +13,8 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import FeatureHelper, HelperSettings
 from flurm.core.records.power import PowerSaving
 from flurm.core.recovery import outstanding_effects
+from flurm.core.select.changeable_features import matching_nodes
+from flurm.sched.diagnostics.what_if import WhatIfSimulation
 from protocol import messages as wire
 from protocol.constants import MessageType
 from tests.support.bridge.request_helpers import dispatch_request, make_job_description, make_request_context
@@ -68,6 +70,15 @@ def test_job_is_launched_only_after_its_node_has_rebooted(options):
     assert world.job(job).awaits_power_up
     register(world, "b")
     assert LaunchBatch(job) in world.effects and world.job(job).start_s == world.now_s
+
+
+def test_features_of_a_forecast_do_not_reach_the_real_cluster():
+    world, wanted = make_world(), (frozenset({"b"}),)
+    forecast = WhatIfSimulation(world.cluster, world.now_s)
+    facts = world.node("n1").facts.with_(active_helper_features=("b",))
+    forecast.execute(c.RegisterNode("n1", facts, now_s=world.now_s))
+    register(world, "r", has_booted=False)
+    assert [matching_nodes(state.cluster, wanted) for state in (forecast, world)] == [(1, 0), (0, 1)]
 
 
 def test_node_with_the_feature_active_is_preferred():
