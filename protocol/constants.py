@@ -376,6 +376,8 @@ class ShowFlag(IntFlag):
     SIBLING = 32
     FEDERATION = 64
     FUTURE = 128
+    BLOCKED = 0x1000
+    """FLURM extension for REQUEST_NODE_INFO: report the BLOCKED state flag in protocol versions before 24.11, too."""
     FAULT_TOLERANCE = 0x2000
     """FLURM extension for REQUEST_BATCH_SCRIPT with job id 0: confirm that `#FLURM` options are supported."""
     SUBMISSION = 0x4000

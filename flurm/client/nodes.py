@@ -15,7 +15,7 @@ __all__ = ["fetch_node", "load_nodes", "resolve_node_address"]
 
 def load_nodes(controller: ControllerClient, flags: int = int(ShowFlag.ALL)) -> list[NodeInfo]:
     """Fetch all visible nodes, with their state adjusted for allocated CPUs. Raises RpcError."""
-    request = NodeInfoRequest(show_flags=flags | ShowFlag.MIXED)
+    request = NodeInfoRequest(show_flags=flags | ShowFlag.MIXED | ShowFlag.BLOCKED)
     records = controller.fetch(NodeInfoResponse, MessageType.REQUEST_NODE_INFO, request).node_array
     nodes = [node for node in records if node is not None and node.name]
     for node in nodes:

@@ -99,7 +99,7 @@ class NodeInfoCache:
         if old is None or old.configuration != configuration:
             old = _NodeListing(configuration, 0, [None] * len(names), [None] * len(names), [_EMPTY] * len(names))
         nodes, planned = list(map(cluster.nodes.__getitem__, names)), _planned_node_mask(cluster)
-        blocked = held_blocks(cluster) if version >= Version.V24_11 else 0
+        blocked = held_blocks(cluster) if version >= Version.V24_11 or show_flags & ShowFlag.BLOCKED else 0
         new = _NodeListing(configuration, planned, nodes, list(map(loads, names)), old.infos.copy(), blocked)
         changed, unknown = set(compress(count(), map(is_not, nodes, old.nodes))), _unknown_load(version)
         changed.update(bit_indexes((planned ^ old.planned | blocked ^ old.blocked) & (1 << len(names)) - 1))

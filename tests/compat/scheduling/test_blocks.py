@@ -10,6 +10,7 @@ from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
+TOPOLOGY = "BlockName=a Nodes=n[2,4]\nBlockName=b Nodes=n[1,3]\n"
 SKIP_REASON = skip_reason("26.05")
 pytestmark = [pytest.mark.slurm, thorough_only, pytest.mark.skipif(bool(SKIP_REASON), reason=str(SKIP_REASON))]
 
@@ -18,7 +19,7 @@ class BlockCluster(FlurmCluster):
     """A cluster with two blocks whose node names alternate."""
 
     def start(self):
-        self.sandbox.write("/etc/slurm/topology.conf", "BlockName=a Nodes=n[2,4]\nBlockName=b Nodes=n[1,3]\n")
+        self.sandbox.write("/etc/slurm/topology.conf", TOPOLOGY)
         super().start()
 
 
@@ -60,9 +61,9 @@ def test_invalid_segment_size_is_refused(run):
     assert "Invalid --segment specification" in run("sbatch --segment=70000 --wrap true")
 
 
-def test_exclusive_job_blocks_its_neighbor(cluster, run):
+def test_exclusive_job_blocks_its_neighbor(run):
     run("salloc --no-shell --exclusive=topo -w n2")
-    assert cluster.client("sinfo -h -p debug -n n4 -o %T").stdout == "blocked\n"
+    assert run("sinfo -h -p debug -n n4 -o %T") == "blocked\n"
 
 
 def test_partition_exclusivity_can_be_changed(cluster, run):
@@ -74,3 +75,23 @@ def test_partition_exclusivity_can_be_changed(cluster, run):
 @pytest.mark.goldens
 def test_real_slurm_still_matches_golden():
     assert block_requests.ask_slurm() == json.loads(block_requests.GOLDEN.read_text())
+
+
+def test_running_job_and_step_survive_new_ranks(cluster):
+    script = (
+        "srun -l sh -c 'touch up.$SLURM_PROCID; until [ -e go ]; do sleep 0.2; done; echo old $SLURMD_NODENAME'\n"
+        "srun -l sh -c 'echo new $SLURMD_NODENAME'\n"
+    )
+    path, job = "/etc/slurm/topology.conf", f"sbatch -N4 -o out <<'END'\n#!/bin/sh -e\n{script}END"
+    cluster.client(job)
+    cluster.client("for n in 0 1 2 3; do until [ -e up.$n ]; do sleep 0.2; done; done")
+    cluster.sandbox.write(path, "BlockName=a Nodes=n[3,4]\nBlockName=b Nodes=n[1,2]\n")
+    try:
+        cluster.client("scontrol reconfigure; touch go")
+        cluster.wait_until_idle()
+        lines = sorted(cluster.client("cat out").stdout.splitlines())
+    finally:
+        cluster.sandbox.write(path, TOPOLOGY)
+        cluster.client("scontrol reconfigure; rm -f out go up.*")
+    assert [line.split()[-1] for line in lines if " old " in line] == ["n2", "n4", "n1", "n3"]
+    assert [line.split()[-1] for line in lines if " old " not in line] == ["n3", "n4", "n1", "n2"], lines
