@@ -66,6 +66,9 @@ def check_gres(site):
                 sum(grant.count for grant in share.gres if request.matches(grant)) for share in job.allocation.shares
             ]
             expected = request.total(len(counts), max(job.spec.num_tasks or 1, len(counts)))
+            if request.per_socket and job.spec.exclusive != 0:
+                sockets = sum(bool(share.cores & socket) for share in job.allocation.shares for socket in (0x0F, 0xF0))
+                expected = request.per_socket * sockets
             assert min(counts) >= request.min_per_node(1) and (
                 sum(counts) == expected or (job.spec.exclusive == 0 and sum(counts) > expected)
             )
