@@ -120,6 +120,8 @@ def _select_by_sockets(demand: Demand, avail: NodeAvailability, cpus: int, count
     """
     cores = avail.node.cores if demand.whole_nodes else _cores_for(demand, avail.node, cpus)
     target_sockets, share = cores if demand.is_cyclic or demand.whole_nodes else 1, None
+    if any(request.name in SHARED_GRES for request in demand.gres):
+        target_sockets = 1  # Shares come from one GPU if possible, and the cores stay near it.
     for sockets, (choice, part) in enumerate(_socket_choices(demand, avail), max(1, demand.sockets)):
         if share is not None and (sockets > target_sockets or not choice.is_local):
             break
