@@ -145,13 +145,15 @@ def _candidate_signers(munge_key: str | None) -> list[FrameSigner]:
 
 
 def _write_files(response: ConfigResponse, directory: Path) -> Path:
-    """Write the received files to `directory` and return the path of slurm.conf."""
+    """Write the received files to `directory`, delete those marked as absent, and return the path of slurm.conf."""
     os.close(trusted_paths.make_directory(directory))
     for file in response.config_files or ():
         name = Path(file.file_name or "").name
         if name and file.exists:
             content = (file.file_content or "").encode("utf-8", "surrogateescape")
             atomic_write.replace_file(directory / name, content, 0o755 if file.execute else 0o644)
+        elif name not in ("", "..", "slurm.conf"):
+            (directory / name).unlink(missing_ok=True)
     if not any(file.exists and file.file_name == "topology.yaml" for file in response.config_files or ()):
         (directory / "topology.yaml").unlink(missing_ok=True)  # A stale copy would override topology.conf.
     if not (directory / "slurm.conf").exists():

@@ -5,7 +5,7 @@ import pytest
 from flurm.cli.configless import ConfiglessCache
 from flurm.config import ConfigError, load_configless_files, topology_yaml
 from flurm.config.topology import node_topology_env
-from protocol.messages import ConfigResponse
+from protocol.messages.config import ConfigFile, ConfigResponse
 from protocol.versions import Version
 from tests.support.config.topologies import TOPOLOGY_YAML as CLEAN
 from tests.support.config.topologies import load_site
@@ -97,6 +97,13 @@ def test_invalid_reference_is_an_error_only_with_a_topology_yaml(tmp_path, line)
     assert "slurm.conf:5: Topology" in "\n".join(load_site(tmp_path, line, topology=None).warnings)
     with pytest.raises(ConfigError, match=r"slurm\.conf:5: Topology"):
         load_site(tmp_path, line)
+
+
+def test_configless_node_deletes_only_the_files_marked_as_absent(tmp_path):
+    cache, names = ConfiglessCache("", tmp_path), ("slurm.conf", "gres.conf", "prolog")
+    cache.store_pushed(ConfigResponse([ConfigFile(exists=True, file_name=name, file_content="") for name in names]))
+    cache.store_pushed(ConfigResponse([ConfigFile(exists=False, file_name=name) for name in ("gres.conf", "oci.conf")]))
+    assert {path.name for path in tmp_path.iterdir()} == {"slurm.conf", "prolog"}
 
 
 def test_configless_node_drops_a_file_that_the_controller_no_longer_has(tmp_path):
