@@ -37,6 +37,7 @@ from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.records.cluster import Cluster, ConfigRevision
 from flurm.storage.errors import StorageError
 from flurm.util.supervised_threads import ServiceThread
+from protocol.hostlist import expand, fold, sort_hostnames
 
 WATCH_INTERVAL_S, RETRY_DELAY_S = 0.2, 5.0
 
@@ -103,9 +104,13 @@ class ManagedConfig:
         for key in rules.FIXED_KEYS if running.host_role else ("cluster_name", "slurm_user"):
             if getattr(before, key) != getattr(after, key):
                 raise _refusal(f"{key} cannot be changed after the cluster was created")
+        if after.topologies and not capabilities.supports_named_topologies(cluster):
+            raise _refusal("topology_yaml needs state machine version 6; finish upgrading all controllers first")
         _check_declared_nodes(running, config, cluster)
         command, warnings = self._build_command(config, revision, cluster)
         warnings += _check_outcome(cluster, command, force=force)
+        known_problems = _check_node_names(running, cluster)
+        warnings += [warning for warning in _check_node_names(config, cluster) if warning not in known_problems]
         warnings += [warning for warning in config.warnings if warning not in running.warnings]
         warnings += [
             f"{key} is also set in {running.source}, which takes precedence on this host"
@@ -200,6 +205,22 @@ def _check_declared_nodes(running: Config, config: Config, cluster: Cluster) -> 
                 f"{node.name} registers its own hardware; change it under [flurm.slurmd] in its flurm.toml, or "
                 f"declare it fully: address={node.address}, cpus={node.cpus}, memory={node.real_memory_mib}"
             )
+
+
+def _check_node_names(config: Config, cluster: Cluster) -> list[str]:
+    """Return warnings about nodes that a topology omits, and about unknown names, which may still join."""
+    nodes = {node.name: node.topology for node in cluster.nodes.values() if is_dynamic(node)}
+    nodes |= {node.name: node.topology for node in config.nodes}
+    members = {f"partition {partition.name}": set(partition.nodes) for partition in config.partitions}
+    warnings = []
+    for topology in config.topologies:
+        names = members[f"topology {topology.name}"] = {name for unit in topology.units for name in expand(unit.nodes)}
+        if topology.units and (omitted := [name for name in nodes.keys() - names if not nodes[name]]):
+            warnings.append(f"topology {topology.name} omits these nodes: {fold(sort_hostnames(omitted))}")
+    for owner, names in members.items():
+        if unknown := list(names - nodes.keys()):
+            warnings.append(f"{owner} names nodes that have not joined the cluster: {fold(sort_hostnames(unknown))}")
+    return warnings
 
 
 def _check_outcome(cluster: Cluster, command: Configure, *, force: bool) -> list[str]:

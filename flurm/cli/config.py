@@ -77,6 +77,7 @@ def set_keys(config_path: Path | None, assignments: tuple[str, ...], **options: 
     Examples:
       flurm config set HealthCheckProgram=/usr/sbin/nhc HealthCheckInterval=300
       flurm config set partitions.short.max_time=30
+      flurm config set topology_yaml="$(cat topology.yaml)"
     """
     from flurm.config.managed.editing import set_key
 
@@ -214,7 +215,8 @@ def _change_keys(
             text = apply(text, item)
     except ConfigError as error:
         raise click.ClickException(str(error)) from error
-    _submit(config, base, text, " ".join((verb, *items)), options)
+    labels = [item.partition("=")[0] if "\n" in item else item for item in items]
+    _submit(config, base, text, " ".join((verb, *labels)), options)
 
 
 def _submit(config: Config, base: dict[str, Any], text: str, summary: str, options: dict[str, bool]) -> None:

@@ -133,6 +133,10 @@ class _ConfigBuilder:
 
             defaults = read_partition_defaults(self.file, [item.name for item in config.partitions], self.warnings)
             config = msgspec.structs.replace(config, partition_defaults=defaults)
+        if site is None and self.role is not ConfigRole.COMMAND:
+            from flurm.config.toml_topology import read_topologies  # Clients never need it.
+
+            config = msgspec.structs.replace(config, topologies=read_topologies(self.file, config, self.warnings))
         self._check_consistency(config)
         power.check_power_saving(config, self.warnings)
         if config.node_features_plugins and self.role is not ConfigRole.COMMAND:
@@ -184,6 +188,10 @@ class _ConfigBuilder:
                     "cannot be combined with slurm_conf; define nodes and partitions in the slurm.conf instead",
                     (table_name,),
                 )
+        if "topology_yaml" in self.file.table:
+            raise self.file.error(
+                "cannot be combined with slurm_conf; put a topology.yaml next to the slurm.conf", ("topology_yaml",)
+            )
         path = self._absolute_path(configured)
         if not Path(path).is_file():
             raise self.file.error("file not found; expected the path of a slurm.conf", ("slurm_conf",), configured)

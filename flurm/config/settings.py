@@ -265,6 +265,7 @@ CLUSTER_TABLES = {
     "partition_defaults": False,
     "slurm": False,
     "cgroup": False,
+    "topology_yaml": False,
 }
 """The keys that load.py parses itself, mostly tables and lists, and whether changing each needs a restart."""
 

@@ -21,7 +21,7 @@ from flurm.core.select.topologies import as_switches, configured_topologies
 from flurm.core.select.topology_units import UnitAssignment
 from protocol.hostlist import HostlistError, expand, fold, sort_hostnames
 
-__all__ = ["load_topology_settings", "node_topology_env", "topology_address_env"]
+__all__ = ["build_topologies", "load_topology_settings", "node_topology_env", "topology_address_env"]
 
 FILE, YAML_FILE = "topology.conf", "topology.yaml"
 MAX_LEVELS = 64
@@ -36,7 +36,9 @@ def load_topology_settings(conf: ParsedFile, nodes: Sequence[NodeConfig], warnin
     switches: tuple[node_records.Switch, ...] = ()
     topologies: tuple[Topology, ...] = ()
     if path.is_file():
-        topologies = _load_topologies(path, names, warnings)
+        from flurm.config.topology_yaml import read_topology_yaml
+
+        topologies = build_topologies(read_topology_yaml(path), str(path), names, warnings)
         # topology.conf then applies only during a rolling upgrade from a release that does not read topology.yaml.
         with suppress(ConfigError):
             switches = load_switches(conf.path, plugin, names, [])
@@ -49,20 +51,25 @@ def load_topology_settings(conf: ParsedFile, nodes: Sequence[NodeConfig], warnin
     return {"switches": switches, "topologies": topologies}
 
 
-def _load_topologies(path: Path, nodes: list[str], warnings: list[str]) -> tuple[Topology, ...]:
-    """Return the topologies of a topology.yaml, starting with the default."""
+def build_topologies(text: str, file: str, nodes: list[str] | None, warnings: list[str]) -> tuple[Topology, ...]:
+    """Return the topologies in the text of a topology.yaml, starting with the default. Raises ConfigError.
+
+    `nodes` lists the configured nodes. It is None if nodes join without being configured, so that any name is valid.
+    """
     from flurm.config.topology_yaml import parse_topology_yaml
 
     topologies = []
-    for name, kind, is_default, records, sizes in parse_topology_yaml(path, warnings):
+    for name, kind, is_default, records, sizes in parse_topology_yaml(text, file, warnings):
         topology, source = Topology(name.value, kind, is_default), f"{YAML_FILE}: topology {name.value}"
+        named = dict.fromkeys(node for item in records for node in _expand_hostlist(item.text("Nodes") or "", item))
+        known = list(named) if nodes is None else nodes
         if kind == TREE:
-            switches = _SwitchTreeBuilder(records, nodes, warnings, source).build()
+            switches = _SwitchTreeBuilder(records, known, warnings, source).build()
             topology = topology.with_(units=tuple(switch.with_(link_speed=0) for switch in switches))
         elif kind == BLOCK:
             members = _block_members(records, warnings)
             topology = _with_blocks(topology, members, _yaml_block_sizes(name, members, sizes))
-            if unknown := {node for block in members.values() for node in block}.difference(nodes):
+            if unknown := named.keys() - known:
                 warnings.append(f"{source}: nodes not defined in slurm.conf: {fold(sort_hostnames(list(unknown)))}")
         topologies.append(topology)
     return tuple(sorted(topologies, key=lambda topology: not topology.is_default))

@@ -16,7 +16,7 @@ from flurm.config.slurmconf.parser import Record, Setting
 from flurm.core.records.topology import BLOCK, FLAT, TREE
 from protocol.hostlist import HostlistError, expand, fold
 
-__all__ = ["TopologyDefinition", "parse_topology_yaml"]
+__all__ = ["TopologyDefinition", "parse_topology_yaml", "read_topology_yaml"]
 
 MAX_BYTES, MAX_DEPTH, MAX_VALUES, MAX_NAMES, MAX_TOPOLOGIES = 4 << 20, 16, 200_000, 1_000_000, 256
 _MAX_NAME_CHARS = 255
@@ -38,12 +38,12 @@ class TopologyDefinition(NamedTuple):
     block_sizes: Setting | None
 
 
-def parse_topology_yaml(path: Path, warnings: list[str]) -> list[TopologyDefinition]:
-    """Return the topologies of a file in file order. Raises ConfigError."""
-    return _Parser(str(path), warnings).definitions(_compose(_read_text(path), str(path)))
+def parse_topology_yaml(text: str, file: str, warnings: list[str]) -> list[TopologyDefinition]:
+    """Return the topologies in their order in `text`, naming `file` in errors. Raises ConfigError."""
+    return _Parser(file, warnings).definitions(_compose(text, file))
 
 
-def _read_text(path: Path) -> str:
+def read_topology_yaml(path: Path) -> str:
     """Read a file in UTF-8, or in UTF-16 with a byte order mark. Comments may be in any 8-bit encoding."""
     try:
         with path.open("rb") as file:

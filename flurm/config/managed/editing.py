@@ -6,6 +6,7 @@ result is not validated here.
 
 from __future__ import annotations
 
+import re
 import tomllib
 from functools import reduce
 from operator import getitem
@@ -100,6 +101,8 @@ def _parse_value(text: str) -> object:
     try:
         document = tomllib.loads(f"value = [{text}]")
     except tomllib.TOMLDecodeError:
+        if "\n" in text:  # The contents of a file stay readable in diffs and editors.
+            return tomlkit.string(re.sub("\r\n?", "\n", text.removeprefix("\ufeff")), multiline=True)
         return text
     # TOML would read a time limit such as 08:00:00 as a time of day.
     match document["value"]:

@@ -19,6 +19,7 @@ from protocol.constants import MessageType
 from protocol.messages import ConfigRequest
 from protocol.versions import Version
 from tests.support.config.managed import BIN, TIMEOUT_S, ManagedCluster
+from tests.support.config.topologies import TOPOLOGY_YAML
 from tests.support.controller.in_process import write_config
 from tests.support.faults.daemons import RpcClient, RpcRejectedError
 from tests.support.ports import free_ports
@@ -50,6 +51,21 @@ def test_commands_of_the_manual(host):
 
 
 @pytest.mark.parametrize(
+    ("settings", "warning"),
+    [
+        ("nodes.n1.cpus=1 partitions.p.nodes=n[1-3]", "p names nodes that have not joined the cluster: n[2-3]"),
+        (f"'topology_yaml={TOPOLOGY_YAML}'", "topology fabric names nodes that have not joined"),
+        (f"'topology_yaml={TOPOLOGY_YAML}' nodes.x.cpus=1", "topology fabric omits these nodes: x"),
+        ("TopologyPlugin=topology/tree", "TopologyPlugin has no effect"),
+        ("partitions.p.topology=a", "the setting is ignored"),
+    ],
+    ids=["partition", "unknown-node", "omitted-node", "plugin", "no-topology"],
+)
+def test_likely_mistake_causes_a_warning(host, settings, warning):
+    assert warning in config(host, f"set --dry-run {settings}")
+
+
+@pytest.mark.parametrize(
     ("line", "message"),
     [
         ("set min_job_age=9 kill_wait=soon", "kill_wait"),
@@ -64,6 +80,10 @@ def test_commands_of_the_manual(host):
         ("set accounting_url=postgresql://a:b@localhost/db", "secret"),
         ("set JobCompPass=x", "secret"),
         ("set partitions=1 partitions.a.hidden=true", "partitions"),
+        ("set topology_yaml=topology.yaml", "expected the contents"),
+        ("set 'topology_yaml=- topology: a\n  tree: 1'", "topology_yaml:2"),
+        ("set 'topology_yaml=- {topology: a, flat: true}' partitions.p.topology=b", "no such topology"),
+        ("set 'topology_yaml=- {topology: a, flat: true}' nodes.n.topology=b:s", "topology b is not defined"),
         ("unset Epilog", "not set"),
         ("rollback 999", "no revision 999"),
         ("edit --file -", "empty"),

@@ -11,6 +11,7 @@ import pytest
 from flurm.net.munge_client import call_munged
 from protocol.auth.munged import EncodeRequest
 from tests.support.config.managed import TIMEOUT_S, ManagedCluster
+from tests.support.config.topologies import TOPOLOGY_YAML
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -47,6 +48,17 @@ def test_change_reaches_a_node_that_was_offline_and_can_be_rolled_back(cluster):
     wait_until(lambda: "node daemon reconfigured" in node.log.partition('"revision": 3')[2], TIMEOUT_S)
     node.check("run", "true")
     assert (root / "prolog.out").read_text() == "ran\n"
+
+
+def test_topology_applies_to_a_node_that_joins_later(cluster):
+    controller = cluster.first
+    controller.start()
+    node = cluster.add("n1", "node")
+    controller.check("config", "set", f"topology_yaml={TOPOLOGY_YAML}", "partitions.gpu.topology=racks")
+    node.start()
+    assert node.check("run", "printenv", "SLURM_TOPOLOGY_ADDR") == "root.s1.n1\n"
+    assert "Nodes=n1" in controller.check("scontrol", "show", "topology", "racks")
+    assert "set topology_yaml partitions" in controller.check("config", "history")
 
 
 def test_hosts_follow_the_membership_and_outlive_the_first_controller(cluster):

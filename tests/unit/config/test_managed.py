@@ -30,6 +30,7 @@ def node_config(text, **host):
         ("kill_wait", "5", {"kill_wait": 5}),
         ("max_time_limit", "08:00:00", {"max_time_limit": "08:00:00"}),
         ("prolog", "/a b#c", {"slurm": {"Prolog": "/a b#c"}}),
+        ("topology_yaml", '\ufeff- a\\\r\n  b: "c"', {"topology_yaml": '- a\\\n  b: "c"'}),
         ("RequeueExit", "1,2", {"slurm": {"RequeueExit": "1,2"}}),
         ("ConstrainDevices", "no", {"cgroup": {"ConstrainDevices": "no"}}),
         ("nodes.a.lab.features", '["x"]', {"nodes": [{"name": "a.lab", "features": ["x"]}]}),
