@@ -47,6 +47,7 @@ from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha.membership import Membership
 from flurm.controller.health import create_watchdog
 from flurm.controller.join.server import JoinServer
+from flurm.controller.metrics_endpoint import MetricsEndpoint
 from flurm.controller.names import JOB_MANAGER, SCHEDULER
 from flurm.controller.rpc.forwarding import RequestIdGenerator
 from flurm.controller.scripts.primary import PrimaryPrograms
@@ -56,6 +57,7 @@ from flurm.core.commands import Configure
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.cluster import ConfigRevision
 from flurm.net.server.munge_service import MungeService
+from flurm.net.server.slurm_port_http import ProbeService
 from flurm.node import daemon_startup as node_daemon
 from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
@@ -184,6 +186,12 @@ class Application:
             self.store = startup.open_store(config)
         self.peering = startup.create_peering(config, self.listener)
         self.system = self._set_up_environment(system, authority, reading)
+        env = self.system.env
+        self.listener.http = ProbeService(
+            lambda: not env.config.disable_http,
+            lambda: env.watchdog is None or env.watchdog.is_live,
+            MetricsEndpoint(env).submit,
+        )
         self.system.env.export = startup.create_trace_exporter(self.system)
         if config.join_port:
             self.join_server = self.system.env.join_server = startup.create_join_server(config, self.system, join_key)

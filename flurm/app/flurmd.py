@@ -38,6 +38,7 @@ from flurm.net.server.fd_budget import allowed_connections
 from flurm.net.server.listener import Listener
 from flurm.net.server.munge_service import MungeService
 from flurm.net.server.replay_cache import SharedReplayCache
+from flurm.net.server.slurm_port_http import ProbeService
 from flurm.node import file_limit, slurmd_leftovers
 from flurm.node.daemon_startup import SCRIPT_DRAIN_TIMEOUT_S, SpoolLock, check_spool_allows_exec, make_listen_error
 from flurm.node.spank.daemon_side import SlurmdPlugins
@@ -175,6 +176,8 @@ class NodeDaemon:
             sack.SLURMD_SOCKET, config, authority.signer, lambda: self._uses_client_ids
         )
         self.system = System(self._build_environment(settings, authority, self.listener))
+        env = self.system.env
+        self.listener.http = ProbeService(lambda: env.settings.serves_http, lambda: True)
         self.system.observers.append(self._observe)
         self.system.start("supervisors.flurmd_sup:SPEC", ROOT)
         self.listener.open()

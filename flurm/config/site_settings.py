@@ -192,6 +192,10 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_script_size: int = MAX_SCRIPT_BYTES
     max_submit_line_size: int = 1 << 20
     max_switch_wait: int = 300
+    disable_http: bool = False
+    metrics_type: str | None = None
+    metrics_auth_users: str | None = None
+    metrics_ignore_private_data: bool = False
     no_ctld_in_addr_any: bool = False
     no_env_cache: bool = False
     no_in_addr_any: bool = False

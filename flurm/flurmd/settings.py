@@ -88,6 +88,7 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     shuts_down_on_reboot: bool = False
     feature_helpers: HelperSettings | None = None
     """helpers.conf, with only the programs of this node."""
+    serves_http: bool = True
     has_extern_steps: bool = False
     topology_conf: str | None = None
     """The `Topology=` item of the --conf option, which every registration repeats."""
@@ -147,6 +148,7 @@ def build_flurmd_settings(
         core_cpus=_core_cpus(config, slurmd, name),
         shuts_down_on_reboot=config.shutdown_on_reboot,
         feature_helpers=_own_helpers(config.feature_helpers, name),
+        serves_http=not config.disable_http,
         has_extern_steps=has_extern_steps(config),
         programs=program_settings(config),
         topology=node_topology_env(config, name, dynamic.node.topology),

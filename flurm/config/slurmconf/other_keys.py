@@ -171,11 +171,10 @@ OTHER_KEYS = (
         Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc", compatible=("proctrack/cgroup", "cgroup")),
     ),
     *key_group(
-        Support.DIFFERS,
-        "FLURM serves its own metrics, with different names, on http_port; see docs/administration/monitoring.md",
-        Key("MetricsAuthUsers", TEXT, "metrics_auth_users", since="25.05"),
+        Support.SUPPORTED, "",
+        Key("MetricsAuthUsers", TEXT, "metrics_auth_users", setting="metrics_auth_users", since="25.05"),
         Key("MetricsParameters", TEXT, "metrics_params", since="25.05"),
-        Key("MetricsType", TEXT, "metrics_type", since="25.05"),
+        Key("MetricsType", TEXT, "metrics_type", setting="metrics_type", since="25.05"),
     ),
     *key_group(
         Support.DIFFERS, "FLURM does not reserve MPI ports for job steps",

@@ -126,6 +126,8 @@ PARAMETERS = (
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
     Parameter("AuthInfo", "ttl", TTL, "munge_ttl"),
     Parameter("AuthInfo", "use_client_ids", FLAG, "use_client_ids"),
+    Parameter("MetricsParameters", "ignore_private_data", FLAG, "metrics_ignore_private_data"),
+    Parameter("CommunicationParameters", "disable_http", FLAG, "disable_http"),
     Parameter("CommunicationParameters", "EnableIPv6", FLAG, "enable_ipv6", note=_RESTART_NOTE),
     Parameter("CommunicationParameters", "NoCtldInAddrAny", FLAG, "no_ctld_in_addr_any", note=_RESTART_NOTE),
     Parameter("CommunicationParameters", "NoInAddrAny", FLAG, "no_in_addr_any", note=_RESTART_NOTE),

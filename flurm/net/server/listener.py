@@ -33,6 +33,7 @@ from flurm.net.server.partial_requests import (
     PartialRequestWatcher,
 )
 from flurm.net.server.request_memory import MemoryAccount, RequestMemory, largest_account
+from flurm.net.server.slurm_port_http import ProbeService
 from flurm.net.server.sockets import accept_connection, bind_sockets, recv_available
 from flurm.portable.polling import POLL_EXCLUSIVE, Poller, WakeupFd, create_poller
 from flurm.portable.sockets import admit_new_connections, drop_new_connections
@@ -80,6 +81,9 @@ class Listener:
     Until `open` is called, clients wait in the backlog. If `waits` is false they are refused instead, and try another
     controller.
     """
+
+    http: ProbeService | None = None
+    """The service that answers HTTP requests on these ports, if any."""
 
     def __init__(
         self,
@@ -326,7 +330,7 @@ class Listener:
                 if data and not self._charge_memory(partial, len(data)):
                     return None
                 if data:
-                    partial.reader.feed(data)
+                    partial.reader.feed_request(data, self.http)
             except (BlockingIOError, InterruptedError, TimeoutError):
                 self._watcher.add(partial)
                 return None
@@ -338,6 +342,9 @@ class Listener:
             if not data:
                 self._on_eof(partial)
                 return None
+            if partial.reader.is_http:
+                self._serve_http(partial)
+                return None
             frame = partial.reader.next_frame()
             if frame is not None:
                 self._watcher.remove(partial)
@@ -346,6 +353,15 @@ class Listener:
             if time.monotonic() - partial.accepted_s > INLINE_READ_TIMEOUT_S:
                 self._watcher.add(partial)
                 return None
+
+    def _serve_http(self, partial: PartialRequest) -> None:
+        """Pass a complete HTTP request to the HTTP service, or wait for the rest of it."""
+        if self.http is None or (head := partial.reader.http_head()) is None:
+            self._watcher.add(partial)
+            return
+        self._watcher.remove(partial)
+        self.memory.release(partial)
+        self.http.serve(partial.socket, head, is_ready=self.is_open and not self._draining)
 
     def _charge_memory(self, partial: PartialRequest, size: int) -> bool:
         """Charge received bytes, dropping the largest connections while over the memory limit.

@@ -12,9 +12,9 @@ import time
 from typing import Protocol
 
 from flurm.net.server.request_memory import MemoryAccount, RequestMemory
+from flurm.net.server.slurm_port_http import RequestBuffer
 from flurm.portable.polling import POLL_ONESHOT, create_poller
 from flurm.util.supervised_threads import ServiceThread
-from protocol.frame import FrameReader
 
 __all__ = ["DROP_REASONS", "MEMORY", "OVERSIZED", "TRUNCATED", "PartialRequest", "PartialRequestWatcher"]
 
@@ -42,7 +42,7 @@ class PartialRequest(MemoryAccount):
         super().__init__()
         self.socket = connection
         self.peer = peer
-        self.reader = FrameReader(limit)
+        self.reader = RequestBuffer(limit)
         self.accepted_s = time.monotonic()
 
 

@@ -185,7 +185,7 @@ def test_request_just_below_size_limit_is_served(cluster, counters):
 
 
 @pytest.mark.parametrize(
-    "garbage", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00", b"\xff" * 300]
+    "garbage", [b"BREW / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00", b"\xff" * 300]
 )
 def test_foreign_protocol_closes_connection(cluster, counters, garbage):
     assert send(cluster, garbage) is None

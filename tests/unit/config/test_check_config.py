@@ -26,7 +26,6 @@ from tests.support.config.config_files import run_check
         ("slurm.conf", "NamespaceType=namespace/linux"),
         ("slurm.conf", "TaskPluginParam=Autobind=cores"),
         ("slurm.conf", "JobAcctGatherParams=UsePss"),
-        ("slurm.conf", "MetricsType=metrics/openmetrics"),
         ("slurm.conf", "ProctrackType=proctrack/pgid"),
         ("slurm.conf", "SbcastParameters=DestDir=/tmp"),
         ("slurm.conf", "DataParserParameters=v0.0.40"),
@@ -48,6 +47,7 @@ def test_setting_that_behaves_differently_is_reported(tmp_path, file, line):
 @pytest.mark.parametrize(
     ("file", "line"),
     [
+        ("slurm.conf", "MetricsType=metrics/openmetrics"),
         ("slurm.conf", "SwitchType=switch/none"),
         ("slurm.conf", "KillOnBadExit=1\nMpiDefault=pmix\nLaunchParameters=use_interactive_step"),
         ("slurm.conf", "NamespaceType=namespace/tmpfs"),
