@@ -80,6 +80,8 @@ class NodeDaemon:
     Call `start`, `wait` and `stop` in that order. `request_stop` ends the wait from any thread.
     """
 
+    labels: tuple[str, str, str] = ("", "", "")
+    """The Extra, InstanceId and InstanceType with which the node registers."""
     before_reconfigure: Callable[[], None] | None = None
     """A callback that runs before each reload of the configuration."""
 
@@ -311,7 +313,7 @@ class NodeDaemon:
 
     def _build_settings(self, config: Config) -> FlurmdSettings:
         """Derive the node daemon's settings from `config` and the options that it was created with."""
-        return build_flurmd_settings(
+        settings = build_flurmd_settings(
             config,
             own_uid=os.getuid(),
             bind=self._bind,
@@ -319,6 +321,7 @@ class NodeDaemon:
             joins_with=self._joins_with,
             node_conf=self._node_conf,
         )
+        return structs.replace(settings, labels=self.labels)
 
     def _reloaded_settings(self, running: FlurmdSettings, config: Config) -> FlurmdSettings:
         """Return the new settings, keeping those that need a restart, such as the spool, node name and port."""

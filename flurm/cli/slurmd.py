@@ -36,6 +36,9 @@ Usage: slurmd [OPTIONS]
   -D                        Stay in the foreground and log to standard error as well.
   -f FILE                   Read this slurm.conf instead of $SLURM_CONF or /etc/slurm/slurm.conf.
   -h, --help                Print this help and exit.
+  --extra TEXT              Set the node's Extra at startup.
+  --instance-id ID          Set the node's InstanceId at startup.
+  --instance-type TYPE      Set the node's InstanceType at startup.
   -L FILE                   Log to this file instead of SlurmdLogFile.
   -n VALUE                  Run at this nice value.
   -N NODE                   Run as the node with this name in slurm.conf.
@@ -54,7 +57,9 @@ def main(argv: list[str] | None = None) -> int:
     """Run the node daemon. Return 0 after a requested shutdown, -h, -V or -C, and 1 otherwise."""
     try:
         parsed = parse_daemon_args(
-            sys.argv[1:] if argv is None else argv, SHORT_OPTIONS, ("conf=", "conf-server=", "systemd")
+            sys.argv[1:] if argv is None else argv,
+            SHORT_OPTIONS,
+            ("conf=", "conf-server=", "extra=", "instance-id=", "instance-type=", "systemd"),
         )
         options = _build_options(parsed)
     except DaemonUsageError as error:
@@ -88,6 +93,7 @@ def _build_options(parsed: list[tuple[str, str]]) -> SlurmdOptions:
         chdir_to_spool="-s" in values,
         is_dynamic="-Z" in values,
         dynamic_conf=values.get("--conf", ""),
+        labels=(values.get("--extra", ""), values.get("--instance-id", ""), values.get("--instance-type", "")),
         systemd="--systemd" in values,
     )
 

@@ -7,13 +7,13 @@ They are rejected explicitly so that they are neither reported as typos nor take
 __all__ = ["UNSUPPORTED_ENV_VARS", "UNSUPPORTED_OPTIONS", "UNSUPPORTED_SHORT_OPTIONS"]
 
 _JOB_OPTIONS = (
-    "container-id", "container-type", "context", "mem-update", "resources", "resv-ports",
+    "container-id", "container-type", "context", "mem-update", "resources",
     "stepmgr",
 )  # fmt: skip
 UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
-    "salloc": (*_JOB_OPTIONS, "get-user-env", "gid", "uid"),
+    "salloc": (*_JOB_OPTIONS, "resv-ports", "get-user-env", "gid", "uid"),
     "sattach": ("debugger-test",),
-    "sbatch": (*_JOB_OPTIONS, "external"),
+    "sbatch": (*_JOB_OPTIONS, "resv-ports", "external"),
     "sbcast": ("exclude", "fanout", "no-allocation", "nodelist", "send-libs", "treewidth"),
     "scancel": ("admin-comment",),
     "sinfo": ("json=", "yaml="),
@@ -32,7 +32,7 @@ UNSUPPORTED_ENV_VARS: dict[str, tuple[str, ...]] = {
     "salloc": tuple(f"SALLOC_{suffix}" for suffix in _JOB_ENV_SUFFIXES),
     "sbatch": tuple(f"SBATCH_{suffix}" for suffix in _JOB_ENV_SUFFIXES),
     "sbcast": ("SBCAST_SEND_LIBS",),
-    "srun": ("SLURM_RESV_PORTS", "SLURM_SEND_LIBS", "SRUN_CONTAINER_ID", "SRUN_CONTAINER_TYPE"),
+    "srun": ("SLURM_SEND_LIBS", "SRUN_CONTAINER_ID", "SRUN_CONTAINER_TYPE"),
 }
 """Variables for unsupported options that affect a job's resources.
 

@@ -84,6 +84,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     interactive_step_options: str = "--interactive --preserve-env --pty $SHELL"
     launch_parameters: str | None = None
     federation_parameters: str | None = None
+    mpi_ports: tuple[int, int] | None = None
     mpi_default: str | None = None
     srun_prolog: str | None = None
     srun_epilog: str | None = None

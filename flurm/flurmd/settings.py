@@ -88,6 +88,8 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     shuts_down_on_reboot: bool = False
     feature_helpers: HelperSettings | None = None
     """helpers.conf, with only the programs of this node."""
+    labels: tuple[str, str, str] = ("", "", "")
+    """The Extra, InstanceId and InstanceType with which the node registers."""
     serves_http: bool = True
     has_extern_steps: bool = False
     topology_conf: str | None = None

@@ -1,6 +1,6 @@
 """Writing of the files that sbcast and `srun --bcast` send to a job's nodes.
 
-Each block is written by a child process that runs as the user (see `user_file_ops`). Standard library only.
+Each block is written by a child process that runs as the user (see `user_file_ops`). Only that process imports lz4.
 """
 
 from __future__ import annotations
@@ -51,42 +51,9 @@ def _write(request: dict[str, Any], data: bytes | mmap.mmap) -> None:
 
 def decompress_lz4(compressed: bytes, size: int) -> bytes:
     """Decompress an LZ4 block to at most `size` bytes. Raises ValueError if it is invalid."""
-    out, position = bytearray(), 0
+    import lz4.block
+
     try:
-        while position < len(compressed):
-            token = compressed[position]
-            length, position = _read_lz4_length(compressed, position + 1, token >> 4)
-            out += compressed[position : position + length]
-            position += length
-            if position == len(compressed):
-                break
-            distance = compressed[position] | compressed[position + 1] << 8
-            length, position = _read_lz4_length(compressed, position + 2, token & 15)
-            if not 0 < distance <= len(out) or len(out) + length + 4 > size:
-                raise ValueError("invalid LZ4 block in a compressed sbcast file")
-            _copy_lz4_match(out, distance, length + 4)
-    except IndexError as error:
-        raise ValueError("truncated LZ4 block in a compressed sbcast file") from error
-    if len(out) > size:
-        raise ValueError("cannot decompress the sbcast file: the LZ4 block is longer than its declared size")
-    return bytes(out)
-
-
-def _read_lz4_length(compressed: bytes, position: int, nibble: int) -> tuple[int, int]:
-    """Decode an LZ4 length and return it with the position of the following data.
-
-    A nibble of 15 means that the length continues in further bytes.
-    """
-    length = nibble
-    while nibble == 15:
-        length += compressed[position]
-        position += 1
-        if compressed[position - 1] != 255:
-            break
-    return length, position
-
-
-def _copy_lz4_match(out: bytearray, distance: int, length: int) -> None:
-    """Append `length` bytes starting `distance` bytes before the end of `out`. The ranges may overlap."""
-    window = out[-distance:]
-    out += (window * (length // distance + 1))[:length]
+        return bytes(lz4.block.decompress(compressed, uncompressed_size=size)) if compressed else b""
+    except lz4.block.LZ4BlockError as error:
+        raise ValueError(f"invalid or oversized LZ4 block in a compressed sbcast file: {error}") from error

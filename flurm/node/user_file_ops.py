@@ -39,6 +39,8 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
         close_fds_except(block_fd, reply_socket.fileno())
         reset_signals()
         signal.alarm(TIMEOUT_S + 1)
+        if request.get("is_packed"):
+            import lz4.block  # noqa: F401  # The user may be unable to read the library.
         if request.get("private"):
             private_dirs.enter_namespace(request["private"])
         become_user(cast("UserIdentity", {"umask": 0o022} | request))

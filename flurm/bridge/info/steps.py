@@ -25,6 +25,7 @@ from flurm.core.records.steps import NO_STEPS, Step, WaitingStep, step_id_matche
 from flurm.core.select import gres_request
 from flurm.core.select.node_names import expand
 from flurm.core.steps.distribution import ARBITRARY, assign_arbitrary_task_ids, assign_task_ids, distribution_method
+from flurm.core.steps.ports import format_ports
 from protocol.constants import (
     BATCH_STEP,
     EXTERN_STEP,
@@ -188,6 +189,7 @@ def _running_step(cluster: Cluster, job: Job, step: Step, version: int, now_s: i
     info.run_time = max(0, _ran_until_s(job, now_s) - step.start_s - step.suspended_s)
     info.nodes = fold(names)
     info.name = spec.name
+    info.resv_ports = format_ports(step.ports)
     info.network = spec.network
     info.container = spec.container
     info.node_inx = node_bits(cluster, cluster.mask_of([name for name in names if name in cluster.nodes]))

@@ -30,6 +30,7 @@ from flurm.core.records.steps import NO_STEPS, Srun, StepSpec, step_number_of
 from flurm.core.select import gres_request
 from flurm.core.select.node_names import NodeListError, expand, expansion_work, has_unknown_nodes
 from flurm.core.steps.distribution import ARBITRARY, distribution_method
+from flurm.core.steps.ports import format_ports
 from protocol import messages as wire
 from protocol import versions
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag
@@ -68,7 +69,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Action:
         return Rejected(Refusal.INVALID_NODE_NAME)
     if option := _unsupported_option(record, job):
         return unsupported.reject_option(option)
-    spec = _build_step_spec(record, context)
+    if isinstance(spec := _with_ports(_build_step_spec(record, context), record, context), Rejected):
+        return spec
     if record.flags & StepFlag.INTERACTIVE:
         spec = _interactive_spec(spec, job)
     component = step_ids.het_component_of(record.step_id)
@@ -78,6 +80,18 @@ def create(record: wire.StepCreateRequest, context: Context) -> Action:
     return (
         _build_async_step(command, record, job, context) if record.flags & StepFlag.ASYNC else to_job_manager(command)
     )
+
+
+def _with_ports(spec: StepSpec, record: wire.StepCreateRequest, context: Context) -> StepSpec | Rejected:
+    """Add the ports to reserve. As in Slurm, MpiParams=ports= gives a step ports unless it asks for zero."""
+    config, count = context.config, _value_or(record.resv_port_cnt, 0)
+    if not record.resv_port_cnt or spec.external or record.flags & StepFlag.ASYNC:
+        return spec
+    if config.mpi_ports is None:
+        return Rejected(Refusal.PORTS_INVALID) if count else spec
+    if not capabilities.supports_reserved_ports(context.cluster):
+        return Rejected(Refusal.NOT_SUPPORTED, "--resv-ports needs machine version 6") if count else spec
+    return spec.with_(port_range=config.mpi_ports, port_count=count)
 
 
 def _exceeds_budget(record: wire.StepCreateRequest) -> bool:
@@ -208,7 +222,7 @@ def _unsupported_option(record: wire.StepCreateRequest, job: Job) -> str | None:
         return "--het-group in a job that is not heterogeneous"
     if record.container_id:
         return "--container-id"
-    return "--resv-ports" if record.resv_port_cnt != NO_VAL16 else None
+    return "--resv-ports with --async" if record.flags & StepFlag.ASYNC and _value_or(record.resv_port_cnt, 0) else None
 
 
 def _is_gres_none(record: wire.StepCreateRequest) -> bool:
@@ -329,6 +343,7 @@ def build_create_response(reply: StepCreated, context: Context, request: Record 
         job_id=job.id,
         job_step_id=body.step_id.step_id,
         step_id=body.step_id,
+        resv_ports=format_ports(step.ports),
         step_layout=layout,
         slurm_cred=sign_launch_credential(body, version, signer, context.now_s),
         has_cred=True,

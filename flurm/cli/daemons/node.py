@@ -114,6 +114,7 @@ def _run_daemon(options: SlurmdOptions) -> int:
         node_conf=options.dynamic_conf,
         save_files=config_cache.store_pushed if config_cache is not None else None,
     )
+    daemon.labels = options.labels
     pid_file = PidFile(pid_path(config, "SlurmdPidFile", name, hostname))
     if handover.received is not None and not options.systemd:
         pid_file.reacquire(log.warning)

@@ -70,6 +70,8 @@ class SlurmdOptions(NamedTuple):
     is_dynamic: bool = False
     dynamic_conf: str = ""
     systemd: bool = False
+    labels: tuple[str, str, str] = ("", "", "")
+    """The Extra, InstanceId and InstanceType with which the node registers."""
 
 
 class DaemonUsageError(Exception):

@@ -230,6 +230,7 @@ class _Srun:
                 request := launch.build_launch_request(component_id, created[-1], job, component.options, version)
             )
             request.argv, request.stepmgr = list(program), created[-1].stepmgr
+            request.env = [f"SLURM_STEP_RESV_PORTS={ports}"] if (ports := created[-1].resv_ports) else []
             request.cred_version, request.mpi_plugin_id = version, mpi.plugin_id(self._mpi, version)
             if "jobid" in self._options:
                 self._shepherd.set_targets(*(item.step_id for item in requests))
@@ -273,6 +274,7 @@ class _Srun:
             environment |= step_variables(
                 request.step_id.step_id, env_layout, self._inbox.port, "preserve_env" in component.options
             )
+            environment.update(entry.partition("=")[::2] for entry in request.env if entry)
             task_range = TaskRange(range(first_task, first_task + request.ntasks), layout.task_cnt)
             environment = _apply_env_changes(environment, changes)
             launchers.append(

@@ -56,6 +56,7 @@ _SRUN_OPTIONS = (
     optional_arg("propagate"),
     optional_arg("pty"),
     flag("quit_on_interrupt"),
+    optional_arg("resv_ports", env_var="SLURM_RESV_PORTS"),
     with_arg("relative", "r"),
     with_arg("sockets_per_node", env_var="SLURM_NSOCKETS_PER_NODE"),
     with_arg("task_epilog", env_var="SLURM_TASK_EPILOG"),

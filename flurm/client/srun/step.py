@@ -25,7 +25,7 @@ from protocol.hostlist import difference, expand, fold
 __all__ = ["build_request", "create", "fit_to_allocation", "next_component_request"]
 
 RETRY_DELAY_S = 60.0
-_BUSY_ERRORS = (Errno.ESLURM_NODES_BUSY, Errno.ESLURM_PROLOG_RUNNING, Errno.ESLURM_DISABLED)
+_BUSY_ERRORS = (Errno.ESLURM_NODES_BUSY, Errno.ESLURM_PROLOG_RUNNING, Errno.ESLURM_DISABLED, Errno.ESLURM_PORTS_BUSY)
 _FLAGS = {
     "overlap": StepFlag.OVERLAP_FORCE,
     "overcommit": StepFlag.OVERCOMMIT,
@@ -170,7 +170,7 @@ def build_request(
         pn_min_memory=0 if job.pn_min_memory == NO_VAL64 else job.pn_min_memory,
         task_dist=job.task_dist,
         relative=NO_VAL16 if relative is None else relative,
-        resv_port_cnt=NO_VAL16,
+        resv_port_cnt=_port_count(options, log),
         flags=_step_flags(options),
         host=socket.gethostname(),
         srun_pid=os.getpid(),
@@ -183,6 +183,13 @@ def build_request(
     if request.task_dist == TaskDistribution.UNKNOWN:
         _set_default_distribution(request, per_node)
     return request
+
+
+def _port_count(options: Options, log: CommandLog) -> int:
+    """Return the count of --resv-ports. As in Slurm, the option without a count reserves none."""
+    if not options.get("resv_ports"):
+        return 0 if "resv_ports" in options else NO_VAL16
+    return min(max(int_option(options, "resv_ports", log) or 0, 0), NO_VAL16 - 1)
 
 
 def _apply_step_limits(

@@ -177,7 +177,7 @@ OTHER_KEYS = (
         Key("MetricsType", TEXT, "metrics_type", setting="metrics_type", since="25.05"),
     ),
     *key_group(
-        Support.DIFFERS, "FLURM does not reserve MPI ports for job steps",
+        Support.SUPPORTED, "",
         Key("MpiParams", TEXT, "mpi_params"),
     ),
     *key_group(

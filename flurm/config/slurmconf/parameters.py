@@ -47,6 +47,14 @@ def _parse_lifespan(text: str) -> object:
     raise ValueError("expected a number of seconds")
 
 
+def _parse_ports(text: str) -> object:
+    """Parse FIRST-LAST as a half-open range of ports. Raises ValueError."""
+    first, _, last = text.partition("-")
+    if first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) <= 0xFFFF:
+        return int(first), int(last) + 1
+    raise ValueError("expected a range of ports, such as 12000-12999")
+
+
 def _parse_percent(text: str) -> object:
     """Parse a percentage above 0 and up to 100, without a % sign. Raises ValueError otherwise."""
     if re.fullmatch(r"\d+(\.\d*)?", text) and 0 < float(text) <= 100:
@@ -126,6 +134,8 @@ PARAMETERS = (
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
     Parameter("AuthInfo", "ttl", TTL, "munge_ttl"),
     Parameter("AuthInfo", "use_client_ids", FLAG, "use_client_ids"),
+    Parameter("MpiParams", "ports", ValueType("first-last", _parse_ports), "mpi_ports", "no ports are reserved"),
+    *_flags("MpiParams", "disable_slurm_hydra_bootstrap", Support.NO_EFFECT, "FLURM sets no Hydra variables"),
     Parameter("MetricsParameters", "ignore_private_data", FLAG, "metrics_ignore_private_data"),
     Parameter("CommunicationParameters", "disable_http", FLAG, "disable_http"),
     Parameter("CommunicationParameters", "EnableIPv6", FLAG, "enable_ipv6", note=_RESTART_NOTE),

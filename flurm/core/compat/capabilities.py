@@ -139,3 +139,8 @@ def supports_managed_config(cluster: Cluster) -> bool:
 def supports_gres_sharing_modes(cluster: Cluster) -> bool:
     """Return whether a registration can carry the gres.conf flags one_sharing and all_sharing."""
     return cluster.machine_version >= 6
+
+
+def supports_reserved_ports(cluster: Cluster) -> bool:
+    """Return whether steps can reserve ports."""
+    return cluster.machine_version >= 6

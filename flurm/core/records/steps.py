@@ -116,6 +116,10 @@ class StepSpec(Record, frozen=True):
     cpus_per_tres: str | None = None
     mem_per_tres: str | None = None
     ntasks_per_tres: int | None = None
+    port_range: tuple[int, int] | None = None
+    """The half-open range from which ports are reserved, or None to reserve none."""
+    port_count: int = 0
+    """0 means one more than the largest number of tasks on a node."""
 
 
 class StepShare(Record, frozen=True):
@@ -160,6 +164,8 @@ class Step(Record, frozen=True):
     """The uid that cancelled this step while its job kept running."""
     queued_s: int = 0
     """The job's `queued_s` at step start, which identifies its accounting record; 0 for the run's first record."""
+    ports: tuple[int, ...] = ()
+    """The ports reserved on each of its nodes."""
 
     def __post_init__(self) -> None:
         """Convert the node sets `ended` and `launched` to `Mask` if they were given as plain integers."""

@@ -31,6 +31,7 @@ from flurm.core.records.steps import (
 )
 from flurm.core.records.tables import put_job
 from flurm.core.steps import completion, completion_tree, queue
+from flurm.core.steps.ports import reserve_ports
 from flurm.core.steps.select import allocate_step, strip_selection_fields
 
 MAX_WAITING_STEPS = 10_000
@@ -38,7 +39,7 @@ MAX_WAITING_STEPS = 10_000
 LOST_AFTER_S = 600
 SIGKILL = 9
 NOT_LAUNCHED = 1 << 8
-_RETRYABLE_ERRORS = (Refusal.NODES_BUSY, Refusal.PROLOG_RUNNING, Refusal.DISABLED)
+_RETRYABLE_ERRORS = (Refusal.NODES_BUSY, Refusal.PROLOG_RUNNING, Refusal.DISABLED, Refusal.PORTS_BUSY)
 """After one of these errors, srun waits until it is woken, or for a minute."""
 
 
@@ -75,11 +76,14 @@ def _create_in_job(cluster: Cluster, job: Job, command: CreateStep) -> Outcome:
     steps = steps.with_(waiting=tuple(other for other in steps.waiting if other is not earlier))
     if isinstance(shares, Refusal):
         return _reject_step(cluster, steps, command, shares, command.now_s if earlier is None else earlier.since_s)
+    if isinstance(ports := reserve_ports(cluster, steps.running, command.spec, shares), Refusal):
+        return _reject_step(cluster, steps, command, ports, command.now_s if earlier is None else earlier.since_s)
     step = Step(
         make_step_id(step_id, command.component),
         strip_selection_fields(command.spec),
         shares,
         command.now_s,
+        ports=ports,
         queued_s=job.queued_s,
     )
     steps = steps.with_(

@@ -167,7 +167,7 @@ def test_srun_callback_address_is_peer_address():
         ({"features": "nosuch"}, Refusal.INVALID_FEATURE),
         ({"features": "big"}, Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE),
         ({"step_het_grps": "0,1"}, Refusal.NOT_SUPPORTED),
-        ({"resv_port_cnt": 2}, Refusal.NOT_SUPPORTED),
+        ({"resv_port_cnt": 2}, Refusal.PORTS_INVALID),
         ({"tres_per_node": "gres/gpu:1"}, Refusal.INVALID_GRES),
         ({"node_list": "n" * 200_000}, Refusal.PATHNAME_TOO_LONG),
     ],

@@ -9,8 +9,8 @@ from flurm.node.bcast import decompress_lz4
     ("packed", "content"),
     [
         (b"\x50hello", b"hello"),
-        (b"\x11a\x01\x00\x50bcdef", b"aaaaaa" + b"bcdef"),
-        (b"\x3fabc\x03\x00\x00\x10x", b"abc" * 7 + b"ax"),
+        (b"\x11a\x01\x00\x80bcdefghi", b"aaaaaa" + b"bcdefghi"),
+        (b"\x3fabc\x03\x00\x00\x50vwxyz", b"abc" * 7 + b"avwxyz"),
         (b"\xf0\x00" + b"x" * 15, b"x" * 15),
         (b"\x00", b""),
         (b"", b""),
