@@ -16,7 +16,7 @@ from flurm.config.accounting import has_extern_steps
 from flurm.config.addresses import wildcard_address
 from flurm.config.dynamic_node import DynamicNode, parse_dynamic_node
 from flurm.config.slurmconf import parse_file
-from flurm.config.slurmconf.companions import CGROUP_CONF
+from flurm.config.slurmconf.companions import CGROUP_CONF, MPI_CONF
 from flurm.config.topology import node_topology_env
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import HelperSettings
@@ -90,6 +90,8 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     """helpers.conf, with only the programs of this node."""
     labels: tuple[str, str, str] = ("", "", "")
     """The Extra, InstanceId and InstanceType with which the node registers."""
+    pmix_env: dict[str, str] = {}
+    pmix_library: str = ""
     serves_http: bool = True
     has_extern_steps: bool = False
     topology_conf: str | None = None
@@ -150,6 +152,8 @@ def build_flurmd_settings(
         core_cpus=_core_cpus(config, slurmd, name),
         shuts_down_on_reboot=config.shutdown_on_reboot,
         feature_helpers=_own_helpers(config.feature_helpers, name),
+        pmix_env=_read_pmix_env(Path(program_settings(config).conf_dir, MPI_CONF.file)),
+        pmix_library=config.pmix_library,
         serves_http=not config.disable_http,
         has_extern_steps=has_extern_steps(config),
         programs=program_settings(config),
@@ -230,6 +234,15 @@ def _read_cgroup_conf(path: Path) -> dict[str, str]:
         key: entry.value
         for key, entry in parse_file(str(path), CGROUP_CONF).require_valid().effective_settings().items()
     }
+
+
+def _read_pmix_env(path: Path) -> dict[str, str]:
+    """Return the variables of PMIxEnv in mpi.conf. Errors in the file are left to `flurm check-config`."""
+    if not (path.is_file() and os.access(path, os.R_OK)):
+        return {}
+    entry = parse_file(str(path), MPI_CONF).effective_settings().get("PMIxEnv")
+    pairs = (item.strip().partition("=") for item in (entry.value if entry else "").split(";"))
+    return {name: value for name, equals, value in pairs if name and equals}
 
 
 def release_text(version: int) -> str:

@@ -104,6 +104,9 @@ def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) 
         return Errno.ESLURM_BAD_TASK_COUNT
     if x11.wants_x11(credential.job_x11, credential.job_hostlist, settings.node_name):
         spec = msgspec.structs.replace(spec, display=system.env.displays.get(spec.job_id, wait=wait))
+    if spec.pmix:
+        pmix = msgspec.structs.replace(spec.pmix, environment=settings.pmix_env, library=settings.pmix_library)
+        spec = msgspec.structs.replace(spec, pmix=pmix)
     if stack := settings.programs.spank:
         spec = msgspec.structs.replace(
             spec, spank=launch_options.srun_spank_section(stack, spec, record, credential, settings.node_name)

@@ -150,8 +150,30 @@ HELPERS_CONF = Grammar(
         RecordKind("Feature", _keys(Support.SUPPORTED, "", text="Flags Helper")),
     ),
 )
+MPI_CONF = Grammar(
+    "mpi.conf",
+    _keys(Support.SUPPORTED, "", text="PMIxEnv")
+    + _keys(Support.DIFFERS, _IGNORED_NOTE, text="PMIxCliTmpDirBase PMIxShareServerTopology PMIxTimeout")
+    + _keys(
+        Support.NO_EFFECT,
+        _SLURMD_ONLY_NOTE,
+        text="""
+            PMIxCollFence PMIxDebug PMIxDirectConn PMIxDirectConnEarly PMIxDirectConnUCX PMIxDirectSameArch
+            PMIxFenceBarrier PMIxNetDevicesUCX PMIxTlsUCX
+            """,
+    ),
+)
 
-COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF, BURST_BUFFER_CONF, HELPERS_CONF)
+COMPANIONS = (
+    GRES_CONF,
+    TOPOLOGY_CONF,
+    CGROUP_CONF,
+    JOB_CONTAINER_CONF,
+    OCI_CONF,
+    BURST_BUFFER_CONF,
+    HELPERS_CONF,
+    MPI_CONF,
+)
 UNSUPPORTED_FILES = {
     "namespace.yaml": "flurmd supports only namespace/tmpfs, configured in job_container.conf",
     "resources.yaml": "FLURM does not support hierarchical resources",

@@ -127,6 +127,9 @@ class PmixSection(TypedDict):
     nodes: list[str]
     ranks: list[list[int]]
     hub: str
+    hosts: NotRequired[list[str]]
+    environment: NotRequired[dict[str, str]]
+    library: NotRequired[str]
     secret: str
 
 

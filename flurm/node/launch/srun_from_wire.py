@@ -231,6 +231,7 @@ def _pmix_layout(message: LaunchTasks, nodes: list[str], addresses: Mapping[str,
     return PmixLayout(
         nodes=nodes,
         ranks=[node.global_task_ids for node in message.node_tasks],
+        hosts=[addresses[name][0] if name in addresses else name for name in nodes],
         hub=addresses[nodes[0]][0] if nodes[0] in addresses else nodes[0],
         secret=hashlib.sha256(os.fsencode(get_io_key(message.cred) or b"")).hexdigest(),
     )

@@ -58,10 +58,21 @@ class PmixLayout(msgspec.Struct, frozen=True, kw_only=True):
     ranks: list[list[int]]
     hub: str
     secret: str
+    hosts: list[str] = []
+    environment: dict[str, str] = {}
+    library: str = ""
 
     def to_plan(self) -> PmixSection:
         """Return the PMIx nodes, ranks, first node's address and secret for the stepd's JSON launch plan."""
-        return {"nodes": self.nodes, "ranks": self.ranks, "hub": self.hub, "secret": self.secret}
+        return {
+            "nodes": self.nodes,
+            "ranks": self.ranks,
+            "hub": self.hub,
+            "secret": self.secret,
+            "hosts": self.hosts,
+            "environment": self.environment,
+            "library": self.library,
+        }
 
 
 class Display(msgspec.Struct, frozen=True):

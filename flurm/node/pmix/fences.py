@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterator
 from flurm.net.ports import listen_on_first_free
 from flurm.util.threads import background_thread
 
-__all__ = ["FenceClient", "FenceHub", "hub_ports"]
+__all__ = ["FenceClient", "FenceHub", "encode_message", "hub_ports"]
 
 PORTS = range(20_000, 32_000)
 """Below the kernel's ephemeral port range."""
@@ -98,7 +98,7 @@ class FenceHub:
         if len(waiting) == node_count and all(waiting.values()):
             combined = b"".join(entry.popleft() for entry in waiting.values())
             for entry in waiting:
-                entry.sendall(_HEADER.pack(fence_id, node_count, len(combined)) + combined)
+                entry.sendall(encode_message(fence_id, node_count, combined))
 
 
 class FenceClient:
@@ -125,7 +125,7 @@ class FenceClient:
         """
         fence_id = hashlib.sha256(repr(sorted(ranks)).encode()).digest()
         self._waiting[fence_id].append(on_complete)
-        self._unsent.put(_HEADER.pack(fence_id, node_count, len(data)) + data)
+        self._unsent.put(encode_message(fence_id, node_count, data))
 
     def _send_loop(self) -> None:
         """Wait for the first PMIx fence, connect to the step's first node and send all queued fence data.
@@ -168,6 +168,11 @@ class FenceClient:
                     return hub.dup()
             time.sleep(0.1)
         raise TimeoutError(f"no PMIx server of this step answers on ports {ports}")
+
+
+def encode_message(fence_id: bytes, node_count: int, data: bytes) -> bytes:
+    """Frame one message between the PMIx servers of a step."""
+    return _HEADER.pack(fence_id, node_count, len(data)) + data
 
 
 def _hmac(secret: bytes, message: bytes) -> bytes:

@@ -13,16 +13,19 @@ from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_size_t, c_uint1
 from functools import partial
 from typing import Any
 
-__all__ = ["FenceHandler", "PmixError", "PmixLibrary", "Rank", "UInt16"]
+__all__ = ["FenceHandler", "ModexHandler", "PmixError", "PmixLibrary", "Rank", "UInt16"]
 
 NAME = "libpmix.so.2"
+_NOT_FOUND = -46
 _OPERATION_SUCCEEDED = -157
 _STRING, _UINT16, _UINT32, _ARRAY, _RANK, _REGEX = 3, 13, 14, 39, 40, 49
-_CONNECTED, _FINALIZED, _ABORT, _FENCE, _UPCALLS = 0, 1, 2, 3, 64
+_CONNECTED, _FINALIZED, _ABORT, _FENCE, _MODEX, _UPCALLS = 0, 1, 2, 3, 4, 64
 """Indexes into the server's callback table, and a table size larger than that of any release."""
 
 PmixInfo = list[tuple[str, Any]]
 """(attribute, value) pairs. A value is a string, a number, a result of `generate_map` or a nested list."""
+ModexHandler = Callable[[int, Callable[[bytes], None]], None]
+"""Called with a rank and a callback for that task's data, which is empty if there is none."""
 FenceHandler = Callable[[list[int], bytes, Callable[[bytes], None]], None]
 """Called with the participating ranks, this node's data, and a callback for the combined data of all nodes."""
 
@@ -54,6 +57,8 @@ class _Array(ctypes.Structure):
 _Release = CFUNCTYPE(None, c_void_p)
 _Gathered = CFUNCTYPE(None, c_int, c_char_p, c_size_t, c_void_p, _Release, c_void_p)
 _OnFence = CFUNCTYPE(c_int, POINTER(_Process), c_size_t, c_void_p, c_size_t, c_void_p, c_size_t, _Gathered, c_void_p)
+_OnModex = CFUNCTYPE(c_int, POINTER(_Process), c_void_p, c_size_t, _Gathered, c_void_p)
+_OnLocalData = CFUNCTYPE(None, c_int, c_void_p, c_size_t, c_void_p)
 _OnClient = CFUNCTYPE(c_int, POINTER(_Process), c_void_p, c_void_p, c_void_p)
 _OnAbort = CFUNCTYPE(c_int, POINTER(_Process), c_void_p, c_int, c_char_p, c_void_p, c_size_t, c_void_p, c_void_p)
 
@@ -72,6 +77,8 @@ class PmixLibrary:
         fence: FenceHandler,
         abort: Callable[[int, int, str], None],
         on_client_state: Callable[[int, bool], None],
+        fetch: ModexHandler,
+        path: str = "",
     ) -> None:
         """Load libpmix and start its server in this process with the attributes `info`. Raises PmixError.
 
@@ -79,7 +86,7 @@ class PmixLibrary:
         `on_client_state(rank, is_connected)`.
         """
         try:
-            self._c = ctypes.CDLL(NAME, ctypes.RTLD_GLOBAL)
+            self._c = ctypes.CDLL(path or NAME, ctypes.RTLD_GLOBAL)
             self._c.PMIx_Info_list_start.restype = c_void_p
         except (OSError, AttributeError) as error:
             raise PmixError(f"this node needs libpmix 4 or later (Debian: libpmix2): {error}") from error
@@ -89,10 +96,13 @@ class PmixLibrary:
         self._buffer_ids = itertools.count(1)
         self._release = _Release(self._pinned_buffers.__delitem__)
         self._on_client_state = on_client_state
+        self._fetch, self._local_data_callback = fetch, _OnLocalData(self._on_local_data)
+        self._readers: dict[int, Callable[[bytes], None]] = {}
         self._upcalls = {
             _CONNECTED: _OnClient(partial(self._on_client, True)),
             _FINALIZED: _OnClient(partial(self._on_client, False)),
             _ABORT: _OnAbort(self._on_abort),
+            _MODEX: _OnModex(self._on_modex),
             _FENCE: _OnFence(self._on_fence),
         }
         table = (c_void_p * _UPCALLS)()
@@ -118,6 +128,26 @@ class PmixLibrary:
         entries = itertools.takewhile(bool, (variables[index] for index in itertools.count()))
         return dict(os.fsdecode(entry).split("=", 1) for entry in entries)
 
+    def read_local(self, rank: int, on_complete: Callable[[bytes], None]) -> None:
+        """Pass a local task's data to `on_complete` once the task has committed it."""
+        self._readers[request_id := next(self._buffer_ids)] = on_complete
+        process = _Process(self._namespace, rank)
+        self._call("server_dmodex_request", byref(process), self._local_data_callback, c_void_p(request_id))
+
+    def _on_local_data(self, status: int, data: int | None, size: int, request_id: int) -> None:
+        self._readers.pop(request_id)(ctypes.string_at(data, size) if data and not status else b"")
+
+    def _on_modex(self, process: Any, info: int, count: int, gathered: Any, handle: int) -> int:
+        if process[0].namespace != self._namespace:
+            return _NOT_FOUND
+        self._fetch(process[0].rank, lambda data: self._deliver(gathered, handle, 0 if data else _NOT_FOUND, data))
+        return 0
+
+    def _deliver(self, gathered: Any, handle: int, status: int, data: bytes) -> None:
+        """Pass the data of other nodes to libpmix, keeping it alive until it is released."""
+        self._pinned_buffers[buffer_id := next(self._buffer_ids)] = data
+        gathered(status, data or None, len(data), handle, self._release, buffer_id)
+
     def _on_client(self, is_connected: bool, process: Any, *rest: object) -> int:
         """Handle libpmix's callback that a task connected or finalized, and return a PMIx success code."""
         self._on_client_state(process[0].rank, is_connected)
@@ -134,13 +164,7 @@ class PmixLibrary:
         The handler completes the fence through a callback.
         """
         _, _, data, size, gathered, handle = rest
-
-        def on_complete(combined: bytes) -> None:
-            """Pass the combined fence data to libpmix, keeping it alive until it is released."""
-            buffer_id = next(self._buffer_ids)
-            self._pinned_buffers[buffer_id] = combined
-            gathered(0, combined or None, len(combined), handle, self._release, buffer_id)
-
+        on_complete = partial(self._deliver, gathered, handle, 0)
         self._fence(
             [process.rank for process in processes[:count]], ctypes.string_at(data, size) if data else b"", on_complete
         )

@@ -26,6 +26,7 @@ from flurm.node.cgroups import Cgroup
 from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.pmix.fences import FenceClient, FenceHub
 from flurm.node.pmix.library import PmixError, PmixInfo, PmixLibrary, Rank, UInt16
+from flurm.node.pmix.modex import ModexClient, ModexServer
 from flurm.node.stepd import helper_processes, task
 
 if TYPE_CHECKING:
@@ -104,7 +105,12 @@ def _run_server(plan: SrunPlan, channel: socket.socket) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    os.environ.update({name: value for name, value in plan["environment"].items() if name.startswith("PMIX_MCA_")})
+    layout = plan["srun"]["pmix"]
+    assert layout is not None
+    site_variables = layout.get("environment", {})
+    os.environ.update(
+        {name: value for name, value in (plan["environment"] | site_variables).items() if name.startswith("PMIX_MCA_")}
+    )
 
     def report_failure(text: str) -> None:
         """Send the stepd a PMIx error message, which makes it abort the step."""
@@ -117,7 +123,9 @@ def _run_server(plan: SrunPlan, channel: socket.socket) -> None:
     try:
         library = _start_library(plan, report_failure, report_client_state)
         for task_plan in plan["tasks"]:
-            channel.send(json.dumps({"variables": library.register_client(task_plan["id"])}).encode())
+            channel.send(json.dumps({"variables": site_variables | library.register_client(task_plan["id"])}).encode())
+        if len(layout["nodes"]) > 1:
+            ModexServer(layout, plan["node_id"], library.read_local)
     except (PmixError, OSError) as error:
         report_failure(str(error))
     channel.recv(1)
@@ -160,7 +168,15 @@ def _start_library(
         ("pmix.sys.tmpdir", directory),
         ("pmix.hname", plan["node"]),
     ]
-    library = PmixLibrary(f"slurm.pmix.{plan['job_id']}.{plan['step']}", server_info, fence, abort, on_client_state)
+    library = PmixLibrary(
+        f"slurm.pmix.{plan['job_id']}.{plan['step']}",
+        server_info,
+        fence,
+        abort,
+        on_client_state,
+        ModexClient(layout, node_of, fail).fetch,
+        layout.get("library", ""),
+    )
     library.register_namespace(len(plan["tasks"]), _namespace_info(plan, layout, library))
     return library
 

@@ -93,3 +93,10 @@ def test_exit_without_mpi_finalize_kills_step(site, srun, nodes, status):
 def test_exit_after_mpi_finalize_lets_other_tasks_finish(site):
     build_mpi_program(site, "openmpi")
     assert site.check_output("srun --mpi=pmix -N2 sh -c './sum; sleep $SLURM_PROCID; echo late'").count("late") == 2
+
+
+@thorough_only
+def test_open_mpi_runs_with_direct_modex(site):
+    build_mpi_program(site, "openmpi")
+    variables = "OMPI_MCA_pmix_base_async_modex=1 OMPI_MCA_pmix_base_collect_data=0"
+    assert site.check_output(f"{variables} srun --mpi=pmix -N2 -n4 ./sum | sort") == MPI_SUMS
