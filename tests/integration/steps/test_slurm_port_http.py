@@ -14,7 +14,7 @@ def test_probes_are_public_and_metrics_need_a_listed_user():
     conf = "MetricsType=metrics/openmetrics\nMetricsAuthUsers=alice\n"
     with two_node_cluster.TwoNodeCluster() as site:
         # Slurm 22.05's clients, which wait for the cluster to start, reject these keys.
-        site.check_output(f"echo '{conf}' >> $SLURM_CONF; flurm scontrol reconfigure", "root")
+        site.check_output(f"echo '{conf}' >> /etc/slurm/slurm.conf; flurm scontrol reconfigure", "root")
         get = "curl -si --noproxy '*'"
         assert site.check_output(f"{get} {{ctl:6817,n1:6818}}/{{livez,readyz,healthz}}").count(" 204 ") == 6
         assert " 401 " in site.check_output(f"{get} ctl:6817/metrics/jobs")
