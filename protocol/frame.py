@@ -261,7 +261,8 @@ def _read_header(data: bytes, max_ret_items: int) -> tuple[Frame, int, int]:
         _, flags, msg_type, body_length, forward_count = _HEADER.unpack_from(data)
         offset = _HEADER.size
     if not Version.V22_05 - 0x200 <= version <= versions.NEWEST or version & 0xFF:
-        raise DecodeError("frame", "version", 0, f"unknown protocol version {versions.name(version)}")
+        reason = f"unknown protocol version {versions.name(version)} ({versions.describe_unsupported(version)})"
+        raise DecodeError("frame", "version", 0, reason)
     frame = Frame(msg_type, version, flags)
     if forward_count:
         frame.forward, offset = _read_forward(data, offset, version, flags, forward_count)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-__all__ = ["NEWEST", "OLDEST", "Version", "by_name", "is_supported", "name", "spoken_by"]
+__all__ = ["NEWEST", "OLDEST", "Version", "by_name", "describe_unsupported", "is_supported", "name", "spoken_by"]
 
 
 class Version(IntEnum):
@@ -36,6 +36,15 @@ _VERSIONS_BY_NAME = {text: Version(number) for number, text in _NAMES.items()}
 def name(version: int) -> str:
     """Return a version's release name, such as "22.05", or its number in hexadecimal if unsupported."""
     return _NAMES.get(version) or f"0x{version:04x}"
+
+
+def describe_unsupported(version: int) -> str:
+    """Name the release of an unsupported version and the supported range, assuming two new releases a year."""
+    release = {0x2400: "Slurm 20.11", 0x2500: "Slurm 21.08"}.get(version, "no known Slurm release")
+    later, remainder = divmod(version - Version.V26_05, 256)
+    if 0 < later <= 20 and not remainder:
+        release = f"probably Slurm {26 + later // 2}.{'11' if later % 2 else '05'}"
+    return f"{release}; FLURM supports Slurm {name(OLDEST)} to {name(NEWEST)}"
 
 
 def by_name(text: str) -> Version:

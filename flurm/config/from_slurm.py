@@ -63,6 +63,8 @@ def build_site_config(
     values |= _derive_settings(values, effective)
     with errors:
         _check_job_id_range(values, effective)
+    with errors:
+        _reject_power_action_references(conf, effective)
     controllers = _parse_controllers(conf, values.get("slurmctld_port", 6817))
     if not values.get("enable_ipv6"):
         warnings += _ipv6_warnings(controllers)
@@ -253,6 +255,14 @@ def _check_job_id_range(values: Mapping[str, Any], effective: Mapping[str, Setti
     if highest < lowest:
         setting = effective.get("MaxJobId") or effective["FirstJobId"]
         raise setting.error(f"MaxJobId ({highest}) must not be less than FirstJobId ({lowest})")
+
+
+def _reject_power_action_references(conf: ParsedFile, effective: Mapping[str, Setting]) -> None:
+    """Raise ConfigError if a key such as ResumeProgram names a PowerAction, which FLURM cannot run."""
+    actions = {record.name.value for record in conf.records["PowerAction"]}
+    for key in ("RebootProgram", "ResumeFailProgram", "ResumeProgram", "SuspendProgram"):
+        if key in effective and effective[key].value in actions:
+            raise effective[key].error(f"FLURM does not run named power actions; set {key} to a program path")
 
 
 def _parse_controllers(conf: ParsedFile, default_port: int) -> tuple[ControllerAddress, ...]:

@@ -9,7 +9,7 @@ from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, Support
 from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import Since
 from flurm.config.slurmconf.parameters import PARAMETERS
-from flurm.config.slurmconf.value_types import POWER_ACTION, TEXT
+from flurm.config.slurmconf.value_types import TEXT
 
 PAGE = "slurm-conf.md"
 _COLUMNS = ("Key", "Type", "Default", "Status", "Restart", "Description")
@@ -26,7 +26,7 @@ def _all_keys(grammar: Grammar) -> tuple[Key, ...]:
 
 TABLES = {
     SLURM_CONF.file: SLURM_CONF.keys,
-    **{name: record.keys for name, record in SLURM_CONF.records.items()},
+    **{name: record.keys for name, record in SLURM_CONF.records.items() if name != "PowerAction"},
     **{grammar.file: _all_keys(grammar) for grammar in COMPANIONS},
 }
 
@@ -66,7 +66,7 @@ def _key_row(table: str, key: Key) -> list[str]:
         f"`{key.name}`",
         _describe_key_type(table, key),
         _default_cell(key) if table == SLURM_CONF.file else "",
-        "rejected" if key.kind is POWER_ACTION else _STATUS[key.state],
+        _STATUS[key.state],
         _restart_cell(key.setting),
         " ".join(filter(None, (summarize(table, key), _format_note(key.note), _release_note(key)))),
     ]

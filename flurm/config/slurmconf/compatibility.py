@@ -83,6 +83,9 @@ def _classify_settings(file: ParsedFile, grammar: Grammar) -> Iterator[Finding]:
 
 def _classify_options(setting: Setting) -> Iterator[Finding]:
     """Yield FLURM's support status for each option in a slurm.conf list such as SchedulerParameters."""
+    if setting.key == "SelectTypeParameters" and "CR_NO_DIST_TOPO_BLOCK" in setting.value.upper():
+        note = "this flag does not change the order in which a step's tasks are assigned to nodes"
+        yield _make_finding(f"{setting.key} CR_NO_DIST_TOPO_BLOCK", setting, "", Support.DIFFERS, note)
     for option, row, _ in split_options(setting.key, setting.value) if setting.key in OPTION_LIST_KEYS else ():
         if option.lower() != "none":
             state, note = option_support(setting.key, option, row)

@@ -12,7 +12,6 @@ from flurm.config.slurmconf.value_types import (
     LEVEL,
     LOG_FORMAT,
     OPTIONS,
-    POWER_ACTION,
     TASK_OPTIONS,
     TEXT,
     TLS,
@@ -30,7 +29,6 @@ OTHER_KEYS = (
         Key("CpuFreqDef", TEXT),
         Key("CpuFreqGovernors", TEXT),
         Key("GpuFreqDef", TEXT, "gpu_freq_def", old_default("high,memory=high")),
-        Key("PowerAction", POWER_ACTION, since="26.05"),
     ),
     *key_group(
         Support.DIFFERS, "unlike slurmd, flurmd opens no PAM session for a job, so limits.conf does not apply",

@@ -180,7 +180,7 @@ _OTHER_DEBUG_FLAGS = {
     "auditrpcs", "auditjobs", "audittls", "conmgr", "glob_silence", "namespace", "sack", "tls", "jobaccount", "period",
     "nodefeatures", "power", "powersave", "dbd_agent", "jobcomp", "metrics", "cputopology", "select_type", "steps",
     "db_archive", "db_assoc", "db_event", "db_job", "db_qos", "db_query", "db_reservation", "db_resource", "db_step",
-    "db_tres", "db_usage", "db_wckey", "thread",
+    "db_tres", "db_usage", "db_wckey", "thread", "elasticsearch",
 }  # fmt: skip
 
 
@@ -202,14 +202,6 @@ def _require_tls_none(text: str) -> str:
             "slurm.conf of the cluster, and use an encrypted tunnel on untrusted networks"
         )
     return text
-
-
-def _reject_power_action(_: str) -> str:
-    """Raise ValueError for any named power action in slurm.conf, because FLURM supports none."""
-    raise ValueError(
-        "FLURM does not support named power actions; set ResumeProgram, SuspendProgram and the related keys to "
-        "program paths"
-    )
 
 
 def _check_tres_weights(text: str) -> str:
@@ -309,7 +301,6 @@ PART_LIMITS = ValueType(
 )
 WEIGHTS = ValueType("TRES weights", _check_tres_weights)
 TLS = ValueType("tls/none", _require_tls_none)
-POWER_ACTION = ValueType("string", _reject_power_action)
 EXIT_CODES = ValueType("exit codes", _parse_exit_codes, to_text=lambda codes: ",".join(map(str, codes)) or None)
 OVERSUBSCRIBE = ValueType("NO, YES[:n], FORCE[:n] or EXCLUSIVE", v.over_subscribe)
 RESET = ValueType("period", v.one_of(*f.RESET.codes), _choice_encoder(f.RESET))
@@ -318,7 +309,7 @@ RLIMITS = ValueType("resource limits", _strict_flags_type("", f.FlagCodes(dict.f
 ENFORCE = _strict_flags_type("options", f.ENFORCE_BITS, "all", "0", "1", "2", "associations", "accounts", "qos")
 SELECT = _strict_flags_type(
     "options", f.SELECT_BITS, "LL_SHARED_GRES", "ENFORCE_BINDING_GRES", "ONE_TASK_PER_SHARING_GRES",
-    "MULTIPLE_SHARING_GRES_PJ", "CR_ENFORCE_BINDING_GRES", "OTHER_CONS_TRES",
+    "MULTIPLE_SHARING_GRES_PJ", "CR_ENFORCE_BINDING_GRES", "OTHER_CONS_TRES", "CR_NO_DIST_TOPO_BLOCK",
 )  # fmt: skip
 PREEMPT = _strict_flags_type("preemption modes", f.PREEMPT_BITS, "checkpoint", "priority")
 DEBUG = ValueType("debug flags", _check_debug_flags, _flags_encoder(f.FlagCodes(f.DEBUG_FLAGS)))

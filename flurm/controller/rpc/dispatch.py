@@ -74,7 +74,7 @@ from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame
 from protocol.messages import ForwardData, NodeRegistration, ReturnCodeText, WillRunResponse
-from protocol.versions import Version, is_supported
+from protocol.versions import Version, describe_unsupported, is_supported
 
 CALL_TIMEOUT_S = 30.0
 APPLIED_POLL_S = 0.001
@@ -149,7 +149,7 @@ class RpcService:
         if not is_supported(frame.version):
             raise RequestRefusedError(
                 "version",
-                f"Slurm protocol version {frame.version:#x} is not supported",
+                f"Slurm protocol version {frame.version:#x} is not supported ({describe_unsupported(frame.version)})",
                 self._framer.bad_version(frame),
             )
         if forwarded is not None:

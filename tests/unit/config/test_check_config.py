@@ -29,6 +29,9 @@ from tests.support.config.config_files import run_check
         ("slurm.conf", "ProctrackType=proctrack/pgid"),
         ("slurm.conf", "SbcastParameters=DestDir=/tmp"),
         ("slurm.conf", "DataParserParameters=v0.0.40"),
+        ("slurm.conf", "NodeName=z SuspendTime=60"),
+        ("slurm.conf", "NodeName=z Parameters=l3cache_as_socket"),
+        ("slurm.conf", "SelectTypeParameters=CR_Core,CR_NO_DIST_TOPO_BLOCK"),
         ("cgroup.conf", "CgroupPlugin=cgroup/v1"),
         ("cgroup.conf", "CgroupPlugin=disabled"),
         ("cgroup.conf", "MaxRAMPercent=90"),
@@ -68,7 +71,9 @@ def test_key_accepted_by_slurm_is_not_unknown(tmp_path, file, line):
 
 
 def test_power_action_error_suggests_alternative(tmp_path):
-    (error,) = run_check(tmp_path, "slurm.conf", "PowerAction=nap Location=slurmd Program=/bin/true")["errors"]
+    (error,) = run_check(
+        tmp_path, "slurm.conf", "PowerAction=nap Location=slurmd Program=/bin/true\nResumeProgram=nap"
+    )["errors"]
     assert "set ResumeProgram" in error["expected"]
 
 

@@ -23,6 +23,7 @@ TOML = {
 }
 RECORD_BY_LINE_KEY = {
     "NodeName": NodeConfig,
+    "PowerAction": Config,
     "DownNodes": NodeConfig,
     "PartitionName": PartitionConfig,
     "NodeSet": PartitionConfig,
