@@ -40,6 +40,8 @@ def socket_choices(demand: Demand, node: Node, free_cores: int, available: Devic
     minimum = max(1, demand.sockets)
     for count in range(minimum, max(minimum, len(sockets)) + 1) if len(local) >= minimum else ():
         requests = tuple(_for_sockets(request, count, len(local)) for request in demand.gres)
+        if any(max_count(available, request) < request.per_node for request in requests):
+            return  # More sockets need even more devices. A node defined only by CPUs= has one socket per CPU.
         cpus = cpus_for_gres(min_gres_counts(requests, sockets=minimum))
         fixed = replace(
             demand,
