@@ -175,11 +175,14 @@ def _planned_node_mask(cluster: Cluster) -> int:
 
 
 def derived_node_flags(cluster: Cluster) -> dict[str, int]:
-    """Return the RESERVED, MAINT and PLANNED flags by node name, as reported to the newest clients."""
+    """Return the RESERVED, MAINT, PLANNED and BLOCKED flags by node name, as reported to the newest clients."""
     flags = _reserved_node_flags(cluster)
     for node in cluster.nodes_in(_planned_node_mask(cluster) & (1 << len(cluster.node_order)) - 1):
         if node.display_state in (NodeState.IDLE, NodeState.MIXED):
             flags[node.name] = flags.get(node.name, 0) | int(NodeStateFlag.PLANNED)
+    for node in cluster.nodes_in(held_blocks(cluster)):
+        if node.display_state == NodeState.IDLE:
+            flags[node.name] = flags.get(node.name, 0) | int(NodeStateFlag.BLOCKED)
     return flags
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.info.nodes import NodeInfoCache
+from flurm.bridge.info.nodes import NodeInfoCache, derived_node_flags
 from flurm.config.errors import ConfigError
 from flurm.core import commands as c
 from flurm.core.records.enums import Refusal
@@ -205,6 +205,7 @@ def test_idle_nodes_of_a_held_block_are_shown_as_blocked():
 
     job = site.run(**TOPO)
     assert blocked() == ["n5", "n6"]
+    assert derived_node_flags(site.cluster) == dict.fromkeys(blocked(), NodeStateFlag.BLOCKED)
     site.cancel(job)
     assert blocked() == []
 
