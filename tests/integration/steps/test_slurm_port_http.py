@@ -10,7 +10,8 @@ pytestmark = pytest.mark.slurm
 
 @thorough_only
 @pytest.mark.keys("MetricsType", "MetricsAuthUsers")
-def test_probes_are_public_and_metrics_need_a_listed_user():
+def test_probes_are_public_and_metrics_need_a_listed_user(monkeypatch):
+    monkeypatch.setattr(two_node_cluster, "CONF", two_node_cluster.CONF + "AuthAltTypes=auth/jwt\n")
     conf = "MetricsType=metrics/openmetrics\nMetricsAuthUsers=alice\n"
     with two_node_cluster.TwoNodeCluster() as site:
         # Slurm 22.05's clients, which wait for the cluster to start, reject these keys.
