@@ -252,7 +252,7 @@ PARTITION = (
     Key("state", v.one_of("UP", "DOWN", "DRAIN", "INACTIVE")),
     Key("suspend_time", v.seconds_or_never),
     Key("suspend_timeout", v.seconds),
-    Key("topology", v.name),
+    Key("topology", v.text),
     Key("tres_billing_weights", v.weights),
 )
 
