@@ -131,7 +131,7 @@ def _run_demo_job(config: Path) -> bool:
     submitted = _run_flurm(config, "sbatch", "--parsable", "--wrap", "echo Hello FLURM")
     job_id = submitted.stdout.strip()
     _run_flurm(config, "squeue")
-    _await_completion(job_id, lambda: _run_flurm(config, "squeue", *_SQUEUE_STATE_ARGS, job_id, quiet=True).stdout)
+    _await_completion(lambda: _run_flurm(config, "squeue", *_SQUEUE_STATE_ARGS, job_id, quiet=True).stdout)
     output = _print_job_output(job_id)
     _run_flurm(config, "squeue", "-t", "all")
     if output != "Hello FLURM\n":
@@ -177,11 +177,11 @@ def _run_with_slurm_clients(slurm_conf: Path) -> None:
     job_id = run_client("sbatch", "--parsable", "--wrap", "echo Hello Slurm").strip()
     if job_id:
         run_client("squeue")
-        _await_completion(job_id, lambda: run_client("squeue", *_SQUEUE_STATE_ARGS, job_id, quiet=True))
+        _await_completion(lambda: run_client("squeue", *_SQUEUE_STATE_ARGS, job_id, quiet=True))
         _print_job_output(job_id)
 
 
-def _await_completion(job_id: str, get_state: Callable[[], str]) -> None:
+def _await_completion(get_state: Callable[[], str]) -> None:
     """Wait until the job has completed, at most JOB_TIMEOUT_S."""
     deadline_s = time.monotonic() + JOB_TIMEOUT_S
     while time.monotonic() < deadline_s and get_state().strip() != "COMPLETED":

@@ -117,7 +117,7 @@ class LuaScript:
             lupa, lua = runtime(version)
         except ImportError as error:
             raise ImportError(missing_extra_message("JobSubmitPlugins=lua", "lua")) from error
-        self._lua, self._error, self._table_type = lua, lupa.LuaError, lupa.lua_type
+        self._lua, self._error = lua, lupa.LuaError
         load = lua.eval(b"loadstring or load")
         load(SLURM_TABLE.encode(), b"=slurm")(self._table(self._constants), self._log, self._log_user)
         callbacks = self._job, self._job_ids, self._script, self._reservations, self._qos_priority, self._has_expired

@@ -51,8 +51,6 @@ class SimDisk:
         self.full = False
         self.failing_syncs = 0
         """The number of upcoming syncs that will fail."""
-        self.sync_count = 0
-        self.lost_writes = 0
         self._unsynced: dict[int, tuple[int, list[UnsyncedWrite]]] = {}  # inode -> (duplicated fd, writes)
 
     def wait_for_sync(self) -> None:
@@ -94,7 +92,6 @@ class SimDisk:
             os.pwrite(fd, write.old_data, write.offset)
         for write in writes:
             outcome = rng.choice(("lost", "kept", "torn"))
-            self.lost_writes += outcome != "kept"
             for start, data in _split_into_sectors(write):
                 if outcome == "kept" or (outcome == "torn" and rng.random() < 0.5):
                     os.pwrite(fd, data, start)
@@ -140,7 +137,6 @@ class SimDevice(Device):
         """Simulate an fsync: make the file's writes durable, or damage them and raise an injected EIO."""
         if self._simulate_latency:
             self._disk.wait_for_sync()
-        self._disk.sync_count += 1
         if self._disk.failing_syncs:
             self._disk.failing_syncs -= 1
             self._disk.fail_sync(fd)

@@ -55,7 +55,6 @@ class InvariantChecker:
         self.acknowledged: dict[int, str] = {}
         self.comparison_count = 0
         self.applied_indexes: dict[str, int] = {}
-        self.tree_exit_count = 0
         self.last_kill_s: dict[str, float] = {}
         """For each controller, the last time a fault killed one of its actors."""
 
@@ -232,7 +231,6 @@ class InvariantChecker:
 
     def on_tree_exit(self, controller: Any, reason: Any) -> None:
         """Report the exit of a supervision tree as a violation, unless disk faults were injected."""
-        self.tree_exit_count += 1
         if not self._world.has_disk_faults:
             self.record_violation(f"the supervision tree of {controller.name} gave up: {reason}")
 

@@ -24,7 +24,6 @@ from tests.thorough import thorough_only
 
 READ_METHODS = {"GET", "HEAD"}
 WRITE_METHODS = ("POST", "PUT", "PATCH", "DELETE")
-EXPORTER = "flurm_prometheus_exporter"
 PROXY_HEADERS = [
     {"X-Forwarded-For": ""},
     {"X-Forwarded-For": "", "X-Forwarded-Proto": "http"},

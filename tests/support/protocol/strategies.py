@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from protocol.layout import resolve_layout
 from protocol.schema import (
     BODIES,
-    EXPRESSION_NAMES,
     Array,
     Body,
     Chain,
@@ -32,7 +31,7 @@ from protocol.schema import (
     Versioned,
 )
 from protocol.wire import TOKEN_START, Address, Bits
-from tests.support.protocol.wire_data import control_field_names, is_bit_set
+from tests.support.protocol.wire_data import control_field_names, evaluate_expression, is_bit_set
 
 __all__ = ["records"]
 
@@ -57,7 +56,13 @@ def _fill(draw: st.DrawFn, record: Record, entries: tuple[Entry, ...], control_f
             case Field(name, field_type):
                 setattr(record, name, _draw_value(draw, record, name, field_type, control_fields, version))
             case If(condition, branch, otherwise):
-                _fill(draw, record, branch if _evaluate(condition, record) else otherwise, control_fields, version)
+                _fill(
+                    draw,
+                    record,
+                    branch if evaluate_expression(condition, record) else otherwise,
+                    control_fields,
+                    version,
+                )
             case Switch(field, cases):
                 for case_values, branch in cases:
                     if getattr(record, field) in case_values:
@@ -95,7 +100,7 @@ def _draw_value(
             return None
         case Repeat(of=inner, count=count, absent=absent):
             hidden = getattr(record, absent) if absent else None
-            size = _evaluate(count, record)
+            size = evaluate_expression(count, record)
             return [
                 None if is_bit_set(hidden, index) else _draw_value(draw, record, "", inner, set(), version)
                 for index in range(size)
@@ -132,8 +137,3 @@ _SIMPLE: dict[str, st.SearchStrategy[Any]] = {
     "bits": st.none() | _bitmaps(),
     "addr": st.sampled_from((Address(), Address("10.0.0.1", 6817), Address("fe80::1", 6818))),
 }
-
-
-def _evaluate(expression: str, record: Record) -> Any:
-    values = {name: getattr(record, name) for name in record.__struct_fields__}
-    return eval(expression, dict(EXPRESSION_NAMES), values)

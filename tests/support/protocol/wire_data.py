@@ -7,8 +7,6 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import msgspec
-
 from protocol.auth import MungeKey, TokenKey
 from protocol.compiler import resolve_layout
 from protocol.frame import FrameReader
@@ -124,7 +122,9 @@ class RandomRecordBuilder:
                 case Field(name, field_type):
                     setattr(record, name, self._random_value(record, name, field_type, control_fields, version))
                 case If(condition, branch, otherwise):
-                    self._fill(record, branch if _evaluate(condition, record) else otherwise, control_fields, version)
+                    self._fill(
+                        record, branch if evaluate_expression(condition, record) else otherwise, control_fields, version
+                    )
                 case Switch(field, cases):
                     for values, branch in cases:
                         if getattr(record, field) in values:
@@ -155,7 +155,7 @@ class RandomRecordBuilder:
                     None
                     if absent and is_bit_set(getattr(record, absent), index)
                     else self._random_value(record, "", inner, set(), version)
-                    for index in range(_evaluate(count, record))
+                    for index in range(evaluate_expression(count, record))
                 ]
             case Tail(of=inner):
                 return self._random_scalar(inner, is_control_field=False)
@@ -239,7 +239,7 @@ def is_bit_set(bitmap: Bits | None, index: int) -> bool:
     return bitmap is not None and bool(bitmap.mask >> index & 1)
 
 
-def _evaluate(expression: str, record: Record) -> Any:
+def evaluate_expression(expression: str, record: Record) -> Any:
     values = {name: getattr(record, name) for name in record.__struct_fields__}
     return eval(expression, dict(EXPRESSION_NAMES), values)
 
@@ -247,8 +247,3 @@ def _evaluate(expression: str, record: Record) -> Any:
 def message_types_with_body() -> list[int]:
     """Return the sorted types of all messages whose body has a layout."""
     return sorted(msg_type for msg_type, record in BODIES.items() if record is not None)
-
-
-def defaults_of(record: type[Record]) -> dict[str, Any]:
-    """Return the default field values of a record class."""
-    return msgspec.structs.asdict(record())

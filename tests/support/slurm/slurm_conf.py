@@ -7,7 +7,6 @@ output. The scheduler is tuned to react immediately; by default Slurm waits for 
 
 from __future__ import annotations
 
-FIRST_JOB_ID = 70000
 NODES = ("n1", "n2", "n3", "n4")
 
 TEMPLATE = """\
