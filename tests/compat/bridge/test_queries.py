@@ -192,7 +192,7 @@ def test_unchanged_listing_is_reused_with_original_timestamp():
     later = decode_body(
         MessageType.RESPONSE_JOB_INFO, cache.encode_all_jobs(cluster, 0x2600, 0, listed_s + 60, 8, str), 0x2600
     )
-    assert (later.last_update, later.last_backfill) == (listed_s + 60, 8), "a backfill cycle makes it a new one"
+    assert (later.last_update, later.last_backfill) == (listed_s + 60, 8), "backfill must advance last_update"
     assert later.jobs == decode_body(MessageType.RESPONSE_JOB_INFO, first, 0x2600).jobs
 
 

@@ -87,7 +87,7 @@ def test_hidden_nodes_keep_empty_slots_and_are_marked_since_24_11():
     assert hidden_nodes(cluster, 0, frozenset(["debug"])) == 0b11
     old = nodes_response(cluster, Version.V22_05, 0, 0, lambda name: None, 0b1)
     new = nodes_response(cluster, Version.V24_11, 0, 0, lambda name: None, 0b1)
-    assert [node.name for node in old.node_array] == [None, "n2", "n3", "n4"], "partitions name nodes by their place"
+    assert [node.name for node in old.node_array] == [None, "n2", "n3", "n4"], "partitions refer to nodes by index"
     assert (new.record_count, new.node_array[0], new.hidden_nodes.mask) == (4, None, 1)
 
 

@@ -45,9 +45,9 @@ IGNORED_CREDENTIAL_FIELDS = (
 
 KNOWN_DIFFERENCES = {
     ("22.05", "srun -O --exact -n8 true"): "24.11 runs it",
-    ("22.05", "srun -I -n1 -C big true"): "slurmctld waits for what the job has not",
-    ("22.05", "srun -I -n1 -C nosuch true"): "the same; 24.11 refuses it",
-    ("24.11", "srun -I -n1 -C big true"): "the same",
+    ("22.05", "srun -I -n1 -C big true"): "slurmctld waits for a feature that the job's nodes lack",
+    ("22.05", "srun -I -n1 -C nosuch true"): "slurmctld 22.05 waits for an unknown feature; 24.11 rejects it",
+    ("24.11", "srun -I -n1 -C big true"): "slurmctld waits for a feature that the job's nodes lack",
 }
 
 

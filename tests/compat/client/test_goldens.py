@@ -20,11 +20,11 @@ from tests.support.slurm.scenarios import Scenario, ScenarioStep, load_scenarios
 from tests.thorough import THOROUGH, thorough_only
 
 EXCLUDED_SCENARIOS = {
-    "sbatch-an_empty_partition_is_refused": "ours takes the default one, as 26.05 does",
-    "sbatch-version": "our version is our own",
-    "scontrol-errors_of_the_command_line": "so is scontrol's",
-    "scontrol-reservations_licenses_and_more_that_are_empty": "and again",
-    "squeue-steps_of_a_job": "22.05 finds no step named .batch, we do",
+    "sbatch-an_empty_partition_is_refused": "FLURM uses the default partition, as 26.05 does",
+    "sbatch-version": "FLURM's sbatch prints its own version",
+    "scontrol-errors_of_the_command_line": "FLURM's scontrol prints its own version",
+    "scontrol-reservations_licenses_and_more_that_are_empty": "FLURM's scontrol prints its own version",
+    "squeue-steps_of_a_job": "FLURM finds the step named .batch; 22.05 does not",
 }
 SLURM_ONLY_OUTPUT = re.compile(
     r"_fork_command: |.*Job step aborted.*\n"
@@ -79,7 +79,7 @@ def skip_reason() -> str | None:
     for program in ("slurmctld", "slurmd", "munged", "unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"{program} is not installed"
-    return None if find_system_python() else "no python that ordinary users may run"
+    return None if find_system_python() else "needs a Python that unprivileged users can run"
 
 
 @pytest.fixture(scope="module")

@@ -19,19 +19,19 @@ from tests.support.client.command_comparison import QueryHarness, QueryResult, l
 from tests.thorough import THOROUGH, thorough_only
 
 SAMPLE_SIZE = 60
-BACKWARD_COMPATIBLE = "the first release took it, and what was written for that works"
-BLANKS = "blanks between words do no harm"
-TRAILING_TEXT = "a text that begins as one is refused, not read up to there"
-UNTERMINATED_LIST = "a list without its end is refused"
-LOCAL_CLUSTER = "the own cluster needs no database to be found"
-SORT_KEY = "it is sorted by, not taken for nothing or refused"
-BATCH_STEP = "the batch step is not step 0"
-TRUNCATION = "what fits is not cut off, and what is cut off says so"
-VALUE_IN_ERROR = "the value is told, not that nothing else is to change"
-INVALID_VALUE = "a value that makes no sense is refused, not sent or taken for 0"
-UNSUPPORTED = "FLURM has none, and says so before anybody is asked"
-NO_REASON_USER = "where no node is, root has set no reason"
-NEWER_RELEASE = "later releases take it"
+BACKWARD_COMPATIBLE = "FLURM accepts this for compatibility with its first release"
+BLANKS = "FLURM ignores spaces around list items"
+TRAILING_TEXT = "FLURM rejects trailing text after a job ID instead of ignoring it"
+UNTERMINATED_LIST = "FLURM rejects a hostlist without a closing bracket"
+LOCAL_CLUSTER = "FLURM resolves the local cluster without a database"
+SORT_KEY = "FLURM sorts by this key instead of ignoring or rejecting it"
+BATCH_STEP = "FLURM distinguishes the batch step from step 0"
+TRUNCATION = "FLURM truncates only values that are too long, and marks the truncation"
+VALUE_IN_ERROR = "FLURM reports the invalid value instead of reporting that no changes were specified"
+INVALID_VALUE = "FLURM rejects an invalid value instead of sending it or treating it as 0"
+UNSUPPORTED = "FLURM lacks this feature and reports that without contacting the controller"
+NO_REASON_USER = "FLURM does not show root as the author of a reason in a row without nodes"
+NEWER_RELEASE = "later Slurm releases accept this"
 KNOWN_DIFFERENCES = {
     "squeue": {
         "squeue -l --start -o %i": BACKWARD_COMPATIBLE,
@@ -46,10 +46,10 @@ KNOWN_DIFFERENCES = {
         'squeue -S "i "': BLANKS,
         "squeue -j 70038_[3-4]": TRAILING_TEXT,
         "squeue -j 70000abc": TRAILING_TEXT,
-        "squeue -j 99999999999": "a number that does not fit is none, not what is left of it",
-        "squeue -j 70005+1": "that part of the group, not the first",
-        "squeue -O jobid:-10": "a width is no negative number",
-        "squeue -t all -O jobid:8,stderr:60,stdin,stdout:60": "an array's files have its pattern, as in later releases",
+        "squeue -j 99999999999": "FLURM rejects a number that overflows instead of truncating it",
+        "squeue -j 70005+1": "FLURM selects the given heterogeneous component, not the first",
+        "squeue -O jobid:-10": "FLURM does not accept a negative field width",
+        "squeue -t all -O jobid:8,stderr:60,stdin,stdout:60": "arrays show their file pattern, as in later releases",
         "squeue -t all -O jobid:8,excnodes,exc_nodes,schednodes": NEWER_RELEASE,
         "squeue -w n[1": UNTERMINATED_LIST,
         "squeue -S c,i": SORT_KEY,
@@ -60,16 +60,16 @@ KNOWN_DIFFERENCES = {
         "squeue -S b,i": SORT_KEY,
         "squeue -s70000.batch": BATCH_STEP,
         "squeue --steps=70000.x": BATCH_STEP,
-        'squeue -s -o "%all"': "no bar stands behind the last field",
+        'squeue -s -o "%all"': "FLURM prints no separator after the last field",
         "SLURM_BITSTR_LEN=5 squeue": TRUNCATION,
         "SLURM_CLUSTERS=typed squeue": LOCAL_CLUSTER,
         "squeue -M typed": LOCAL_CLUSTER,
         "squeue --json=1": "the argument is a version, as in later releases",
-        "squeue --json -u bin": "filters count, as in later releases",
+        "squeue --json -u bin": "filters apply to JSON output, as in later releases",
     },
     "sinfo": {
         "sinfo -p secret -a": BACKWARD_COMPATIBLE,
-        'sinfo -o "%i"': "the reservation, as in later releases",
+        'sinfo -o "%i"': "%i shows the reservation, as in later releases",
         "sinfo -l -o %P": BACKWARD_COMPATIBLE,
         "sinfo -O partition -o %P": BACKWARD_COMPATIBLE,
         "sinfo -t failing": BACKWARD_COMPATIBLE,
@@ -79,15 +79,15 @@ KNOWN_DIFFERENCES = {
         'sinfo -O "partition, available"': BLANKS,
         "sinfo -n n[1": UNTERMINATED_LIST,
         **{f"sinfo -t {state}": NEWER_RELEASE for state in ("inval", "power_up", "reboot_issued", "reboot_requested")},
-        "sinfo -t idle,all": "all is every state, not a short form of allocated",
+        "sinfo -t idle,all": "`all` selects every state and does not abbreviate `allocated`",
         'sinfo -o "%P %u"': NO_REASON_USER,
-        "sinfo -o %all": "no blanks stand before the bars",
-        "sinfo -O all": "the same",
-        "sinfo -O All": "the same",
+        "sinfo -o %all": "FLURM prints no spaces before the separators",
+        "sinfo -O all": "FLURM prints no spaces before the separators",
+        "sinfo -O All": "FLURM prints no spaces before the separators",
         "SLURM_CLUSTERS=typed sinfo": LOCAL_CLUSTER,
         "sinfo -M typed": LOCAL_CLUSTER,
-        "sinfo --json": "what nobody knows is null, not 4294967294",
-        "sinfo idle": "a word that means nothing is refused",
+        "sinfo --json": "unknown values are null, not 4294967294",
+        "sinfo idle": "FLURM rejects an unexpected argument",
     },
     "scontrol": {
         "scontrol update jobid=70008 starttime=yesterday": VALUE_IN_ERROR,
@@ -95,7 +95,7 @@ KNOWN_DIFFERENCES = {
         "scontrol update jobid=70008 deadline=never": VALUE_IN_ERROR,
         "scontrol update nodename=n1 weight=x": VALUE_IN_ERROR,
         "scontrol update nodename=n1 weight=-1": VALUE_IN_ERROR,
-        "scontrol update jobid=70005 numcpus=x": "it is told once",
+        "scontrol update jobid=70005 numcpus=x": "FLURM reports the error only once",
         "scontrol update jobid=70005 numnodes=x": INVALID_VALUE,
         "scontrol update jobid=70005 numnodes=all": INVALID_VALUE,
         "scontrol update jobid=70005 switches=x": INVALID_VALUE,
@@ -107,29 +107,29 @@ KNOWN_DIFFERENCES = {
         "scontrol update partitionname=debug nodes-=n1": NEWER_RELEASE,
         "scontrol update nodename=n1 state=alloc": INVALID_VALUE,
         "scontrol update stepid=70000.x timelimit=10": INVALID_VALUE,
-        "scontrol update stepid=70000.0 timelimit=+5": "a step without a limit has none to add to",
+        "scontrol update stepid=70000.0 timelimit=+5": "a step without a time limit cannot be extended",
         "scontrol update jobid=70005 minmemorynode=2G": BACKWARD_COMPATIBLE,
         "scontrol update jobid=70005 minmemorycpu=1G": BACKWARD_COMPATIBLE,
         "scontrol update jobid=70005 stderr=/tmp/e": BACKWARD_COMPATIBLE,
         "scontrol update jobid=70005 stdin=/tmp/i": BACKWARD_COMPATIBLE,
         "scontrol update partitionname=debug defmempernode=unlimited": BACKWARD_COMPATIBLE,
         "scontrol top 70005 70008": BACKWARD_COMPATIBLE,
-        "scontrol update jobid=70005 gres=": "an empty list clears them; slurmctld refuses what Debian's sends",
-        "scontrol update nodename=n1 cpubind=x": "Debian's adds `No error`; that of 26.05 does not",
+        "scontrol update jobid=70005 gres=": "an empty list clears the GRES; slurmctld rejects 22.05's request",
+        "scontrol update nodename=n1 cpubind=x": "scontrol 22.05 appends `No error`; 26.05 does not",
         "scontrol update frontendname=f state=up": UNSUPPORTED,
-        "scontrol show job 0": "0 is no job",
-        "scontrol show step": "each is shown",
-        "scontrol show steps": "the same",
+        "scontrol show job 0": "0 is not a valid job ID",
+        "scontrol show step": "FLURM shows every step",
+        "scontrol show steps": "FLURM shows every step",
         "scontrol show step 70000.batch": BATCH_STEP,
         "scontrol show step 70038_2.0": BATCH_STEP,
         "scontrol show nodename=n1": BACKWARD_COMPATIBLE,
         "scontrol show p debug": BACKWARD_COMPATIBLE,
         "scontrol show hostnames n[1": UNTERMINATED_LIST,
-        "SLURM_JOB_NODELIST=n[1-2] scontrol show hostnames": "the variable counts, wherever stdin comes from",
+        "SLURM_JOB_NODELIST=n[1-2] scontrol show hostnames": "FLURM uses the variable regardless of stdin",
         "SLURM_BITSTR_LEN=5 scontrol show job 70013": TRUNCATION,
-        "scontrol hold name=plain": "what was done is no error",
-        "scontrol hold jobname=plain": "the same",
-        "scontrol release name=plain": "the same",
+        "scontrol hold name=plain": "FLURM reports no error after a successful operation",
+        "scontrol hold jobname=plain": "FLURM reports no error after a successful operation",
+        "scontrol release name=plain": "FLURM reports no error after a successful operation",
     },
 }
 
@@ -185,7 +185,7 @@ def test_output_and_requests_match_slurm(program, tmp_path):
         diffs = {line: diff for line in lines if (diff := compare_line(harness, line))}
     reasons = KNOWN_DIFFERENCES[program]
     assert {line: diff for line, diff in diffs.items() if line not in reasons} == {}
-    assert diffs.keys() == reasons.keys() & set(lines), "what is the same by now needs no reason"
+    assert diffs.keys() == reasons.keys() & set(lines), "remove obsolete entries from KNOWN_DIFFERENCES"
 
 
 @pytest.mark.parametrize("line", ["squeue --{}", "sinfo --{}"])

@@ -11,20 +11,20 @@ from tests.support.client.command_comparison import SbatchHarness, SubmitResult,
 from tests.thorough import THOROUGH
 
 LINES = load_command_lines("sbatch")
-OVERFLOW = "a number that does not fit is refused; Debian's sends what is left of it"
-OTHER_RELEASE = "options of releases after 22.05, or before it"
-IMPLIED_GOVERNOR = "one speed has the governor UserSpace, as under 26.05"
+OVERFLOW = "FLURM rejects a number that overflows; Debian's sbatch truncates it"
+OTHER_RELEASE = "the option belongs to a Slurm release other than 22.05"
+IMPLIED_GOVERNOR = "a single frequency implies the UserSpace governor, as in 26.05"
 KNOWN_DIFFERENCES = {
     "sbatch -N -1": OVERFLOW,
     "sbatch --nodes=99999999999": OVERFLOW,
     "sbatch --ntasks=4294967296": OVERFLOW,
     "sbatch --cpus-per-task=70000": OVERFLOW,
-    "sbatch --nice=x": "what is no number is refused, not taken for 0",
-    "sbatch --priority=x": "and not left out",
-    "sbatch --nodelist=n[1": "a list without its end is refused",
-    "sbatch --partition=": "the default partition, as under 26.05",
-    r"#SBATCH --comment=a\ b": "a blank behind a backslash belongs to the word, as under 26.05",
-    "sbatch -w n[1-3] -N 2": "any two of them, as under 26.05",
+    "sbatch --nice=x": "FLURM rejects a non-numeric value instead of treating it as 0",
+    "sbatch --priority=x": "FLURM rejects a non-numeric value instead of ignoring it",
+    "sbatch --nodelist=n[1": "FLURM rejects a hostlist without a closing bracket",
+    "sbatch --partition=": "FLURM uses the default partition, as 26.05 does",
+    r"#SBATCH --comment=a\ b": "a backslash escapes a space, as in 26.05",
+    "sbatch -w n[1-3] -N 2": "FLURM selects any two of the listed nodes, as 26.05 does",
     **{f"sbatch --cpu-freq={each}": IMPLIED_GOVERNOR for each in ("high", "medium", "highm1", "2400000")},
     "SBATCH_CPU_FREQ_REQ=high sbatch": IMPLIED_GOVERNOR,
     "sbatch --share": OTHER_RELEASE,
@@ -32,12 +32,12 @@ KNOWN_DIFFERENCES = {
     "sbatch --export=NIL": OTHER_RELEASE,
     "sbatch --extra=words": OTHER_RELEASE,
     "sbatch --tres-per-task=cpu:2": OTHER_RELEASE,
-    "sbatch --uid=nobody": "the job has a group of its user's",
-    "sbatch -n": "the script that is missing then is told first",
-    "#SBATCH --mem = 4G": "so is the word that is none",
-    "SBATCH_MEM_BIND=local sbatch": "the job is told of it as where it is typed",
-    "sbatch --clusters=typed": "the own cluster needs no database to be found",
-    "SBATCH_CLUSTERS=typed sbatch": "the same",
+    "sbatch --uid=nobody": "the job gets a group of the given user",
+    "sbatch -n": "the missing script is reported first",
+    "#SBATCH --mem = 4G": "the invalid argument is reported first",
+    "SBATCH_MEM_BIND=local sbatch": "the variable is passed to the job like the command-line option",
+    "sbatch --clusters=typed": "FLURM resolves the local cluster without a database",
+    "SBATCH_CLUSTERS=typed sbatch": "FLURM resolves the local cluster without a database",
 }
 
 
@@ -71,4 +71,4 @@ def test_requests_and_errors_match_slurm(tmp_path):
     with SbatchHarness(tmp_path) as harness:
         diffs = {line: diff for line in lines if (diff := compare_line(harness, line))}
     assert {line: diff for line, diff in diffs.items() if line not in KNOWN_DIFFERENCES} == {}
-    assert diffs.keys() == KNOWN_DIFFERENCES.keys(), "what is the same by now needs no reason"
+    assert diffs.keys() == KNOWN_DIFFERENCES.keys(), "remove obsolete entries from KNOWN_DIFFERENCES"

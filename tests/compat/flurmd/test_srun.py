@@ -220,7 +220,7 @@ def test_srun_gets_task_exits_after_daemon_is_killed_and_restarted(slurm):
     slurm.start_node("n1")
     slurm.await_text("/mnt/alice/survivor", "Exited with exit code 6\n6\n")
     reported = slurm.client("grep -oP 'n1: \\K.*(?=: Exited with exit code 6)' /mnt/alice/survivor | sort").stdout
-    assert reported in ("tasks 0-1\n", "task 0\ntask 1\n"), "they may end a look apart"
+    assert reported in ("tasks 0-1\n", "task 0\ntask 1\n"), "the exits may be detected in separate polls"
 
 
 @thorough_only

@@ -31,17 +31,17 @@ The output of 22.05 is included where it differs.
 """
 
 REJECTED_ONLY_BY_FLURM = {
-    "n]1": "brackets that do not pair are a slip of the pen",
-    "]": "the same",
-    "n[1,2]],n3": "the same; 22.05 refuses it too",
-    "n[[1]]": "the same; 22.05 refuses it too",
-    "n[+1]": "a sign is no digit",
+    "n]1": "the brackets are unbalanced",
+    "]": "the brackets are unbalanced",
+    "n[1,2]],n3": "the brackets are malformed; 22.05 also rejects this",
+    "n[[1]]": "the brackets are malformed; 22.05 also rejects this",
+    "n[+1]": "a range cannot contain a sign",
 }
 ACCEPTED_ONLY_BY_FLURM = {
     "n[1-100000]": "a range may be longer than 65536",
-    "n[1-65537]": "the same",
-    "n[0-65536]": "the same",
-    "n[18446744073709551614-18446744073709551615]": "the largest numbers count like all others",
+    "n[1-65537]": "a range may be longer than 65536",
+    "n[0-65536]": "a range may be longer than 65536",
+    "n[18446744073709551614-18446744073709551615]": "the largest 64-bit numbers are valid",
 }
 OVERSIZED_NUMBERS = ("n999999999999999999999", "n[99999999999999999999]", "n18446744073709551616")
 """Numbers wider than 64 bits, which Slurm clamps to the largest 64-bit value."""

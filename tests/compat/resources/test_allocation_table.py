@@ -17,8 +17,8 @@ DIFFERENT_CORE_IDS = (25, 32, 57, 132, 177, 184, 199, 220)
 """Zero-based table rows with the same nodes, core counts and GPUs but other cores. FLURM prefers lower sockets."""
 KNOWN_DIFFERENCES = {
     "Slurm gives fewer GPUs than --gpus-per-socket times --sockets-per-node": (2, 11, 100),
-    "of nodes that fit as well, FLURM takes the first": (30, 79, 80, 112, 133),
-    "of cards that fit as well, FLURM takes the lowest, at the fewest sockets": (10, 67, 97, 140, 212),
+    "FLURM selects the first of equally suitable nodes": (30, 79, 80, 112, 133),
+    "FLURM selects the lowest of equally suitable GPUs, on the fewest sockets": (10, 67, 97, 140, 212),
     "FLURM fills the first or the required node; Slurm leaves more to the other": (47, 76, 93, 113, 190),
     "Slurm puts more tasks on a node than --ntasks-per-gpu or --ntasks-per-node allow": (151, 209, 226),
 }

@@ -187,12 +187,12 @@ KNOWN_SPEC_GAPS = {
     r".* query (format|update_time)$|post .* query": "slurmrestd ignores them too",
     r".*/cluster/.* query|.* query (No)?UsersAreCoords": "FLURM lacks these filters and returns a warning",
     r".* body \.(meta|errors|warnings)\b": "used only in responses",
-    r".* body .*\.(crontab|step_id)\.": "the first is refused, and the path names the job",
-    r".* body .* the word (POWER_DOWN_(ASAP|FORCE)|REOCCURRING|FRONT_END)$": "they are refused",
-    r"post /slurm/partitions/ .* the word (UNKNOWN|CR_NO_DIST_TOPO_BLOCK|MULTIPLE_SHARING_GRES_PJ)$": "the same",
+    r".* body .*\.(crontab|step_id)\.": "crontab is rejected, and the path identifies the job",
+    r".* body .* the word (POWER_DOWN_(ASAP|FORCE)|REOCCURRING|FRONT_END)$": "unsupported",
+    r"post /slurm/partitions/ .* the word (UNKNOWN|CR_NO_DIST_TOPO_BLOCK|MULTIPLE_SHARING_GRES_PJ)$": "unsupported",
     r"post /slurmdb/config body \.instances": "ignored, as by slurmrestd",
     r".*/jobs/state/ answer": "slurmrestd does not follow its own schema",
-    r".* answer (.*\.tres\..*\.(task|node) |.*\.cores_per_socket |.*\.rollups\[\]|\.instances\[\])": "it writes more",
+    r".* answer (.*\.tres\..*\.(task|node) |.*\.cores_per_socket |.*\.rollups\[\]|\.instances\[\])": "extra fields",
 }
 
 

@@ -62,7 +62,7 @@ class FakeDbdSite:
         """Wait until the daemon has printed a line that contains `text`, and return the first one."""
         deadline = time.monotonic() + timeout_s
         while not (lines := [line for line in self.read_log().splitlines() if text in line]):
-            assert time.monotonic() < deadline, f"{text!r} did not come: {self.read_log()}"
+            assert time.monotonic() < deadline, f"{text!r} did not appear: {self.read_log()}"
             time.sleep(0.02)
         return lines[0]
 

@@ -42,7 +42,7 @@ def sandbox() -> Iterator[Sandbox]:
 
 @pytest.mark.keys("SlurmctldParameters.enable_configless")
 def test_configless_slurmd_fetches_config_and_runs_batch_job(sandbox: Sandbox) -> None:
-    assert sandbox.read(f"{SPOOL}/conf-cache/more.conf") == "KillWait=3\n", "an included file comes too"
+    assert sandbox.read(f"{SPOOL}/conf-cache/more.conf") == "KillWait=3\n", "included files must be cached too"
     assert sandbox.read(f"{SPOOL}/conf-cache/cgroup.conf") == "CgroupPlugin=cgroup/v1\n"
     job = submit(sandbox, "-w n3", "echo $SLURMD_NODENAME; squeue -h -j $SLURM_JOB_ID -o %T; exit 5")
     wait_for_job_state(sandbox, job, "FAILED")

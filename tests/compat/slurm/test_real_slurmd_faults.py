@@ -152,7 +152,7 @@ def kill_controller(sandbox: Sandbox, flurm: FlurmDaemons) -> None:
 def wait_for_process_exit(sandbox: Sandbox, command: str, timeout_s: float = 20) -> None:
     deadline = time.monotonic() + timeout_s
     while sandbox.run(["pgrep", "-x", "-f", command]).exit == 0:
-        assert time.monotonic() < deadline, f"{command} goes on"
+        assert time.monotonic() < deadline, f"{command} is still running"
         time.sleep(0.05)
 
 

@@ -55,7 +55,7 @@ def test_each_job_is_recorded_once_everywhere_after_failovers_and_join():
         cluster.wait_until("c4 is up", lambda: cluster.status("c4"))
         cluster.flurm(f"cluster add c4 127.0.0.4:6816 --config {cluster.config_path(cluster.wait_for_leader())}")
         for name in (*cluster.members, "c4"):
-            cluster.wait_until(f"{name} has it all", lambda name=name: history(cluster, name, [1, *ids]) == expected)
+            cluster.wait_until(f"{name} has caught up", lambda name=name: history(cluster, name, [1, *ids]) == expected)
             assert "physics" in run_against(cluster, name, "sacctmgr list transactions")
         print(f"{len(ids)} jobs")
         assert not THOROUGH or "history copied" in cluster.sandbox.read("/mnt/cluster/c4.out.log")

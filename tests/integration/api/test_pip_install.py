@@ -129,7 +129,7 @@ def installed(environment, distributions):
 def git_checkout():
     """Skip the test unless the source tree is a git checkout."""
     if not (CURRENT_SOURCE / ".git").exists():
-        pytest.skip("this is no git checkout")
+        pytest.skip("needs a git checkout")
 
 
 def test_sdist_contains_all_tracked_files(distributions, git_checkout):

@@ -195,7 +195,7 @@ def test_quick_run_measures_slurmctld_and_flurm(tmp_path):
     measured = {row["what"]: row for row in data["rows"]}
     assert len(measured) == 13 and not data["failures"]
     for label, row in measured.items():
-        assert row["verdict"] is None, f"a short run judges nothing: {label}"
+        assert row["verdict"] is None, f"a short run must give no verdict: {label}"
         if not label.startswith("memory"):
             assert row["slurmctld"] > 0 and row["flurm"] > 0, label
 

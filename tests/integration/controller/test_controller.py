@@ -148,7 +148,7 @@ def test_health_json_matches_documentation(tmp_path):
         health = json.loads(text)
         assert (health["status"], health["consensus"]) == ("healthy", "leader")
         application.system.env.published.is_active_leader = False
-        assert http_get(application, "/health")[0] == 503, "a leader that answers nobody"
+        assert http_get(application, "/health")[0] == 503, "an inactive leader must be unhealthy"
         application.system.env.published.is_active_leader = True
         assert set(health["nodes"]) == {"total", "up", "down"}
         assert set(health["jobs"]) == {"running", "pending"}

@@ -95,7 +95,7 @@ def test_isolated_controller_redirects_client_quickly(tmp_path):
         with pytest.raises(RpcRejectedError) as excinfo:
             isolated.request(MessageType.REQUEST_NODE_INFO, NodeInfoRequest())
         assert excinfo.value.code == Errno.ESLURM_IN_STANDBY_USE_BACKUP
-        assert time.monotonic() - start_s < 5, "a client would wait for ten"
+        assert time.monotonic() - start_s < 5, "the rejection must precede the client's 10 s timeout"
         assert other.request(MessageType.REQUEST_NODE_INFO, NodeInfoRequest()) is not None
 
 

@@ -87,7 +87,7 @@ def test_shutdown_serves_open_connections_and_refuses_new_ones(listener):
     wait_until(lambda: is_connection_refused(listener.address))
     client.sendall(REQUEST[5:])
     arrival = wait_until(lambda: listener.next(0.1))
-    assert (arrival.data, results) == (REQUEST[4:], []), "it is waited for until it has been answered"
+    assert (arrival.data, results) == (REQUEST[4:], []), "the request must stay pending until it is answered"
     listener.release(arrival)
     shutdown.join(20)
     assert results == [True]

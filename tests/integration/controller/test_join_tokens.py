@@ -229,7 +229,7 @@ def test_token_survives_leader_change_and_its_uses_are_counted(tmp_path):
         wait_until(lambda: len({state.cluster_index for state in states}) == 1)  # a lagging member cannot be elected
         Membership(cluster.controllers["c3"].system).take_over()
         wait_until(lambda: {cluster.leader(name) for name in NAMES} == {"c3"})
-        assert fetch_key(claims, token, "n2") == SHARED_KEY, "c1 and c2 send it on"
+        assert fetch_key(claims, token, "n2") == SHARED_KEY, "c1 and c2 must pass the request on"
         with pytest.raises(JoinError, match="no uses left; it was used by n1, n2"):
             fetch_key(claims, token, "n3")
 
@@ -283,7 +283,7 @@ def test_join_port_in_use_fails_startup_before_serving_clients(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as occupant:
         path = write_config(tmp_path, join_port=occupant.getsockname()[1])
         application = Application(load(path), path)
-        application.before_clients = lambda: pytest.fail("clients were let in")
+        application.before_clients = lambda: pytest.fail("the controller accepted clients")
         with pytest.raises(StartupError, match="cannot listen for joining nodes"):
             application.start()
 
@@ -306,7 +306,7 @@ def test_node_joining_during_startup_is_asked_to_retry(tmp_path, monkeypatch):
     with running_controller(tmp_path, join_port=port) as restarted:
         reply = msgspec.json.decode(replies[0], type=messages.JoinResponse)
         assert reply.retry and not reply.munge_key
-        assert can_join(restarted, token), "its only use is left"
+        assert can_join(restarted, token), "the token's single use must remain"
 
 
 @thorough_only

@@ -20,7 +20,9 @@ def test_isolated_leader_stops_serving_current_reads(tmp_path):
         Membership(cluster.controllers["c2"].system).take_over()
         wait_until(lambda: {cluster.leader(name) for name in NAMES} == {"c2"})
         cluster.controllers["c2"].peering.peers.close()
-        assert c2.request(MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest()) is not None, "may be a moment old"
+        assert c2.request(MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest()) is not None, (
+            "a slightly stale read is allowed"
+        )
         with pytest.raises(RpcRejectedError) as excinfo:
             while True:  # it responds while its lease lasts
                 new_leaders = {cluster.leader("c1"), cluster.leader("c3")} & {"c1", "c3"}

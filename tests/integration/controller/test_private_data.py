@@ -41,7 +41,7 @@ def test_anonymous_client_sees_no_private_data(controller):
     assert len(bodies) >= 6
     assert [(path, trace) for path, text in bodies.items() for trace in traces if trace in text] == []
     assert "flurm_nodes" not in bodies["/metrics"] and "flurm_jobs_pending 1" in bodies["/metrics"], (
-        "the other is hidden"
+        "the node metrics and the other job must be hidden"
     )
 
 

@@ -94,7 +94,9 @@ def test_stale_controller_forwards_only_requests_with_waiting_client(tmp_path, m
         wait_until(lambda: env.service.refused.get("given_up"))
         request = submission("waited for")
         responses = [rpc.send(cluster.client(name).address, request, timeout_s=60).body for name in ("c2", "c3")]
-        assert [response.job_id for response in responses] == [1, 1], "the queue is full of that very job"
+        assert [response.job_id for response in responses] == [1, 1], (
+            "a retry must succeed although its job fills the queue"
+        )
         before = env.forwarder.forwarded
         assert [job.name for job in stale_client.jobs().values()] == ["waited for"]
         assert env.forwarder.forwarded == before + 1

@@ -29,7 +29,7 @@ pytestmark = [
 TIMEOUT_S = 300
 CONTROLLERS = ("ctl-1", "ctl-2", "ctl-3")
 QUEUE_EXPORTER = "job-queue-exporter==0.11"
-NO_EXPORTER = "no registry of packages has github.com/SckyzO/slurm_exporter: put a slurm_exporter on the PATH to try it"
+NO_EXPORTER = "needs slurm_exporter (github.com/SckyzO/slurm_exporter) on the PATH; no package registry provides it"
 CLIENT_LOOP = """
 until [ -e stop ]; do
     if {command} >> {name}.done 2>> {name}.said; then echo >> {name}.rounds; else date >> {name}.failed; fi

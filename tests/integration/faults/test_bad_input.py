@@ -363,7 +363,7 @@ def test_idle_connections_do_not_block_service_and_oldest_are_evicted(connection
         connection_limited_cluster.wait_until("20 are displaced", lambda: counters.deltas() == {"displaced": 20})
         closed = [number for number, connection in enumerate(connections) if not is_open(connection)]
         assert len(closed) == 20
-        assert max(closed) < 200, "who came first waited longest, give or take those that were served at the same time"
+        assert max(closed) < 200, "the oldest connections must be closed first, allowing for concurrent accepts"
         connection_limited_cluster.client.ping()
         assert is_open(connections[-1])
 

@@ -81,7 +81,7 @@ def test_repeated_leader_kills_lose_no_acknowledged_job():
         print(f"{statistics.median(gaps):.0f} ms median, {max(gaps):.0f} ms at most: {[round(gap) for gap in gaps]}")
         print(f"which began so long after their kills: {[round(row) for row in gap_starts_ms]}")
         print(f"no backup served at these kills: {[n for n, ms in enumerate(limits_ms, 1) if ms > MAX_GAP_MS]}")
-        assert len(acknowledged) == len(set(acknowledged)), "no id is given twice"
+        assert len(acknowledged) == len(set(acknowledged)), "job IDs must be unique"
         cluster.wait_until("all acknowledged jobs are listed", lambda: set(acknowledged) <= set(cluster.job_ids()))
         listed = cluster.job_ids()
         assert len(listed) == len(set(listed))

@@ -56,7 +56,7 @@ class FaultInjectingCluster(HaCluster):
         self.sandbox.write(trigger_file, str(kind))
         script = f"sbatch -o /dev/null --wrap true; test -e {trigger_file} || echo raised"
         self.wait_until(f"{kind} on {name}", lambda: self.command(script).endswith("raised"))
-        after = self.wait_until("the tree is whole", lambda: self._pids_if_recovered(name, before))
+        after = self.wait_until("the tree is complete", lambda: self._pids_if_recovered(name, before))
         return {process for process, pid in after.items() if before[process] != pid}
 
     def _pids_if_recovered(self, name: str, before: dict[str, str]) -> dict[str, str] | None:

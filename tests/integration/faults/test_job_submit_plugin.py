@@ -37,7 +37,7 @@ def test_hook_exception_fails_only_the_request_and_is_reported(tmp_path):
         assert response.return_code
         cluster.wait_for_jobs({cluster.client.submit("true")})
         expected = "failing     job submit plugins: 'comment' was not found"
-        cluster.wait_until("it is told", lambda: expected in cluster.run("status").stdout)
+        cluster.wait_until("the failure is reported", lambda: expected in cluster.run("status").stdout)
         assert total_restarts(cluster.fetch_json("/api/tree")) == total_restarts(tree_before)
 
 

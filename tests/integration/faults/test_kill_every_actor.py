@@ -88,7 +88,7 @@ class ActorKiller:
 
     def wait_for_complete_tree(self) -> TreeSnapshot:
         """Wait until every process is running, and return the tree."""
-        return self.cluster.wait_until("the tree is whole", self._fetch_if_complete, RECOVERY_TIMEOUT_S)
+        return self.cluster.wait_until("the tree is complete", self._fetch_if_complete, RECOVERY_TIMEOUT_S)
 
     def _fetch_if_complete(self) -> TreeSnapshot | None:
         snapshot = self._fetch_tree()

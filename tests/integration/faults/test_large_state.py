@@ -28,7 +28,9 @@ def test_large_arrays_survive_snapshot_backup_and_restart(cluster):
     before = cluster.metric("flurm_storage_snapshots_total")
     for _ in range(10):
         user.submit("true", priority=0, user_id=USER, group_id=USER)
-    cluster.wait_until("a snapshot holds all", lambda: cluster.metric("flurm_storage_snapshots_total") > before + 1)
+    cluster.wait_until(
+        "a snapshot covers all entries", lambda: cluster.metric("flurm_storage_snapshots_total") > before + 1
+    )
     assert cluster.metric("flurm_storage_snapshot_failures_total") == 0
     assert "snapshot_failure" not in cluster.fetch_json("/health")
     file = cluster.directory / "backup.tar.gz"
@@ -63,8 +65,8 @@ def test_status_reports_snapshot_failures():
         snapshots.touch()
         for _ in range(10):
             cluster.client.submit("true", priority=0)
-        cluster.wait_until("it is told", lambda: "snapshot_failure" in cluster.fetch_json("/health"))
+        cluster.wait_until("the failure is reported", lambda: "snapshot_failure" in cluster.fetch_json("/health"))
         assert cluster.metric("flurm_storage_snapshot_failing") == 1
         result = cluster.run("status")
-        assert result.returncode == 0, "it works all the same"
+        assert result.returncode == 0, "flurm status must succeed despite the snapshot failure"
         assert "snapshots   snapshot writes are failing" in result.stdout

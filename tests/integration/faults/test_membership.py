@@ -147,13 +147,13 @@ def test_lagging_member_catches_up_from_snapshot(cluster):
     lagging = next(name for name in reversed(cluster.members) if name != leader)
     cluster.kill(lagging)
     cluster.start_submitting(8, 600)
-    cluster.wait_until("the others have gone on", lambda: cluster.status(leader)["commit_index"] > MISSED_ENTRIES, 300)
+    cluster.wait_until("the others have advanced", lambda: cluster.status(leader)["commit_index"] > MISSED_ENTRIES, 300)
     cluster.stop_submitting()
     commit_index = cluster.status(leader)["commit_index"]
     term = cluster.status(leader)["term"]
     cluster.start(lagging)
     cluster.wait_until("it has caught up", lambda: cluster.status(lagging).get("commit_index", 0) >= commit_index, 60)
-    assert cluster.status(leader)["term"] == term, "nobody missed a heartbeat"
+    assert cluster.status(leader)["term"] == term, "the term must not change"
     cluster.wait_until(
         "it has the scripts too",
         lambda: "fetched missing job scripts" in cluster.sandbox.read(f"/mnt/cluster/{lagging}.out.log"),

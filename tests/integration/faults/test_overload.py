@@ -192,7 +192,7 @@ def test_stalled_admission_control_rejects_immediately():
         now_s[0] = STALL_THRESHOLD_S + 0.1
         start_s = time.monotonic()
         with pytest.raises(Overloaded, match="request queue of manager"), admission.admit("manager"):
-            pytest.fail("there was no place")
+            pytest.fail("the request was admitted to a full queue")
         assert time.monotonic() - start_s < 0.2
     with admission.admit("manager"):
         assert len(admission) == 1
@@ -205,7 +205,7 @@ def test_request_memory_is_released_only_once():
         memory.release(account)
     assert (memory.used_bytes, memory.peak_bytes) == (0, 120)
     memory.add(account, 60)
-    assert memory.used_bytes == 0, "what arrives on a closed connection is not held"
+    assert memory.used_bytes == 0, "data on a closed connection must not be buffered"
 
 
 def test_small_requests_are_never_evicted():
@@ -344,7 +344,7 @@ def test_overloaded_controller_requests_backoff_and_loses_no_job(cluster):
             with pytest.raises(RpcRejectedError) as excinfo:
                 client.submit(f"true # {client.version}", name="turned-away", timeout_s=5)
             codes.append(excinfo.value.code)
-        assert stored_blob_bytes(cluster) == stored, "nothing is kept of what is turned away"
+        assert stored_blob_bytes(cluster) == stored, "rejected requests must store no blobs"
         assert codes == [Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, BUSY]
 
         start_s = time.monotonic()
@@ -404,9 +404,9 @@ def test_huge_requests_use_bounded_memory_while_others_are_served(cluster):
         job_id = cluster.client.submit("true")
         assert cluster.wait_for_jobs({job_id})[job_id].exit_code == 0
         cluster.wait_until("some are dropped", lambda: cluster.metric("flurm_connections_dropped_total", kind="memory"))
-        assert process.memory_info().rss - before < 6 * MEMORY_LIMIT, "of the 144 MiB that were sent"
+        assert process.memory_info().rss - before < 6 * MEMORY_LIMIT, "the 144 MiB sent must not be buffered"
         assert cluster.metric("flurm_request_memory_peak_bytes") <= MEMORY_LIMIT + READERS * MIB, (
-            "one read each beyond it"
+            "each reader may exceed the limit by only one read"
         )
     cluster.wait_until("nothing is held", lambda: cluster.metric("flurm_request_memory_bytes") == 0)
 
@@ -422,6 +422,6 @@ def test_mailbox_overload_appears_in_health_and_metrics(cluster):
     cluster.wait_until(
         "it has caught up", lambda: cluster.metric("flurm_process_messages_total", process="flurm_tracer") >= 13_000
     )
-    cluster.wait_until("health says so", lambda: "overloaded" not in cluster.fetch_json("/health"))
+    cluster.wait_until("/health reports the condition", lambda: "overloaded" not in cluster.fetch_json("/health"))
     assert cluster.metric("flurm_process_overloads_total", process="flurm_tracer") >= 1
     assert cluster.metric("flurm_process_overloaded", process="flurm_tracer") == 0

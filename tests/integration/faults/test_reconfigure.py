@@ -80,7 +80,7 @@ def test_stale_config_is_reported_and_not_reapplied_by_new_leader(cluster):
     write_configs(cluster, ("c1", "c3"), "max_job_count = 1234\nkill_wait = 7\n")
     assert reconfigure(cluster) == (0, "")
     expected = {"c1": "same", "c2": "DIFFERS", "c3": "same"}
-    cluster.wait_until("c2 is told of", lambda: config_states(cluster, "c3") == expected)
+    cluster.wait_until("c2 is reported", lambda: config_states(cluster, "c3") == expected)
     message = "cannot apply the cluster's new configuration"
     cluster.wait_until("c2 says so", lambda: message in cluster.sandbox.read(f"{CLUSTER_DIR}/c2.out.log"))
     assert "c2" in cluster.status("c1")["warning"]
@@ -91,7 +91,7 @@ def test_stale_config_is_reported_and_not_reapplied_by_new_leader(cluster):
     cluster.wait_for_leader(("c1", "c3"), other_than="c2")
     assert config_states(cluster, "c1") | {"c2": ""} == {"c1": "same", "c2": "", "c3": "same"}
     cluster.start("c2")
-    cluster.wait_until("c2 is told of again", lambda: config_states(cluster, "c3") == expected)
+    cluster.wait_until("c2 is reported again", lambda: config_states(cluster, "c3") == expected)
 
     write_configs(cluster, ("c2",), "max_job_count = 1234\nkill_wait = 7\n")
     assert reconfigure(cluster) == (0, "")

@@ -57,7 +57,7 @@ def test_reads_never_go_backwards_during_state_manager_restart():
         try:
             for victim in ("flurm_state_manager", "flurm_consensus", "flurm_core_sup", "flurm_state_manager"):
                 kill_actor(cluster, victim)
-                cluster.wait_until("submissions go on", lambda: try_submit(cluster))
+                cluster.wait_until("submissions continue", lambda: try_submit(cluster))
         finally:
             stop.set()
             for reader in readers:

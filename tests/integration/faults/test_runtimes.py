@@ -37,7 +37,7 @@ def test_handler_killed_during_commit_releases_client_and_admission_slot():
         submitted = pool.submit(cluster.client.submit, "true", priority=0)
         cluster.wait_until("it waits", lambda: cluster.metric("flurm_requests_inside"))
         cluster.evaluate("[system.kill(each.pid) for each in system.processes() if getattr(each.state, 'work', 0)]")
-        cluster.wait_until("its place is free", lambda: not cluster.metric("flurm_requests_inside"), 10)
+        cluster.wait_until("the slot is released", lambda: not cluster.metric("flurm_requests_inside"), 10)
         assert submitted.exception(10) is not None
         cluster.evaluate("sys.resume('flurm_consensus')")
         assert cluster.client.submit("true", priority=0)

@@ -78,7 +78,7 @@ def test_plugin_installed_at_runtime_is_used_after_reconfigure(packages):
         assert cluster.run("reload", "site_policy").returncode == 0
         tree = cluster.fetch_json("/api/tree")
         cluster.wait_for_jobs({cluster.client.submit("true") for _ in range(5)})
-        cluster.wait_until("it is told", lambda: "scheduler_failure" in cluster.fetch_json("/health"))
+        cluster.wait_until("the failure is reported", lambda: "scheduler_failure" in cluster.fetch_json("/health"))
         assert "shortest is failing, falling back to flurm_sched_backfill" in cluster.run("status").stdout
         assert {
             name for name, _ in restarted_processes(cluster.fetch_json("/api/tree")) - restarted_processes(tree)

@@ -154,7 +154,7 @@ def test_full_disk_rejects_submissions_and_recovers_without_loss(make_disk):
         disk.free()
         later = cluster.client.submit("exit 4")
         jobs = cluster.wait_for_jobs({running, later})
-        assert jobs[running].exit_code == 9 << 8, "it ended while its end could not be written down"
+        assert jobs[running].exit_code == 9 << 8, "the job ended while its completion could not be stored"
         assert jobs[later].exit_code == 4 << 8
         assert "log_failure" not in cluster.fetch_json("/health")
 
@@ -263,7 +263,7 @@ def test_stop_ends_embedded_node_daemon_but_not_its_jobs():
         assert cluster.run("stop").returncode == 0
         assert not is_running(node)
         gate.touch()
-        cluster.wait_until("the job goes on", finished.exists)
+        cluster.wait_until("the job continues", finished.exists)
 
 
 def test_error_names_directory_that_cannot_be_created():

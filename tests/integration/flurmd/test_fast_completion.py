@@ -30,7 +30,7 @@ def test_job_is_purged_after_acknowledged_completion_and_runs_only_once(cluster)
 
     assert cluster.launch(8, "true", restarts=2) == 0
     assert BatchCompletionInfo.from_wire(cluster.wait_for_completion(8).user_id) == BatchCompletionInfo(2), (
-        "its controller has offered nothing"
+        "the controller did not offer fast completion"
     )
 
 

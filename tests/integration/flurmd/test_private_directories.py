@@ -13,7 +13,7 @@ from tests.support.flurmd.cluster import USER
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = [thorough_only, pytest.mark.skipif(os.getuid() != 0, reason="only root mounts")]
+pytestmark = [thorough_only, pytest.mark.skipif(os.getuid() != 0, reason="mounting needs root")]
 
 
 @pytest.fixture

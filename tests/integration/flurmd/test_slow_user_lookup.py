@@ -18,7 +18,9 @@ from tests.thorough import thorough_only
 
 
 def test_launch_with_complete_identity_needs_no_user_lookup(monkeypatch):
-    monkeypatch.setattr(pwd, "getpwuid", lambda uid: pytest.fail("all other launches and ends wait meanwhile"))
+    monkeypatch.setattr(
+        pwd, "getpwuid", lambda uid: pytest.fail("a user lookup would block other launches and completions")
+    )
     spec = LaunchSpec(
         job_id=7, uid=os.geteuid(), gid=100, script=b"", user_name="alice", home="/h", shell="/bin/sh", gids=(100,)
     )

@@ -20,7 +20,7 @@ def test_no_mutated_input_breaks_a_decoder(tmp_path):
     result = fuzz(SECONDS, seed)
     if result.error is not None and result.failing is not None:
         path = save_failing_input(result.failing, tmp_path)
-        raise AssertionError(f"play it again: python -m tests.support.fuzz --replay {path}") from result.error
+        raise AssertionError(f"to reproduce: python -m tests.support.fuzz --replay {path}") from result.error
     assert result.inputs.keys() == TARGETS.keys()
 
 

@@ -23,17 +23,17 @@ from tests.thorough import thorough_only
 ROOT = Path(__file__).parents[3]
 TIMEOUT_S = 100
 LINUX_ONLY_FILES = {
-    "flurm/controller/peers/connection.py": "several controllers, which a Mac refuses",
-    "flurm/controller/peers/wire.py": "the same",
-    "flurm/cli/daemons/daemon.py": "in the place of Slurm's daemons",
-    "flurm/cli/program_checks.py": "an access control list, where there are such",
+    "flurm/controller/peers/connection.py": "multiple controllers, which are not supported on macOS",
+    "flurm/controller/peers/wire.py": "multiple controllers, which are not supported on macOS",
+    "flurm/cli/daemons/daemon.py": "drop-in replacements for Slurm's daemons",
+    "flurm/cli/program_checks.py": "POSIX ACLs, where supported",
     "flurm/node/cgroups.py": "control groups",
-    "flurm/node/process_setup.py": "the way back to root, for SPANK plugins alone",
+    "flurm/node/process_setup.py": "regaining root privileges, only for SPANK plugins",
     "flurm/node/pmix/server.py": "PMIx",
     "flurm/node/private_dirs.py": "a job's own /tmp",
     "flurm/node/spank/host.py": "SPANK plugins",
-    "flurm/node/spool.py": "an access control list, where there are such",
-    "flurm/storage/owner_lock.py": "locks of the first release, which ran on Linux alone",
+    "flurm/node/spool.py": "POSIX ACLs, where supported",
+    "flurm/storage/owner_lock.py": "locks of the first release, which ran only on Linux",
 }
 
 

@@ -117,7 +117,7 @@ def test_quick_start_runs_job_and_serves_web_ui_on_debian(suite, checkout, syste
 @thorough_only
 @needs_roots
 @needs_micromamba
-@pytest.mark.skipif(platform.machine() != "x86_64", reason="that C library is fetched for x86_64")
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="the downloaded C library needs x86_64")
 def test_quick_start_works_on_almalinux_libc_without_compiler(checkout, system_dir):
     (line,) = re.findall(
         r"^\| Rocky.*`(pipx install .*?)`", (ROOT / "docs/getting-started/install.md").read_text(), re.M

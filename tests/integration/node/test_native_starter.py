@@ -25,7 +25,7 @@ from tests.support.node.harness import TIMEOUT_S, USER, LauncherHarness, batch_s
 from tests.thorough import thorough_only
 
 CAN_BUILD_STARTER = sys.platform == "linux" and shutil.which("cc") and os.environ.get("FLURM_NATIVE") != "0"
-pytestmark = pytest.mark.skipif(not CAN_BUILD_STARTER, reason="no Linux, no compiler, or turned off")
+pytestmark = pytest.mark.skipif(not CAN_BUILD_STARTER, reason="needs Linux, a compiler and native builds enabled")
 
 PATH = "PATH=/usr/bin:/bin"
 DUMP_PROCESS_STATE = """

@@ -203,7 +203,7 @@ def test_script_start_is_retried_when_out_of_file_descriptors(tmp_path, pattern,
     assert (failure, (tmp_path / "runs").read_text()) == (None, "ran\n")
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="a Mac has none")
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
 def test_script_can_print_when_tmp_is_full(tmp_path, monkeypatch):
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=0))
     monkeypatch.setattr("tempfile.TemporaryFile", partial(open, "/dev/full", "r+b"))

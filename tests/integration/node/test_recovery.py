@@ -60,7 +60,7 @@ class DaemonProcess:
         missing = set(expected)
         while missing:
             line = self.process.stdout.readline()
-            assert line, f"the daemon ended before it said {missing}"
+            assert line, f"the daemon exited before it printed {missing}"
             missing.discard(line.strip())
 
     def zygote_pids(self) -> list[int]:

@@ -26,7 +26,7 @@ def test_expected_digest_matches_c_sources():
     assert f'_load(sources="{build.digest()}")' in Path(native.__file__).read_text(), "run `make native`"
 
 
-@pytest.mark.skipif(not CAN_BUILD or os.environ.get("FLURM_NATIVE") == "0", reason="no compiler, or turned off")
+@pytest.mark.skipif(not CAN_BUILD or os.environ.get("FLURM_NATIVE") == "0", reason="native builds are unavailable")
 def test_extension_is_in_use_if_it_can_be_built():
     assert native.native_status() == "in use", "run `make native`"
 

@@ -24,7 +24,7 @@ def test_scheduling_state_survives_failover():
         before = run_shell(status_command)
         assert all(fragment in before for fragment in ("RawUsage", "SUSPENDED", "PENDING 1075", "ACTIVE")), before
         cluster.kill(first := cluster.wait_for_leader())
-        cluster.wait_until("all is as it was", lambda: run_shell(status_command) == before)
+        cluster.wait_until("the original state is restored", lambda: run_shell(status_command) == before)
         cluster.start(first)
         run_shell(
             f"printf '%s\\n' '#SCRON -o /dev/null' '* * * * * echo ran >> /mnt/runs' | {BIN_DIR}/flurm scrontab -"

@@ -101,7 +101,7 @@ def test_job_checkpoints_itself_and_resumes(cluster):
 @thorough_only
 def test_criu_checkpoints_and_resumes_job(cluster):
     if not (criu := shutil.which("criu")) or cluster.try_run(f"{criu} check").exit:
-        pytest.skip("there is no criu that works with this kernel")
+        pytest.skip("needs a CRIU that works with this kernel")
     program = f"sh -c 'for i in {' '.join(ITERATIONS)}; do echo $i; sleep 1; done'"
     assert run_with_checkpoint(cluster, code_blocks("bash")[1], program, "root", "program.{}") == "".join(ITERATIONS)
 

@@ -85,7 +85,7 @@ def test_controller_resumes_old_state_and_snapshots_large_arrays():
         cluster.wait_until("a snapshot", lambda: cluster.metric("flurm_storage_snapshots_total") >= 1)
         assert cluster.metric("flurm_storage_snapshot_failures_total") == 0
         sacct = cluster.run("sacct", "-nPX", "-o", "jobname", "-j", ",".join(map(str, range(1, max(jobs) + 2))))
-        assert {*sacct.stdout.splitlines()} >= {*STATES, *ARRAYS, "fault"}, "and it keeps accounts, of its old jobs too"
+        assert {*sacct.stdout.splitlines()} >= {*STATES, *ARRAYS, "fault"}, "accounting must include the old jobs"
 
 
 def test_unverified_group_from_first_release_is_flagged(release_files):

@@ -260,7 +260,7 @@ def test_peer_uid_is_found_only_for_existing_connection(monkeypatch, by_netlink,
         peer.connect((connect_host, (server_address := server.getsockname()[:2])[1]))
         peer_address = listen_host, peer.getsockname()[1]
         assert wait_until(lambda: {local_peer_uid_by_address(peer_address, server_address)} - {None}) == {uid}
-        assert local_peer_uid_by_address(server_address, (listen_host, 1)) is None, "who listens has not connected"
+        assert local_peer_uid_by_address(server_address, (listen_host, 1)) is None, "a listening socket is not a peer"
 
 
 @thorough_only

@@ -23,8 +23,8 @@ FAULT_FREE_PLAN = Plan(seed=1, voters=("a", "b", "c"), spares=(), faults=(), dur
 def test_committed_entries_survive_faults_and_cluster_recovers(first_seed):
     outcomes = [raft_world.run(generate_plan(seed)) for seed in range(first_seed, min(first_seed + 25, SEEDS))]
     assert [(outcome.seed, outcome.problem) for outcome in outcomes if outcome.problem] == []
-    assert sum(outcome.acknowledged for outcome in outcomes) > 500, "the clusters did something"
-    assert sum(outcome.elections for outcome in outcomes) > 30, "and leaders changed"
+    assert sum(outcome.acknowledged for outcome in outcomes) > 500, "too few commands were acknowledged"
+    assert sum(outcome.elections for outcome in outcomes) > 30, "too few elections took place"
 
 
 @pytest.mark.parametrize("mutant", MUTANTS if THOROUGH else ["vote_for_any_log", "apply_more_than_is_committed"])

@@ -119,7 +119,9 @@ def test_simulated_runs_cover_crashes_transfers_and_joint_consensus(tmp_path: Pa
     states = [state for step in steps for state in step.members.values()]
     assert sum(step.action.endswith("crash") for step in steps) > 10
     assert any(step.action.endswith("TimeoutNow") for step in steps), "leadership was handed over"
-    assert any(entry[1] == "configuration" and entry[3] for state in states for entry in state.log), "joint ones too"
+    assert any(entry[1] == "configuration" and entry[3] for state in states for entry in state.log), (
+        "the trace must include a joint configuration"
+    )
     assert max(state.term for state in states) > 3 and max(state.commit for state in states) > 50
 
 

@@ -185,7 +185,5 @@ KNOWN_FILE_DIFFERENCES = {
 
 SKIPPED_SECTIONS = {"22.05": {"states": ("nodes",)}, "24.11": {"states": ("nodes",)}}
 """Sections that are not compared, because unregistered nodes are UNKNOWN regardless of the file."""
-UNRECORDED_FILES = {
-    "24.11": {"multifactor": "24.11.5 ends on it with a fault of its own", "large": "24.11.5 did not answer"}
-}
+UNRECORDED_FILES = {"24.11": {"multifactor": "24.11.5 crashes on this file", "large": "24.11.5 did not answer"}}
 """Files that have no recording for a release, with the reason."""

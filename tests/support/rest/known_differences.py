@@ -28,12 +28,15 @@ KNOWN_DIFFERENCES_BY_REQUEST = {
     ("jobs.shared", "v0.0.45"): "slurmrestd leaves `none` out",
     ("shares.shares.fairshare.level", "24.11"): "Infinity is invalid JSON, so FLURM follows 26.05",
     ("meta.slurm", "24.11.*v0.0.42"): "both releases serve v0.0.42, and FLURM answers as the newer",
-    ("nodes.tres_weighted", "24.11.*v0.0.42"): "the same",
-    ("statistics.parts_packed", "24.11.*v0.0.42"): "the same",
+    ("nodes.tres_weighted", "24.11.*v0.0.42"): "both releases serve v0.0.42, and FLURM answers as the newer",
+    ("statistics.parts_packed", "24.11.*v0.0.42"): "both releases serve v0.0.42, and FLURM answers as the newer",
     ("nodes.partitions", "24.11.*node/n4"): "asked for one node, 24.11 reports the partitions of the first",
     ("jobs.standard_", "26.05.*v0.0.42"): "26.05 leaves the default file out, 24.11 reports it",
-    ("jobs.time.", "slurmdb/.*/jobs($|.*true)"): "slurmrestd cuts times to now, also where a query has any switch",
-    ("jobs.steps.time.", "slurmdb/.*/jobs($|.*true)"): "the same",
+    ("jobs.time.", "slurmdb/.*/jobs($|.*true)"): "slurmrestd truncates times to now, even if the query sets a flag",
+    (
+        "jobs.steps.time.",
+        "slurmdb/.*/jobs($|.*true)",
+    ): "slurmrestd truncates times to now, even if the query sets a flag",
 }
 
 

@@ -126,7 +126,7 @@ def load_scenarios() -> list[Scenario]:
         for scenario in parse_scenarios(path.read_text(), path.stem)
     ]
     names = [scenario.name for scenario in loaded]
-    assert len(names) == len(set(names)), f"two stories have one name: {sorted(n for n in names if names.count(n) > 1)}"
+    assert len(names) == len(set(names)), f"duplicate scenario names: {sorted(n for n in names if names.count(n) > 1)}"
     return sorted(loaded, key=lambda scenario: ("fresh" in scenario.options, scenario.conf, scenario.uses_slurmd))
 
 

@@ -303,7 +303,7 @@ def test_restored_history_has_no_gap_before_later_log_entries(harness, tmp_path)
     for number, page in enumerate(harness.store.backup_pages()):
         (restored / str(number)).write_bytes(page)
     store, index = AccountingStore(tmp_path / "new", cluster="cluster"), len(harness.log)
-    store.fill_gap = lambda *_: pytest.fail("it has a gap")
+    store.fill_gap = lambda *_: pytest.fail("the restored history has a gap")
     store.outbox.skip_to(index)
     store.outbox.add(index + 1, harness.now_s + 1, [(Dbd.DBD_JOB_START, w.DbdJobStart(job_id=9, submit_time=5))])
     assert [row[0] for row in dump_history(store)[schema.jobs.name]] == [1, 9]

@@ -67,7 +67,7 @@ class FakeAgent(DbdAgent):
 
     def lookup_passwd(self, key):
         """Replace `getpwnam` and `getpwuid`. Blocks while the name service is unresponsive."""
-        assert self.responsive.wait(3), "the name service is waited for"
+        assert self.responsive.wait(3), "the caller blocked on the name service"
         for name, uid in self.logins.items():
             if key in (name, uid):
                 return pwd.struct_passwd((name, "x", uid, uid, "", "/", "/bin/sh"))

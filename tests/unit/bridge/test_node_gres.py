@@ -77,7 +77,7 @@ def test_flurmd_without_gres_conf_reports_configured_gres(tmp_path):
         Version.V24_11,
     )
     assert drain_reason(GRES, report, Version.V24_11) is None
-    assert bytes.fromhex(NIC) in report, "as slurmd without a gres.conf tells it"
+    assert bytes.fromhex(NIC) in report, "the report must match that of slurmd without a gres.conf"
 
 
 @pytest.mark.parametrize(

@@ -79,6 +79,6 @@ def test_scontrol_local_variable_skips_siblings(monkeypatch):
         raise RpcError(Errno.ESLURM_INVALID_JOB_ID)
 
     monkeypatch.setenv("SCONTROL_LOCAL", "1")
-    monkeypatch.setattr(show.federation, "federation_members", lambda _: pytest.fail("the siblings are asked"))
+    monkeypatch.setattr(show.federation, "federation_members", lambda _: pytest.fail("the siblings were queried"))
     with pytest.raises(CommandError, match="Invalid job id"):
         scontrol.run(["show", "job", str(1 << 26 | 7)], lambda: SimpleNamespace(fetch=refuse, config=Config()))

@@ -115,7 +115,7 @@ def test_every_option_changes_the_request(tmp_path: Path, monkeypatch: pytest.Mo
 def test_every_update_key_changes_the_request():
     unchanged = empty_job_update("7")
     ineffective = {key for key in UPDATES if not has_effect(lambda text, key=key: update_request(key, text), unchanged)}
-    assert ineffective == {"UserId"}, "says whose jobs are meant"
+    assert ineffective == {"UserId"}, "UserId only selects the jobs"
 
 
 def test_field_option_and_key_names_are_unique():

@@ -109,7 +109,7 @@ def test_jwt_key_in_state_save_location_is_used_as_is(tmp_path):
     assert generated is not None and len(generated.secret) == 128
     write_key(tmp_path / "ctld/jwt_hs256.key", b"k\n")
     reloaded = load_jwt_key(config)
-    assert reloaded is not None and reloaded.secret == generated.secret, "tokens made with it go on holding"
+    assert reloaded is not None and reloaded.secret == generated.secret, "existing tokens must stay valid"
 
 
 def test_default_jwt_key_is_generated_once(tmp_path):

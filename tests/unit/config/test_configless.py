@@ -47,7 +47,7 @@ def test_slurm_conf_is_served_verbatim_with_companion_files(tmp_path):
     assert next(iter(served)) == "slurm.conf"
     assert served["slurm.conf"].text == (tmp_path / "slurm" / "slurm.conf").read_text()
     assert served["cgroup.conf"].text == "CgroupPlugin=disabled\n"
-    assert served["gres.conf"].text is None, "it is named, so that an old copy of it is deleted"
+    assert served["gres.conf"].text is None, "the file must be listed so that stale copies are deleted"
     assert files.spool_dir == "/var/spool/d.%n"
 
 

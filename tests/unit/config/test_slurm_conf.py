@@ -82,7 +82,7 @@ def test_enable_ipv6_is_added_for_ipv6_only_controller(tmp_path):
     assert enabled.warnings == ()
     for config in (missing, enabled):
         assert "CommunicationParameters=NoAddrCache,EnableIPv6\n" in render_slurm_conf(config)
-    assert wildcard_address(missing) == wildcard_address(enabled), "node daemons listen where those programs go"
+    assert wildcard_address(missing) == wildcard_address(enabled), "the listen address must not depend on EnableIPv6"
     assert "EnableIPv6" not in render_slurm_conf(load_site(tmp_path))
 
 

@@ -181,7 +181,7 @@ def test_strict_submit_rejects_afterok_and_afternotok_on_unknown_job():
     assert failed not in world.cluster.jobs
     for dependency in (f"afterok:{failed}", f"afternotok:{failed}", f"afterok:{array}_2"):
         assert world.submit_rejected(dependency=dependency, strict=True) is Refusal.DEPENDENCY
-    assert world.job(world.submit(dependency=f"afterok:{failed}")).dependencies == (), "as 22.05 asks"
+    assert world.job(world.submit(dependency=f"afterok:{failed}")).dependencies == (), "22.05 accepts this"
     assert world.job(world.submit(dependency=f"afterany:{failed}", strict=True)).dependencies == ()
 
 

@@ -27,7 +27,7 @@ def test_node_listed_in_down_nodes_gets_no_jobs(state, at_start):
     reconfigure(site, f"DownNodes=n1 State={state} Reason=fan", at_start=at_start)
     assert site.job(site.run()).node_names == ("n2",)
     reconfigure(site)
-    assert site.cluster.nodes["n1"].reason == "fan", "as with slurmctld it takes scontrol to bring it back"
+    assert site.cluster.nodes["n1"].reason == "fan", "only scontrol resumes the node, as with slurmctld"
 
 
 @pytest.mark.parametrize(("state", "keeps_running"), [("DOWN", False), ("DRAIN", True), ("FUTURE", True)])

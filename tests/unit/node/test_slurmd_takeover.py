@@ -18,7 +18,7 @@ print(flush=True); sys.stdin.read()
 """
 
 
-@pytest.mark.skipif(not IS_LINUX, reason="Slurm runs on Linux")
+@pytest.mark.skipif(not IS_LINUX, reason="Slurm needs Linux")
 def test_running_slurmstepd_blocks_startup_on_its_node(tmp_path):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-S", "-c", FAKE_SLURMSTEPD], cwd=tmp_path, **pipes) as step:

@@ -90,7 +90,7 @@ def test_stale_and_pre_vote_replies_do_not_count_as_votes():
     server.handle(Received(VoteReply("b", 4, granted=True, pre=True)))
     server.handle(Appended(0, 0, HardState(4, "a")))
     server.handle(Received(VoteReply("b", 4, granted=True, pre=True)))
-    assert server.role is Role.CANDIDATE, "saying that one would vote is no vote"
+    assert server.role is Role.CANDIDATE, "a pre-vote must not count as a vote"
 
 
 def test_vote_request_is_resent_only_to_unresponsive_peers():
@@ -125,7 +125,7 @@ def test_lagging_member_has_longer_election_timeout():
     assert {to for to, _ in sent_messages(server.handle(Tick(1_601)))} == {"b", "c"}
     server.handle(StateLags(False))
     assert {to for to, _ in sent_messages(server.handle(Tick(1_902)))} == {"b", "c"}, (
-        "the wait is as long as others' again"
+        "the election timeout must return to normal"
     )
 
 
@@ -199,7 +199,7 @@ def test_follower_tracks_longest_heartbeat_gap_per_leader():
         server.handle(Received(AppendEntries(leader, term, 0, 0)), at_ms)
     assert server.status().longest_silence_ms == 130
     server.handle(Received(AppendEntries("c", 2, 0, 0)), 1_290)
-    assert server.status().longest_silence_ms == 0, "of another leader nothing is known yet"
+    assert server.status().longest_silence_ms == 0, "a new leader must reset the measurement"
 
 
 def test_rejoining_member_does_not_raise_term():
@@ -252,7 +252,7 @@ def test_leader_steps_down_on_append_failure_and_another_is_elected():
     assert Reject(b"x", RejectReason.LEADERSHIP_LOST, "leadership was lost", None) in effects
     cluster.run(1_000)
     assert cluster.leaders in (["b"], ["c"])
-    assert all(host.commands == [b"x"] for host in cluster.hosts.values()), "the others had it"
+    assert all(host.commands == [b"x"] for host in cluster.hosts.values()), "the followers had stored the entry"
 
 
 def test_forced_campaign_makes_follower_leader():

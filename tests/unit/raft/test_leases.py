@@ -61,10 +61,10 @@ def test_attempted_transfer_disables_lease_for_term():
     cluster.isolated = {"c"}
     cluster.dispatch("a", TransferLeadership("c"))
     cluster.run(400)
-    assert cluster.leaders == ["a"], "it was given up"
+    assert cluster.leaders == ["a"], "the transfer must have been aborted"
     assert not is_read_immediate(cluster, "r")
     cluster.deliver()
-    assert cluster.effects_of("a", ReadReady)[-1].token == "r", "a heartbeat of its own tells"
+    assert cluster.effects_of("a", ReadReady)[-1].token == "r", "the read must be confirmed by its own heartbeat"
 
 
 def test_restarted_member_withholds_vote_for_election_timeout():

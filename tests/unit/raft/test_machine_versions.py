@@ -98,7 +98,7 @@ def test_switch_is_appended_once_while_application_is_pending():
     cluster = cluster_led_by_a(newest=2)
     for _ in range(20):
         cluster.run(100)
-    assert applied_versions(cluster) == [2], "in force is still said to be 1"
+    assert applied_versions(cluster) == [2], "the version switch must be appended only once"
     announce_versions(cluster, "a", newest=2, active=2)
     cluster.run(500)
     assert applied_versions(cluster) == [2]

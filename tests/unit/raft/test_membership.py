@@ -162,7 +162,7 @@ def test_adding_voter_is_aborted_if_catch_up_times_out():
     assert cluster["a"].configuration == Configuration(tuple("abc"))
     change_membership(cluster, "ab")
     cluster.run(300)
-    assert True in change_results(cluster), "the next change has a chance"
+    assert True in change_results(cluster), "the next membership change must succeed"
 
 
 def test_new_leader_completes_joint_configuration():

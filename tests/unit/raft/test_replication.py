@@ -51,7 +51,7 @@ def test_commit_index_is_sent_without_waiting_for_heartbeat():
     cluster.propose("a", b"x")
     cluster.deliver()
     assert [host.commands for host in cluster.hosts.values()] == [[b"x"]] * 3
-    assert cluster.in_flight == [], "it is said once"
+    assert cluster.in_flight == [], "the commit index must be sent only once"
 
 
 def test_commit_requires_durable_majority_including_leader():
@@ -63,7 +63,7 @@ def test_commit_requires_durable_majority_including_leader():
     assert cluster["a"].commit_index == 1, "only b has it on disk"
     cluster.resume_storage("c")
     cluster.deliver()
-    assert cluster["a"].commit_index == 1, "what it commits the leader has itself"
+    assert cluster["a"].commit_index == 1, "the leader must store an entry before committing it"
     cluster.resume_storage("a")
     assert cluster["a"].commit_index == 2
 
@@ -96,7 +96,7 @@ def test_follower_applies_committed_entries_once_durable():
 def test_follower_does_not_commit_unverified_entries():
     server = make_follower(make_entry(1, 1), make_entry(2, 1))
     server.handle(Received(AppendEntries("b", 2, 1, 1, (), 2)))
-    assert server.commit_index == 1, "entry 2 is of term 1 here and may be another one there"
+    assert server.commit_index == 1, "entry 2 is from term 1 and may differ from the leader's"
 
 
 def test_duplicate_entries_are_not_rewritten():

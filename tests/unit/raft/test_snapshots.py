@@ -124,7 +124,7 @@ def test_transfer_resumes_at_stored_offset():
     assert stored_chunks(server.handle(chunk_received(0, b"1234"))) == [(0, b"1234", False)]
     assert sent_messages(server.handle(ChunkStored(5, 4))) == [SnapshotReply("a", 2, 5, 4)]
     assert sent_messages(server.handle(chunk_received(0, b"1234"))) == [SnapshotReply("a", 2, 5, 4)], (
-        "a leader that lost the answer"
+        "a repeated chunk must be acknowledged again"
     )
     assert stored_chunks(server.handle(chunk_received(4, b"56", done=True))) == [(4, b"56", True)]
 
@@ -168,7 +168,7 @@ def test_log_is_frozen_while_snapshot_is_installed():
     effects = server.handle(Received(AppendEntries("b", 2, 1, 1, (make_entry(2, 2),))))
     assert [effect for effect in effects if isinstance(effect, Append)] == []
     server.handle(Tick(9_000))
-    assert server.ballot is None, "nor does it stand for election"
+    assert server.ballot is None, "the server must not start an election"
 
 
 def test_snapshot_already_covered_by_log_is_skipped():

@@ -103,7 +103,9 @@ def test_gres_is_never_overallocated_and_requests_are_met(jobs, mode, depth, rng
         assert (
             sum(g.name == "gpu" for j in active_jobs(site) if j.spec.user_id == ALICE for g in j.allocation.gres) <= 6
         )
-        assert all(site.job(start.job_id).start_s == site.now_s for start in site.plan.starts), "the plan was sound"
+        assert all(site.job(start.job_id).start_s == site.now_s for start in site.plan.starts), (
+            "every planned job must start"
+        )
         if site.plan.starts and rng.random() > 0.8:
             restored = snapshot.load(snapshot.dump(site.cluster))
             assert (restored.jobs, restored.nodes, restored.steps) == (

@@ -63,7 +63,7 @@ def test_no_backfilled_job_delays_a_protected_one(seed):
         reserved = {entry.job.id: claim.reservations for entry, claim in driver.claims.items()}
         for start in plan.starts:
             ahead = [job_id for job_id in order[: order.index(start.job_id)] if job_id in site.cluster.pending]
-            assert all(map(reserved.get, ahead)), "every job that is passed has a reservation"
+            assert all(map(reserved.get, ahead)), "every overtaken job must have a reservation"
             intact = [each for job_id in ahead for each in reserved[job_id] if can_be_kept(site, each)]
             site.execute(c.ApplyPlan((start,), now_s=site.now_s))
             assert site.states(start.job_id) == "RUNNING"

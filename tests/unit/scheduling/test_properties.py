@@ -46,7 +46,9 @@ def test_no_double_allocation_limit_violation_or_starvation(jobs, mode, low_mode
         )
         assert len(alices_jobs) <= max_jobs and sum(job.allocation.held.cpus for job in alices_jobs) <= 8
         assert len({name for job in bobs_jobs for name in job.node_names}) <= 2
-        assert all(site.job(start.job_id).start_s == site.now_s for start in site.plan.starts), "the plan was sound"
+        assert all(site.job(start.job_id).start_s == site.now_s for start in site.plan.starts), (
+            "every planned job must start"
+        )
         if any(not job.suspension.sequence and "n3" in job.node_names for job in active_jobs(site)):
             assert not reserved.overlaps(site.now_s, site.now_s + 1)
         if site.cluster.active and rng.random() > 0.9:

@@ -214,7 +214,7 @@ def test_replacement_search_is_skipped_while_no_node_is_free(monkeypatch):
     job = site.run()
     site.execute(UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="drain", reason="fan"))
     with monkeypatch.context() as patch:
-        patch.setattr(maintenance, "select_resources", lambda *_: pytest.fail("it has searched"))
+        patch.setattr(maintenance, "select_resources", lambda *_: pytest.fail("select_resources was called"))
         site.wait(5)
     site.cancel(job)
     site.wait(1)
