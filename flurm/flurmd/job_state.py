@@ -44,6 +44,15 @@ class NodeJob(msgspec.Struct):
     """Whether a controller has announced that the job is allocated this node, even if no step runs here."""
     fast_completion: bool = False
     """Whether the last launch was a batch script whose completion report may make a termination request unnecessary."""
+    credential_s: int = 0
+    """The creation time of the newest credential with which this flurmd launched a step of the job."""
+
+    def started_by_s(self, key: StepKey) -> int:
+        """Return the latest time that a duplicate launch of a step can carry, or 0 if it is unknown.
+
+        An srun step has only one credential. Other launches are signed again, but keep the job's start time.
+        """
+        return self.credential_s if key.is_srun_step else self.start_s
 
     @property
     def is_terminating(self) -> bool:
@@ -54,7 +63,7 @@ class NodeJob(msgspec.Struct):
 class State(msgspec.Struct):
     """The state of the flurmd actor that launches, tracks and terminates this node's jobs and steps.
 
-    `purged_steps` maps steps that have left the spool to their job's start time. `revoked` maps a job ID to the time of
+    `purged_steps` maps steps that have left the spool to `NodeJob.started_by_s`. `revoked` maps a job ID to the time of
     its last termination and the lowest restart count that may still be launched.
     """
 

@@ -168,9 +168,16 @@ def purge_step(key: StepKey, state: State) -> None:
     """Purge a finished srun step once both the controller and srun have its result."""
     job = state.jobs.get(key.job_id)
     if job is not None and key.is_srun_step and key in job.acknowledged and key not in state.srun_events:
-        job.acknowledged.discard(key)
-        state.launcher.purge(key.job_id, only=lambda other: other == key)
-        put_bounded(state.purged_steps, key, job.start_s)
+        purge_acknowledged(key.job_id, {key}, state)
+
+
+def purge_acknowledged(job_id: int, keys: set[StepKey], state: State) -> None:
+    """Remove some acknowledged steps of a job from the spool, and remember that they ran."""
+    job = state.jobs[job_id]
+    job.acknowledged -= keys
+    state.launcher.purge(job_id, only=keys.__contains__)
+    for key in keys:
+        put_bounded(state.purged_steps, key, job.started_by_s(key))
 
 
 def purge_job(job_id: int, state: State) -> None:
@@ -187,7 +194,7 @@ def purge_job(job_id: int, state: State) -> None:
     state.launcher.purge(job_id)
     state.launcher.clean_up_job(job_id)
     for key in job.acknowledged:
-        put_bounded(state.purged_steps, key, job.start_s)
+        put_bounded(state.purged_steps, key, job.started_by_s(key))
 
 
 def sweep(state: State) -> None:

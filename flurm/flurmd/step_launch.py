@@ -40,7 +40,8 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
     """Start a step, or queue it behind its job's prolog. Return 0 or an error code."""
     spec = request.spec
     duplicate_rc = Errno.ESLURMD_CREDENTIAL_REPLAYED if spec.key.is_srun_step else 0
-    _handle_reused_job_id(spec.key, spec.start_s, state)
+    # The credential of an srun of Slurm 22.05 lacks the job's start time.
+    _handle_reused_job_id(spec.key, spec.start_s or (request.allocated_s if spec.key.is_srun_step else 0), state)
     if spec.key in state.purged_steps:
         log.info("ignoring a launch request for a job that has already finished on this node", job=spec.job_id)
         return duplicate_rc
@@ -64,7 +65,8 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
     except OSError as error:
         log.error("job launch failed", job=spec.job_id, reason=str(error))
         return _handle_launch_error(steps, spec.key, error, state)
-    if not is_new and (existing := state.jobs.get(spec.job_id)) and existing.is_terminating and spec.key.is_batch:
+    existing = None if is_new else state.jobs.get(spec.job_id)
+    if existing and spec.key.is_batch and (existing.is_terminating or 0 < existing.start_s < spec.start_s):
         return Errno.ESLURMD_CREDENTIAL_REVOKED  # A new job reuses the ID; the launch will be resent.
     if not is_new:
         log.info("ignoring a duplicate job launch request", job=spec.job_id)
@@ -73,6 +75,7 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
     job.uid, job.termination, job.epilog_rc = spec.uid, None, None
     job.fast_completion, job.start_s = request.fast_completion, max(job.start_s, spec.start_s)
     job.het_leader_id = spec.het_job_id or job.het_leader_id
+    job.credential_s = max(job.credential_s, request.allocated_s)
     job.running.add(spec.key)
     if spec.key.is_srun_step and request.allocated_s < state.suspended.suspended_at_s(spec.job_id):
         state.launcher.suspend(spec.job_id, only=lambda key: key == spec.key)
@@ -309,8 +312,14 @@ def _is_run_terminated(job_id: int, restart_count: int, start_s: int, state: Sta
 def _handle_reused_job_id(key: StepKey, start_s: int, state: State) -> None:
     """Discard the record of a finished step if a newer job now has the same ID.
 
-    IDs are reused when a cluster is reinitialised or restored from a backup.
+    IDs are reused when a cluster is reinitialised or restored from a backup. `start_s` is compared with
+    `NodeJob.started_by_s`.
     """
+    job = state.jobs.get(key.job_id)
+    if job and key in job.acknowledged and not job.is_terminating and 0 < job.started_by_s(key) < start_s:
+        # A restored controller never terminates a run that it does not know, so its steps are still in the spool.
+        finished = {step for step in job.acknowledged if step not in state.srun_events}
+        step_completion.purge_acknowledged(key.job_id, finished, state)
     if 0 < state.purged_steps.get(key, 0) < start_s:
         del state.purged_steps[key]
         if not key.is_srun_step:

@@ -362,11 +362,20 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
         is_cleaned_up=script_end.is_cleaned_up,
         run=script_end.restart_count,
     )
+    if command.exit_status and _is_unknown_fenced_run(command, context.cluster):
+        # The refusal of its lease killed that run, so requeue and hold the job instead of failing it.
+        return to_job_manager(command.with_(slurm_rc=int(Errno.ESLURMD_CREDENTIAL_REVOKED), is_cleaned_up=False))
     if script_end.cause and capabilities.supports_fault_tolerance(context.cluster):
         command = command.with_(cause=RunCause(script_end.cause))
     if (command.exit_status or command.cause) and _should_probe_nodes(command.job_id, context):
         command = command.with_(probe_nodes=True)
     return to_job_manager(command)
+
+
+def _is_unknown_fenced_run(command: BatchEnded, cluster: Cluster) -> bool:
+    """Return whether a fenced job's run started after the backup from which the cluster was restored."""
+    job = cluster.jobs.get(command.job_id) if command.job_id in cluster.leases else None
+    return job is not None and (command.run or 0) > job.restarts
 
 
 def _should_probe_nodes(job_id: int, context: Context) -> bool:

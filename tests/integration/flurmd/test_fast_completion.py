@@ -50,6 +50,16 @@ def test_later_job_that_reuses_finished_job_id_runs(cluster):
 
 
 @thorough_only
+def test_restored_job_runs_after_a_run_with_its_number_that_was_never_terminated(cluster):
+    assert cluster.launch(9, "until [ -e go ]; do sleep 0.1; done", start_s=1000) == 0
+    assert cluster.launch(9, "exit 2", start_s=1001) == Errno.ESLURMD_CREDENTIAL_REVOKED
+    (cluster.work / "go").touch()
+    assert cluster.wait_for_completion(9).job_rc == 0
+    wait_until(lambda: cluster.launch(9, "exit 2", start_s=1001) == 0)
+    assert cluster.wait_for_completion(9).job_rc == 2 << 8
+
+
+@thorough_only
 def test_relaunch_is_rejected_until_previous_completion_is_acknowledged(cluster):
     cluster.controller.responder = lambda request: (MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=11))
     assert cluster.launch(7, "true", profile=FAST_COMPLETION_PROFILE) == 0

@@ -114,6 +114,19 @@ def test_credential_is_rejected_for_other_user_step_or_node_or_when_expired(clus
     assert launch_tasks(cluster, srun.request("true", cred=expired)) == INVALID
 
 
+@thorough_only
+def test_restored_job_reuses_a_step_id_with_a_newer_credential(cluster, srun):
+    with contextlib.closing(FakeSrun(cluster.signer, srun.step, now_s=time.time() - 20)) as earlier:
+        assert launch_tasks(cluster, old := earlier.request("true")) == 0
+        earlier.connect()
+        earlier.output()
+        earlier.wait_for_task_exit()
+    wait_until(lambda: launch_tasks(cluster, srun.request("true")) == 0)
+    srun.connect()
+    srun.output()
+    assert launch_tasks(cluster, old) == Errno.ESLURMD_CREDENTIAL_REPLAYED
+
+
 def test_replayed_credential_is_rejected(cluster, srun):
     assert launch_tasks(cluster, srun.request("true")) == 0
     assert launch_tasks(cluster, srun.request("true")) == Errno.ESLURMD_CREDENTIAL_REPLAYED

@@ -23,7 +23,9 @@ LAUNCH = MessageType.REQUEST_LAUNCH_TASKS
 class FakeSrun:
     """An srun with one step on node n1. `messages` records RPCs, and `streams` decodes task I/O."""
 
-    def __init__(self, signer: Signer, step: StepId, tasks: int = 1, *, cores: int = 1) -> None:
+    def __init__(
+        self, signer: Signer, step: StepId, tasks: int = 1, *, cores: int = 1, now_s: float | None = None
+    ) -> None:
         self.step = step
         self.tasks = tuple(range(tasks))
         self.messages = FakeController(signer)
@@ -31,7 +33,7 @@ class FakeSrun:
         self.listener.settimeout(TIMEOUT_S)
         self.connection: socket.socket | None = None
         self.cores = cores
-        self.credential = self.sign(signer, USER.pw_uid)
+        self.credential = self.sign(signer, USER.pw_uid, now_s=now_s)
         self.streams = SrunStreams(get_io_key(self.credential) or "", {0: self.tasks})
 
     def sign(self, signer: Signer, uid: int, step: StepId | None = None, nodes: str = "n1", now_s: float | None = None):

@@ -16,6 +16,7 @@ from flurm.core.effects import Done, Rejected, Results, TargetResult
 from flurm.core.jobs.arrays import format_job_id, sorted_records
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Refusal
+from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
@@ -548,6 +549,17 @@ def test_only_flurmd_reports_which_run_ended(is_flurm, run):
     world.do(c.RegisterNode("n1", world.node("n1").facts.with_(is_flurm=is_flurm), now_s=world.now_s))
     record = wire.BatchComplete(job_id=4, user_id=BatchCompletionInfo(2).wire_value, node_name="n1")
     assert to_command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT, state=world.cluster).run == run
+
+
+@pytest.mark.parametrize(("run", "has_failed"), [(0, True), (1, False)])
+def test_killing_a_fenced_run_that_is_newer_than_the_backup_does_not_fail_the_job(run, has_failed):
+    world = World(nodes=1)
+    facts = world.node("n1").facts.with_(is_flurm=True, supervises_runs=True)
+    world.do(c.RegisterNode("n1", facts, now_s=world.now_s))
+    job_id = world.start(fault_tolerance=FaultTolerance(fence=True))
+    record = wire.BatchComplete(job_id=job_id, job_rc=9, user_id=BatchCompletionInfo(run).wire_value, node_name="n1")
+    world.do(to_command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT, state=world.cluster))
+    assert world.job(job_id).state.is_finished == has_failed
 
 
 def test_rejected_duplicate_launch_does_not_end_job():
