@@ -529,7 +529,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self.send_after(STEP_DEBOUNCE_S, StepDebounce(debounce.job_id, steps, debounce.checks + 1))
             return
         state.debouncing_jobs.discard(debounce.job_id)
-        if self.system.env.published.is_active_leader and not all(waiter.is_notified for waiter in steps.waiting):
+        needs_retry = steps.queue_needs_ports or not all(waiter.is_notified for waiter in steps.waiting)
+        if self.system.env.published.is_active_leader and needs_retry:
             self.cast(CONSENSUS, m.propose(c.WakeWaitingSteps(debounce.job_id, now_s=int(self.now_s()))))
 
     def _start_task(self, task: node_rpcs.AgentTask, state: State, attempt: int = 0) -> None:

@@ -54,7 +54,6 @@ UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
             is_requested=_is_set,
             applies=lambda settings: not settings.can_reboot,
         ),
-        UnsupportedOption("resv_port_cnt", "--resv-ports", is_requested=_is_set),
     ),
     wire.NodeUpdate: (
         UnsupportedOption("cert_token", "CertToken"),

@@ -11,9 +11,9 @@ _JOB_OPTIONS = (
     "stepmgr",
 )  # fmt: skip
 UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
-    "salloc": (*_JOB_OPTIONS, "resv-ports", "get-user-env", "gid", "uid"),
+    "salloc": (*_JOB_OPTIONS, "get-user-env", "gid", "uid"),
     "sattach": ("debugger-test",),
-    "sbatch": (*_JOB_OPTIONS, "resv-ports", "external"),
+    "sbatch": (*_JOB_OPTIONS, "external"),
     "sbcast": ("exclude", "fanout", "no-allocation", "nodelist", "send-libs", "treewidth"),
     "scancel": ("admin-comment",),
     "sinfo": ("json=", "yaml="),

@@ -297,6 +297,8 @@ def _min_version_for(record: Record | None) -> int:
             return Version.V24_11
         case JobDescription() if _updates_field(record, "mcs_label") or record.segment_size != NO_VAL16:
             return Version.V24_11
+        case JobDescription() if record.resv_port_cnt != NO_VAL16:
+            return Version.V24_11
         case JobDescription() if record.job_size_str or _updates_field(record, "extra"):
             return Version.V23_11
         case ReservationUpdate() if (record.qos, record.allowed_parts) != (None, None):

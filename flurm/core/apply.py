@@ -51,8 +51,8 @@ from flurm.core.records.enums import Refusal
 from flurm.core.reservations import maintenance
 from flurm.core.reservations import updates as reservations
 from flurm.core.scripts import results, triggers
-from flurm.core.steps import completion, time_limits
 from flurm.core.steps import lifecycle as step_lifecycle
+from flurm.core.steps import time_limits
 
 
 def _apply_wake(cluster: Cluster, command: c.WakeJobs) -> Outcome:
@@ -78,7 +78,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.TopJobs: top.move_to_top,
     c.CreateStep: step_lifecycle.create,
     c.StepLaunched: step_lifecycle.handle_launched,
-    c.WakeWaitingSteps: completion.wake_next_batch,
+    c.WakeWaitingSteps: step_lifecycle.retry_steps,
     c.WatchSteps: step_lifecycle.add_watcher,
     c.StepEnded: step_lifecycle.handle_ended,
     c.KillStep: step_lifecycle.kill,

@@ -1,6 +1,14 @@
 """Derive unfinished effects from the state, so that they can be resumed after a restart."""
 
-from flurm.core.effects import Effect, LaunchBatch, ProbeJobNodes, RebootNode, SyncSuspendState, TerminateJob
+from flurm.core.effects import (
+    Effect,
+    LaunchBatch,
+    ProbeJobNodes,
+    RebootNode,
+    SyncSuspendState,
+    TerminateJob,
+    WakeMoreSruns,
+)
 from flurm.core.jobs import pending_signals
 from flurm.core.nodes.reboots import has_unsent_reboot
 from flurm.core.records.cluster import Cluster
@@ -32,6 +40,8 @@ def outstanding_effects(cluster: Cluster) -> tuple[Effect, ...]:
         effects += pending_signals.resend_effects(job)
     for job_id, steps in cluster.steps.items():
         effects += wake_effects(job_id, steps.waiting)
+        if steps.queue_needs_ports:
+            effects.append(WakeMoreSruns(job_id))
         effects += notify_if_drained(job_id, steps)
         effects += [launch for step in steps.running for launch in launch_effects(job_id, step)]
         effects += [expire_effect(job_id, step) for step in steps.running if step.expired]

@@ -28,6 +28,7 @@ from flurm.core.select.features import has_zero_count, is_expression
 from flurm.core.select.licenses import may_request
 from flurm.core.select.topology_block import CONSOLIDATE_SEGMENTS, EXCLUSIVE_TOPO, SPREAD_SEGMENTS, hierarchies_of
 from flurm.core.steps.distribution import ARBITRARY, distribution_method
+from protocol.constants import NO_VAL16
 from protocol.hostlist import HostlistError, expand_untrusted, fold, fold_sorted
 from protocol.messages import JobDescription
 
@@ -71,6 +72,9 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
     """Validate a job description and return the job fields that it sets, or a rejection."""
     if is_too_long(record) or len(record.submit_line or "") > context.config.max_submit_line_size:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
+    # Steps reserve their ports from the whole range, so a job's --resv-ports only has to fit into it.
+    if record.resv_port_cnt != NO_VAL16 and record.resv_port_cnt > len(range(*context.config.mpi_ports or (0, 0))):
+        return Rejected(Refusal.PORTS_INVALID)
     fields = fields_from_desc(record)
     refusal = unsupported.check_supported(record, context.cluster.settings) or _normalize_node_lists(
         fields, record.task_dist

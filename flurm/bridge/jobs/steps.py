@@ -85,7 +85,7 @@ def create(record: wire.StepCreateRequest, context: Context) -> Action:
 def _with_ports(spec: StepSpec, record: wire.StepCreateRequest, context: Context) -> StepSpec | Rejected:
     """Add the ports to reserve. As in Slurm, MpiParams=ports= gives a step ports unless it asks for zero."""
     config, count = context.config, _value_or(record.resv_port_cnt, 0)
-    if not record.resv_port_cnt or spec.external or record.flags & StepFlag.ASYNC:
+    if not record.resv_port_cnt or spec.external:
         return spec
     if config.mpi_ports is None:
         return Rejected(Refusal.PORTS_INVALID) if count else spec
@@ -220,9 +220,7 @@ def _unsupported_option(record: wire.StepCreateRequest, job: Job) -> str | None:
             return "`srun a : b` with --async or --interactive"
     elif (record.step_id.step_id != NO_VAL or record.step_het_grps) and not job.het_components:
         return "--het-group in a job that is not heterogeneous"
-    if record.container_id:
-        return "--container-id"
-    return "--resv-ports with --async" if record.flags & StepFlag.ASYNC and _value_or(record.resv_port_cnt, 0) else None
+    return "--container-id" if record.container_id else None
 
 
 def _is_gres_none(record: wire.StepCreateRequest) -> bool:

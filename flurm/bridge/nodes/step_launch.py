@@ -20,6 +20,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import Step
+from flurm.core.steps.ports import format_ports
 from flurm.node.launch.launch_tasks import build_launch_tasks, step_variables
 from protocol import messages as wire
 from protocol.codec import pack, unpack
@@ -78,6 +79,8 @@ def build_step_launch(
     body = with_launch_identity(step_credential(job, step, cluster, step.start_s, version=version), config)
     pairs = (item.partition("=") for item in environment.decode(errors="surrogateescape").split("\0") if item)
     variables = {name: value for name, _, value in pairs} | step_variables(step.id, layout, 0, params.preserve_env)
+    if ports := format_ports(step.ports):
+        variables["SLURM_STEP_RESV_PORTS"] = ports
     flags = {
         LaunchFlag.LOCAL_IO: True, LaunchFlag.BUFFERED_IO: params.buffered_stdio, LaunchFlag.LABEL_IO: params.labelio,
         LaunchFlag.MULTI_PROG: params.multi_prog, LaunchFlag.OVERCOMMIT: step.spec.overcommit,

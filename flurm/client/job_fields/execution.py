@@ -166,6 +166,15 @@ def _apply_segment(job: JobDescription, options: Options) -> None:
     job.segment_size = size
 
 
+def _apply_resv_ports(job: JobDescription, options: Options) -> None:
+    """Apply the count of `--resv-ports`. Raises CommandError."""
+    if not (text := options.get("resv_ports")):
+        return
+    if not text.isdecimal() or len(text) > 5 or int(text) >= NO_VAL16:
+        raise CommandError("sbatch: error: Invalid --resv-ports specification", 255)
+    job.resv_port_cnt = int(text)
+
+
 def _format_segments(job: JobInfo, view: FormatContext) -> str | None:
     """Format a job's segment size and segment flags, or return None if it has no segments."""
     if not job.segment_size:
@@ -197,6 +206,7 @@ FIELDS = (
         show=_stream_line("StdOut", _output_pattern)),
     JobField(desc_field="open_mode", option=with_arg("open_mode", env_var="SBATCH_OPEN_MODE", never_empty=True),
         parse=skip_empty(_parse_open_mode)),
+    JobField(desc_field="resv_port_cnt", option=optional_arg("resv_ports"), apply=_apply_resv_ports),
     JobField("segment_size", option=with_arg("segment", env_var="SBATCH_SEGMENT_SIZE"), apply=_apply_segment,
         squeue=Column("SEGMENT_SIZE", fmt=lambda size: str(size or "N/A"), min_version=Version.V25_05),
         show=new_line("SegmentSize", text=_format_segments)),

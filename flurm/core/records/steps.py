@@ -220,6 +220,11 @@ class JobSteps(Record, frozen=True):
     """The largest MaxRSS that the steps of this run have reported."""
 
     @property
+    def queue_needs_ports(self) -> bool:
+        """Whether the first queued step reserves ports, and so may be waiting for another job."""
+        return bool(self.queued and self.queued[0].spec.port_range)
+
+    @property
     def are_drained(self) -> bool:
         """Whether no step is running or queued, except for salloc's shell."""
         return not self.queued and all(step.id == INTERACTIVE for step in self.running)

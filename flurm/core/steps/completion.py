@@ -15,6 +15,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.steps import NO_STEPS, JobSteps, Step, StepShare, StepSpec, WaitingStep
 from flurm.core.records.tables import put_job
+from flurm.core.steps.ports import release_effects
 from flurm.core.steps.queue import notify_if_drained
 
 EXTERN_STEP = 0xFFFFFFFC
@@ -92,5 +93,6 @@ def end_job_steps(cluster: Cluster, job: Job) -> tuple[Cluster, tuple[Effect, ..
     ids = [(step.spec.srun, step.id) for step in steps.running]
     sruns = [entry for entry in (*ids, *((entry.srun, None) for entry in steps.waiting)) if entry[0].port]
     effects = (NotifySruns(job_id, tuple(sruns)),) if sruns else ()
+    retries = release_effects(cluster, job_id, steps.running)
     to_watchers = notify_if_drained(job_id, JobSteps(watchers=steps.watchers))
-    return cluster.with_(steps=cluster.steps.delete(job_id)), (*effects, *to_watchers)
+    return cluster.with_(steps=cluster.steps.delete(job_id)), (*effects, *to_watchers, *retries)

@@ -8,7 +8,15 @@ Step ids start at 0 in each run of a job. `flurm.core.steps.select` selects a st
 
 from collections.abc import Sequence
 
-from flurm.core.commands import CreateStep, KillStep, RegisterNode, StepEnded, StepLaunched, WatchSteps
+from flurm.core.commands import (
+    CreateStep,
+    KillStep,
+    RegisterNode,
+    StepEnded,
+    StepLaunched,
+    WakeWaitingSteps,
+    WatchSteps,
+)
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, NotifySruns, Rejected, SignalJob, StepCreated
 from flurm.core.jobs import interactive, run_reports
@@ -31,7 +39,7 @@ from flurm.core.records.steps import (
 )
 from flurm.core.records.tables import put_job
 from flurm.core.steps import completion, completion_tree, queue
-from flurm.core.steps.ports import reserve_ports
+from flurm.core.steps.ports import release_effects, reserve_ports
 from flurm.core.steps.select import allocate_step, strip_selection_fields
 
 MAX_WAITING_STEPS = 10_000
@@ -76,7 +84,7 @@ def _create_in_job(cluster: Cluster, job: Job, command: CreateStep) -> Outcome:
     steps = steps.with_(waiting=tuple(other for other in steps.waiting if other is not earlier))
     if isinstance(shares, Refusal):
         return _reject_step(cluster, steps, command, shares, command.now_s if earlier is None else earlier.since_s)
-    if isinstance(ports := reserve_ports(cluster, steps.running, command.spec, shares), Refusal):
+    if isinstance(ports := reserve_ports(cluster, job.id, steps.running, command.spec, shares), Refusal):
         return _reject_step(cluster, steps, command, ports, command.now_s if earlier is None else earlier.since_s)
     step = Step(
         make_step_id(step_id, command.component),
@@ -136,6 +144,13 @@ def _enqueue(cluster: Cluster, job: Job, steps: JobSteps, command: CreateStep) -
     """Queue a step that the controller launches (`srun --async`), and start it if resources are free."""
     if len(steps.queued) >= queue.MAX_QUEUED_STEPS:
         return rejected(cluster, Refusal.STEP_LIMIT)
+    # A step that can never get its ports is rejected now, because nobody would see it being dropped later.
+    idle_shares = allocate_step(cluster, job, (), command.spec) if command.spec.port_range else ()
+    if (
+        isinstance(idle_shares, tuple)
+        and reserve_ports(cluster, job.id, (), command.spec, idle_shares) is Refusal.PORTS_INVALID
+    ):
+        return rejected(cluster, Refusal.PORTS_INVALID)
     step = Step(steps.next_id, command.spec, ())
     steps = steps.with_(next_id=step.id + 1, queued=(*steps.queued, step))
     steps, effects = queue.start_queued(cluster, job, steps, command.now_s)
@@ -150,6 +165,17 @@ def on_job_resumed(cluster: Cluster, job_id: int, now_s: int) -> Outcome:
         return Outcome(cluster, effects=wakeups)
     steps, launch_requests = queue.start_queued(cluster, cluster.jobs[job_id], steps, now_s)
     return Outcome(_store_steps(cluster, job_id, steps, now_s), effects=(*launch_requests, *wakeups))
+
+
+def retry_steps(cluster: Cluster, command: WakeWaitingSteps) -> Outcome:
+    """Wake a job's next waiting sruns, and start its queued steps if another job has released their ports."""
+    outcome = completion.wake_next_batch(cluster, command)
+    cluster = outcome.cluster
+    steps = cluster.steps.get(command.job_id, NO_STEPS)
+    if not steps.queue_needs_ports:
+        return outcome
+    steps, effects = queue.start_queued(cluster, cluster.jobs[command.job_id], steps, command.now_s)
+    return Outcome(_store_steps(cluster, command.job_id, steps, command.now_s), effects=(*effects, *outcome.effects))
 
 
 def handle_launched(cluster: Cluster, command: StepLaunched) -> Outcome:
@@ -234,6 +260,7 @@ def handle_ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False)
     steps = steps if is_lost else interactive.record_srun_step_end(job, steps, step, command.now_s)
     steps, launch_requests = queue.start_queued(cluster, job, steps, command.now_s)
     steps, wakeups = completion.wake_waiting(job.id, steps, command.now_s, step.spec.cpus)
+    wakeups += release_effects(cluster, job.id, (step,))
     cluster = _update_derived_exit_status(cluster, job, step.exit_status)
     return Outcome(_store_steps(cluster, job.id, steps, command.now_s), effects=(*launch_requests, *wakeups))
 

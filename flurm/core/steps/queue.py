@@ -9,6 +9,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.steps import JobSteps, Step
+from flurm.core.steps.ports import reserve_ports
 from flurm.core.steps.select import allocate_step, strip_selection_fields
 
 __all__ = ["MAX_QUEUED_STEPS", "MAX_WATCHERS", "launch_effects", "notify_if_drained", "start_queued"]
@@ -26,11 +27,12 @@ def start_queued(cluster: Cluster, job: Job, steps: JobSteps, now_s: int) -> tup
     while steps.queued and job.state is not JobState.SUSPENDED:
         first = steps.queued[0]
         shares = allocate_step(cluster, job, steps.running, first.spec)
-        if shares is Refusal.NODES_BUSY:
+        ports = () if isinstance(shares, Refusal) else reserve_ports(cluster, job.id, steps.running, first.spec, shares)
+        if shares is Refusal.NODES_BUSY or ports is Refusal.PORTS_BUSY:
             break
         steps = steps.with_(queued=steps.queued[1:])
-        if not isinstance(shares, Refusal):
-            step = Step(first.id, strip_selection_fields(first.spec), shares, now_s, queued_s=job.queued_s)
+        if not isinstance(shares, Refusal) and not isinstance(ports, Refusal):
+            step = Step(first.id, strip_selection_fields(first.spec), shares, now_s, queued_s=job.queued_s, ports=ports)
             steps = steps.with_(running=(*steps.running, step))
             effects += launch_effects(job.id, step)
     return steps, (*effects, *notify_if_drained(job.id, steps))

@@ -256,6 +256,12 @@ def test_step_ids_continue_after_import():
     assert {job_id: job_steps.next_id for job_id, job_steps in imported.cluster.steps.items()} == {70000: 4}
 
 
+def test_imported_step_keeps_its_ports():
+    step = replace(make_step_info(70000, 0), resv_ports="100-102,109")
+    cluster = run_import([running_job_info(70000)], steps=(step,)).cluster
+    assert cluster.steps[70000].running[0].ports == (100, 101, 102, 109)
+
+
 def test_resized_job_continues_in_its_latest_accounting_record():
     before, after = (replace(make_step_info(70000, n), start_time=NOW_S - ago_s) for n, ago_s in enumerate((9, 3)))
     cluster = run_import([running_job_info(70000, resize_time=NOW_S - 5)], steps=(before, after)).cluster

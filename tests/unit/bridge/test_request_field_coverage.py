@@ -121,7 +121,6 @@ JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQU
         (JOB, make_job_description(mem_update_margin=10), "--mem-update"),
         (JOB, make_job_description(bitflags=JobFlag.EXPEDITED_REQUEUE), "--requeue=expedite"),
         (JOB, make_job_description(bitflags=JobFlag.EXTERNAL_JOB, script=None), "--external"),
-        (JOB, make_job_description(resv_port_cnt=2), "--resv-ports"),
         (M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=1, reboot=1), "--reboot"),
         (NODE, wire.NodeUpdate(node_names="n1", cert_token="a"), "CertToken"),
         (M.REQUEST_REBOOT_NODES, wire.RebootRequest(node_list="n1", flags=2), "force"),
@@ -211,3 +210,10 @@ def test_reset_accrue_time_clears_age_priority():
     update(site, job_id, bitflags=JobFlag.RESET_ACCRUE_TIME)
     assert site.job(job_id).priority == 1
     assert job_info(site.cluster, site.job(job_id), NEWEST, 0, str).accrue_time == site.now_s
+
+
+def test_reserved_ports_of_a_job_must_fit_into_the_range():
+    site = SchedulingSite("MpiParams=ports=100-101")
+    assert site.send_rpc(JOB, make_job_description(resv_port_cnt=2)).job_id
+    assert site.send_rpc(JOB, make_job_description(resv_port_cnt=3)).code is Refusal.PORTS_INVALID
+    assert SchedulingSite().send_rpc(JOB, make_job_description(resv_port_cnt=2)).code is Refusal.PORTS_INVALID
