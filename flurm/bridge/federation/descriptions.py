@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from flurm.bridge.info.requested import requested_memory
 from flurm.bridge.jobs.fields import FIELDS
 from flurm.bridge.sanitize import restore_record, restore_text
+from flurm.core.jobs import task_licenses
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.select import gres_request
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, JobFlag
@@ -47,6 +48,8 @@ def rebuild_request(
         if getattr(record, name) != getattr(defaults, name)
     }
     record = build_partial_description(job, (set_fields | _ALWAYS_SENT) - _CLUSTER_LOCAL - set(omitted), version)
+    if record.licenses:  # The new submission appends the licenses of the tasks again.
+        record.licenses = task_licenses.without_totals(spec)
     record.user_id, record.group_id = spec.user_id, spec.group_id
     record.bitflags = spec.bit_flags & ~int(JobFlag.STEPMGR_ENABLED)
     record.priority = job.priority if job.has_fixed_priority else NO_VAL

@@ -9,7 +9,7 @@ from flurm.bridge import name_service, slurm_versions, step_ids
 from flurm.bridge.admin_requests import Notify
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
-from flurm.bridge.jobs import node_constraints, privileged_fields, update_checks
+from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task, update_checks
 from flurm.bridge.jobs.job_desc import MAX_LINE_LEN, MAX_NAME_LEN, parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import authorize_owner, group_approval_changes
@@ -88,7 +88,7 @@ def update(record: wire.JobDescription, context: Context) -> Action:
         strict=bool(dependencies) and slurm_versions.rejects_unsatisfiable_jobs(context.version),
         end_s=record.end_time if capabilities.supports_exact_end_time(context.cluster) else 0,
     )
-    checks = _check_budget, _check_move, _check_gres, _check_group_label
+    checks = _check_budget, _check_move, _check_gres, _check_task_licenses, _check_group_label
     return next(filter(None, (check(context.cluster, command) for check in checks)), None) or to_job_manager(command)
 
 
@@ -123,6 +123,14 @@ def _check_gres(cluster: Cluster, command: UpdateJob) -> Rejected | None:
         filter(None, (update_checks.check_gres_node_count(*pair) for pair in _old_and_new_specs(cluster, command))),
         None,
     )
+
+
+def _check_task_licenses(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+    """Reject an update after which the tasks of a pending job need more licenses than exist."""
+    if command.spec_changes.keys().isdisjoint(("tres_per_task", "num_tasks", "ntasks_per_node", "min_nodes")):
+        return None
+    specs = (spec for old_spec, spec in _old_and_new_specs(cluster, command) if old_spec.licenses != spec.licenses)
+    return next(filter(None, (tres_per_task.check_license_totals(cluster, spec) for spec in specs)), None)
 
 
 def _check_group_label(cluster: Cluster, command: UpdateJob) -> Rejected | None:

@@ -13,6 +13,7 @@ import msgspec
 
 from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.context import Context
+from flurm.bridge.jobs import tres_per_task
 from flurm.bridge.jobs.fields import Changes, fields_from_desc
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
@@ -64,7 +65,6 @@ _SMALLEST_LIMIT = min(_LIMITS)
 _MAX_NODES, _MAX_NODE_COUNTS = 65_536, 1024
 _MAX_BEGIN_S = 253_402_214_400
 """31 December 9999: effectively never, but still a valid date in every time zone."""
-_PER_TASK_TRES = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
 _TASK_LIST = re.compile(r"_\[[-,0-9]*\]")
 
 
@@ -135,11 +135,7 @@ def _validate_requirements(record: JobDescription, fields: Changes, context: Con
         return Rejected(Refusal.INVALID_LICENSES)
     if not fields.keys().isdisjoint(gres_request.TRES_FIELDS) and (code := _validate_gres(fields, context)):
         return Rejected(code)
-    if record.tres_per_task and not all(map(_PER_TASK_TRES.match, record.tres_per_task.split(","))):
-        return Rejected(
-            Refusal.INVALID_TRES, "--tres-per-task accepts only cpu and gres/NAME; request licenses with --licenses"
-        )
-    return None
+    return tres_per_task.check_job_request(record.tres_per_task, context) if record.tres_per_task else None
 
 
 def cap_switch_wait(fields: Changes, max_wait_s: int) -> None:

@@ -9,6 +9,7 @@ from flurm.bridge import step_ids, unsupported
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.info.steps import build_step_layout
+from flurm.bridge.jobs import tres_per_task
 from flurm.bridge.jobs.cpu_bind import default_cpu_bind
 from flurm.bridge.jobs.job_desc import MAX_PATH_LEN
 from flurm.bridge.jobs.submission import MAX_SCRIPT_BYTES
@@ -21,6 +22,7 @@ from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected, StepCreated
+from flurm.core.jobs import task_licenses
 from flurm.core.jobs.budget import SCHEDULING_BUDGET
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -57,6 +59,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Action:
         return Rejected(Refusal.INVALID_JOB_ID)
     if _exceeds_budget(record):
         return Rejected(Refusal.PATHNAME_TOO_LONG)
+    if malformed := _check_tres_per_task(record):
+        return malformed
     _reconcile_node_list(record, job)
     if record.num_tasks == record.cpu_count == NO_VAL:
         _derive_task_count(record, job, context.cluster)
@@ -95,11 +99,20 @@ def _with_ports(spec: StepSpec, record: wire.StepCreateRequest, context: Context
 
 
 def _exceeds_budget(record: wire.StepCreateRequest) -> bool:
-    """Return whether a step's constraint or node lists cost the state machine too much to evaluate."""
+    """Return whether a step's constraint, TRES or node lists cost the state machine too much to evaluate."""
+    if len(record.tres_per_task or "") > MAX_PATH_LEN:
+        return True
     lists = record.node_list, record.exc_nodes
     if len(record.features or "") > MAX_PATH_LEN or any(len(text or "") > _MAX_NODE_LIST_LEN for text in lists):
         return True
     return sum(map(expansion_work, lists)) > SCHEDULING_BUDGET
+
+
+def _check_tres_per_task(record: wire.StepCreateRequest) -> Rejected | None:
+    """Reject a malformed --tres-per-task, unless the step ignores that option."""
+    if not record.tres_per_task or record.flags & StepFlag.EXT_LAUNCHER or _is_gres_none(record):
+        return None
+    return tres_per_task.check_syntax(record.tres_per_task)
 
 
 def _reconcile_node_list(record: wire.StepCreateRequest, job: Job) -> None:
@@ -233,6 +246,9 @@ def _gres_fields(record: wire.StepCreateRequest, version: int) -> dict[str, Any]
     if _is_gres_none(record):
         return {"tres_per_node": "none"}
     texts = {name: getattr(record, name.replace("job", "step")) or "" for name in gres_request.TRES_FIELDS}
+    # Licenses belong to the job, and a name such as `postgres` must not count as a GRES request.
+    items = texts["tres_per_task"].split(",")
+    texts["tres_per_task"] = ",".join(item for item in items if not item.startswith(task_licenses.PREFIXES))
     requested = {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
     has_devices = _value_or(record.ntasks_per_tres, 0) or any(name.startswith("tres_per") for name in requested)
     if version < Version.V23_02 and not has_devices:

@@ -14,7 +14,7 @@ from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.burst_buffer import directives
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
-from flurm.bridge.jobs import node_constraints, privileged_fields
+from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
 from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, split_fields
@@ -28,6 +28,7 @@ from flurm.config.site_settings import MAX_SCRIPT_BYTES
 from flurm.core.commands import SubmitJob
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
+from flurm.core.jobs import task_licenses
 from flurm.core.jobs.budget import RequestBudget
 from flurm.core.jobs.expedite import EXPEDITED_REQUEUE
 from flurm.core.jobs.targets import ArrayRequest, parse_array
@@ -205,6 +206,10 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
         response_port=record.alloc_resp_port,
         protocol_version=context.version,
     ).with_(**spec_fields)
+    if spec.tres_per_task:
+        spec = task_licenses.with_totals(spec)
+        if refusal := tres_per_task.check_license_totals(context.cluster, spec):
+            return refusal
     if spec.acctg_freq and is_sampling_too_rare(spec, context):
         return Rejected(Refusal.INVALID_ACCT_FREQ)
     script = Script(argv=tuple(item for item in record.argv if item is not None)).with_(**script_fields)

@@ -131,6 +131,11 @@ def supports_block_options(cluster: Cluster) -> bool:
     return cluster.machine_version >= 6
 
 
+def supports_task_licenses(cluster: Cluster) -> bool:
+    """Return whether jobs can request licenses in --tres-per-task."""
+    return cluster.machine_version >= 6
+
+
 def supports_managed_config(cluster: Cluster) -> bool:
     """Return whether the state can store revisions of the configuration."""
     return cluster.machine_version >= 5

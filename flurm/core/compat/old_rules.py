@@ -38,6 +38,7 @@ from flurm.core.jobs import (
     runs,
     submission,
     target_actions,
+    task_licenses,
     top,
     updates,
     validation,
@@ -214,6 +215,7 @@ VERSION_4 = rule_table(
 )
 
 VERSION_5 = rule_table(
+    replace(task_licenses.recompute_totals, v5.recompute_totals),
     replace(gres_request.gres_policy, v5.gres_policy),
     replace(topology_block.block_request_of, v5.block_request_of),
     replace(demand.frees_system_cores, v5.frees_system_cores),

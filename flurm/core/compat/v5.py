@@ -1,8 +1,10 @@
 """Rules of machine version 5 that version 6 changed. Earlier versions use them too."""
 
+from collections.abc import Collection
+
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.select.gres_request import GresPolicy
 from flurm.core.select.request import ResourceRequest
@@ -27,3 +29,8 @@ def is_partition_needed(cluster: Cluster, name: str, jobs: list[Job]) -> bool:
 def gres_policy(cluster: Cluster) -> GresPolicy:
     """Count only the requested sockets, and give a whole-node job all of an `explicit` GRES that it requests."""
     return GresPolicy()
+
+
+def recompute_totals(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Collection[str]) -> JobSpec:
+    """Ignore the licenses in --tres-per-task when a job is updated."""
+    return spec

@@ -8,6 +8,7 @@ explicitly are left alone.
 from collections.abc import Collection
 
 from flurm.core.compat.dispatch import versioned
+from flurm.core.jobs import task_licenses
 from flurm.core.jobs.accounts import with_account_defaults
 from flurm.core.jobs.defaults import (
     add_cpus_for_memory,
@@ -37,6 +38,7 @@ def recompute_derived(cluster: Cluster, old: JobSpec, spec: JobSpec, changed: Co
     `spec` is `old` with the `changed` fields already updated.
     """
     spec = _recompute(cluster, restore_requested_cpus(old), restore_requested_cpus(spec, keep=changed), changed)
+    spec = task_licenses.recompute_totals(cluster, old, spec, changed)
     partition = cluster.partitions.get(spec.partitions[0]) if len(spec.partitions) == 1 else None
     return spec if partition is None else add_cpus_for_memory(cluster, spec, partition)
 

@@ -144,8 +144,8 @@ def test_block_options_are_rejected_only_with_block_topology_before_version_6(fi
     assert "version 6" in blocks.send_rpc(JOB, make_job_description(**fields)).text
 
 
-@pytest.mark.parametrize("text", ["license/matlab=1", "cpu=2,bogus=1"])
-def test_tres_per_task_accepts_only_cpus_and_gres(text):
+@pytest.mark.parametrize("text", ["mem=1", "cpu=2,bogus=1"])
+def test_tres_per_task_accepts_only_cpus_gres_and_licenses(text):
     assert SchedulingSite().send_rpc(JOB, make_job_description(tres_per_task=text)).code is Refusal.INVALID_TRES
 
 
