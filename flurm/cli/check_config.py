@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from flurm.cli.plugin_script_checks import find_script_problems
+from flurm.cli.plugin_script_checks import find_script_problems, find_script_warnings
 from flurm.cli.program_checks import find_unrunnable_programs
 from flurm.config.drop_in import is_controller_host, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
@@ -160,6 +160,7 @@ def _startup_warnings(file: str) -> list[str]:
     line_warnings: list[str] = []  # Already reported, under the path that the user typed.
     build_site_config(read_slurm_conf(config.slurm_conf or file), detect_machine(), line_warnings)
     missing = [f"{warning}; {_BLOCKS_START}" for warning in find_script_problems(config)]
+    missing += find_script_warnings(config)
     is_controller, is_node = is_controller_host(config), bool(find_local_nodes(config.nodes, detect_machine().hostname))
     if is_controller or is_node:
         missing += find_unrunnable_programs(config, is_controller=is_controller, is_node=is_node)

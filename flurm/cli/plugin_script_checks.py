@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
 from flurm.aliases import install_aliases
 from flurm.config import Config
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
+from flurm.controller.scripts.lua_runtime import compile_script, source
+from flurm.controller.scripts.lua_source import version_dependent_calls
 from flurm.controller.scripts.permissions import check_script_permissions
 from flurm.util.optional_deps import missing_extra_message
 from flurm.util.os_errors import format_os_error
 
-__all__ = ["find_script_problems"]
+__all__ = ["find_script_problems", "find_script_warnings"]
 
 _JOB_SUBMIT = {"lua": "job_submit.lua", "python": "job_submit.py"}
 
@@ -27,6 +30,29 @@ def find_script_problems(config: Config) -> Iterator[str]:
             yield f"{key}: {format_os_error(error)}"
         if path.suffix == ".lua" and find_spec("lupa") is None:
             yield missing_extra_message(key, "lua")
+
+
+def find_script_warnings(config: Config) -> Iterator[str]:
+    """Yield a message for each place where a site script may not do what its author meant. No script is run."""
+    for _, path in _configured_scripts(config):
+        with suppress(OSError, ImportError):  # `find_script_problems` reports these.
+            if path.suffix == ".lua":
+                yield from _lua_warnings(path, config.lua_version)
+
+
+def _lua_warnings(path: Path, version: str) -> Iterator[str]:
+    """Yield a script's syntax error, or its version-dependent calls if it gets Lua 5.1 by default."""
+    try:
+        _, lua, _ = compile_script(path, version)
+    except ValueError as error:
+        yield f"{error}; the script cannot be loaded"
+        return
+    if not version and lua.lua_version == (5, 1):
+        for line, explanation in sorted(set(version_dependent_calls(source(path)))):
+            yield (
+                f"{path}:{line}: {explanation}; Lua 5.1 is the default, so name the version that the script was "
+                "written for, as in SlurmctldParameters=lua_version=5.3"
+            )
 
 
 def _configured_scripts(config: Config) -> Iterator[tuple[str, Path]]:

@@ -220,6 +220,8 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "allow_user_triggers", FLAG, "allow_user_triggers"),
     *(Parameter("SlurmctldParameters", name, FLAG, name)
       for name in ("cloud_dns", "cloud_reg_addrs", "disable_triggers", "idle_on_node_suspend", "user_resv_delete")),
+    Parameter("SlurmctldParameters", "lua_version", ValueType("5.1 to 5.4", v.one_of("5.1", "5.2", "5.3", "5.4")),
+              "lua_version", note="FLURM only: the Lua version for all site scripts"),
     Parameter("SlurmctldParameters", "max_powered_nodes", COUNT, "max_powered_nodes",
         "the number of powered-up nodes is not limited"),
     Parameter("SlurmctldParameters", "node_reg_mem_percent", _PERCENT, "node_reg_mem_percent", "the default is used"),

@@ -64,6 +64,11 @@ def check_submit_plugins(config: Config) -> None:
     _load_plugins(config)
 
 
+def _plugin_settings(config: Config) -> tuple[object, ...]:
+    """Return the settings whose change requires the job submit plugins to be loaded again."""
+    return config.job_submit_plugins, config.slurm_conf, config.lua_version
+
+
 def _load_plugins(config: Config) -> tuple[SubmitPlugin, ...]:
     """Create the plugins listed in JobSubmitPlugins, in order. Raises ConfigError."""
     return tuple(_load_plugin(name, config) for name in config.job_submit_plugins)
@@ -166,12 +171,7 @@ class SubmitPluginChain:
             if len(self._abandoned) >= MAX_ABANDONED_WORKERS:
                 return None
             worker = self._worker
-            if (
-                worker is None
-                or not worker.is_alive
-                or worker.names != config.job_submit_plugins
-                or worker.source != config.slurm_conf
-            ):
+            if worker is None or not worker.is_alive or worker.settings != _plugin_settings(config):
                 if worker is not None:
                     worker.stop()
                 worker = self._worker = _Worker(config, self._limit_s)
@@ -211,7 +211,7 @@ class _Worker:
 
         Raises ConfigError if a script cannot be loaded.
         """
-        self.names, self.source = config.job_submit_plugins, config.slurm_conf
+        self.names, self.settings = config.job_submit_plugins, _plugin_settings(config)
         self._plugins = _load_plugins(config)
         self._limit_s = limit_s
         self._queue: SimpleQueue[_WorkItem | None] = SimpleQueue()

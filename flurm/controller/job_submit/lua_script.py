@@ -2,7 +2,7 @@
 
 As observed with slurmctld 22.05, a runtime error or a non-numeric result is logged and the request is accepted. A
 script that lacks slurm_job_submit or slurm_job_modify is rejected. Scripts run on Lua 5.1, like Debian's Slurm, or on
-5.4 if 5.1 cannot load them. Requires lupa (the `lua` extra).
+5.4 if 5.1 cannot load them, unless the site sets `lua_version`. Requires lupa (the `lua` extra).
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class LuaScript:
         self._expired: Callable[[], bool] = lambda: False
         text = source(path)
         failure: Exception | None = None
-        for version in VERSIONS:
+        for version in (config.lua_version,) if config.lua_version else VERSIONS:
             try:
                 self._load(version, text)
                 break

@@ -44,16 +44,12 @@ class Script:
         `call` also supplies the `slurm` table, whose log functions write to `writer`. Raises ScriptError or OSError.
         """
         runtimes = import_module("lua_runtime")
-        text, failure = runtimes.source(Path(call["script"])), None
-        for version in runtimes.VERSIONS:
-            self._lupa, self._lua = runtimes.runtime(version)
-            load = self._lua.eval(b"loadstring or load")
-            chunk = load(text, b"@" + os.fsencode(call["script"]))
-            if not isinstance(chunk, tuple):
-                break
-            failure = failure or _text(chunk[1])
-        else:
-            raise ScriptError(failure)
+        try:
+            # A controller that started before FLURM's files were upgraded sends no version.
+            self._lupa, self._lua, chunk = runtimes.compile_script(Path(call["script"]), call.get("lua_version", ""))
+        except ValueError as error:
+            raise ScriptError(error) from error
+        load = self._lua.eval(b"loadstring or load")
         load(call["prelude"].encode(), b"=slurm")(self.to_lua(call["constants"]), writer.log, writer.log_user)
         self.call(chunk)
         for name in ARITY_IN_22_05:

@@ -58,6 +58,7 @@ def build_run_request(
         "arguments": script_call.arguments,
         "files": list(files),
         "packages": _lupa_site_directory(),
+        "lua_version": config.lua_version,
         "prelude": SLURM_TABLE,
         "constants": CONSTANTS | {"CLUSTER_NAME": config.cluster_name, "SLURM_BB_BUSY": "BUSY"},
     }

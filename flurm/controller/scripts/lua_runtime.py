@@ -15,10 +15,11 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-__all__ = ["VERSIONS", "runtime", "source"]
+__all__ = ["VERSIONS", "compile_script", "runtime", "source"]
 
 VERSIONS = ("5.1", "5.4")
-"""Lua versions in the order they are tried. Debian's Slurm uses the first."""
+"""Lua versions in the order they are tried if the site sets none. Debian's Slurm uses the first."""
+_ALL_VERSIONS = ("5.1", "5.2", "5.3", "5.4")
 _POPEN = b"""
 local pipe, close_fd, spawn = ...
 local collectgarbage, io, next, abs = collectgarbage, io, next, math.abs  -- scripts take such names for their own
@@ -90,6 +91,21 @@ def runtime(version: str) -> tuple[Any, Any]:
     return lupa, lua
 
 
+def compile_script(path: Path, version: str) -> tuple[Any, Any, Any]:
+    """Compile a script without running it, and return the lupa module, the runtime and the chunk.
+
+    An empty `version` selects the first that can parse the script. Raises ValueError, OSError or ImportError.
+    """
+    text, failures = source(path), []
+    for candidate in (version,) if version else VERSIONS:
+        lupa, lua = runtime(candidate)
+        chunk = lua.eval(b"loadstring or load")(text, b"@" + os.fsencode(path))
+        if not isinstance(chunk, tuple):
+            return lupa, lua, chunk
+        failures.append(chunk[1].decode(errors="replace"))
+    raise ValueError(failures[0])
+
+
 def source(path: Path) -> bytes:
     """Read a Lua script, stripping a byte order mark and shebang line as Lua does. Raises OSError."""
     return re.sub(rb"\A(\xef\xbb\xbf)?(#[^\n]*)?", b"", path.read_bytes())
@@ -108,7 +124,7 @@ def _export_symbols(version: str) -> bool:
     """
     if _exported.setdefault("version", version) != version:
         return False
-    files = {name: _import_lupa(name).__file__ for name in VERSIONS}
+    files = {name: _import_lupa(name).__file__ for name in _ALL_VERSIONS}
     ctypes.CDLL(files[version], os.RTLD_GLOBAL)
     return True
 

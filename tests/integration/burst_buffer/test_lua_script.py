@@ -51,6 +51,12 @@ def call_lua(directory: Path, function: BufferFunction, text: str, timeout_s: in
     )
 
 
+def test_script_runs_with_configured_lua_version(tmp_path, monkeypatch):
+    monkeypatch.setattr(SITE, "config", BurstBufferSite("SlurmctldParameters=lua_version=5.3").config)
+    text = "function slurm_bb_data_in() return slurm.ERROR, _VERSION end"
+    assert "Lua 5.3" in str(call_lua(tmp_path, BufferFunction.DATA_IN, text))
+
+
 def test_function_receives_job_and_its_log_messages_are_forwarded(tmp_path):
     text = """function slurm_bb_data_in(job, script, uid, gid, info)
         slurm.log_info("of %s", slurm.CLUSTER_NAME)
