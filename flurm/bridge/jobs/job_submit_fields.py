@@ -20,15 +20,13 @@ from flurm.bridge.info.jobs import job_info
 from flurm.bridge.info.partitions import partition_info
 from flurm.bridge.jobs.owner import requested_owner
 from flurm.bridge.jobs.partition_access import client_host
+from flurm.bridge.script_constants import CONSTANTS, ERROR, SUCCESS
 from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.scheduling import LimitKey
 from flurm.core.select.gres_request import TRES_FIELDS
-from protocol import constants
 from protocol.constants import (
-    ALLOC_SID_ADMIN_HOLD,
-    ALLOC_SID_USER_HOLD,
     INFINITE,
     MEM_PER_CPU,
     NICE_OFFSET,
@@ -36,40 +34,20 @@ from protocol.constants import (
     NO_VAL64,
     PartitionFlag,
 )
-from protocol.errno import Errno
 from protocol.messages import JobDescription
 from protocol.schema import Field, If, Scalar, epoch
 
-__all__ = ["CONSTANTS", "JobView", "PluginResult", "Refused", "job_fields", "memory_fields", "partitions_for"]
-
-SUCCESS = 0
-ERROR = -1
-
-CONSTANTS: dict[str, int] = {
-    name: int(getattr(constants, name))
-    for name in (
-        "INFINITE", "INFINITE64", "MEM_PER_CPU", "NICE_OFFSET", "NO_VAL", "NO_VAL16", "NO_VAL64", "NO_VAL8",
-        "SHARED_FORCE",
-    )
-    if hasattr(constants, name)
-}  # fmt: skip
-CONSTANTS |= {
-    "SUCCESS": SUCCESS, "ERROR": ERROR, "FAILURE": ERROR,
-    "ALLOC_SID_ADMIN_HOLD": int(ALLOC_SID_ADMIN_HOLD), "ALLOC_SID_USER_HOLD": int(ALLOC_SID_USER_HOLD),
-    "JOB_SHARED_NONE": 0, "JOB_SHARED_OK": 1, "JOB_SHARED_USER": 2, "JOB_SHARED_MCS": 3,
-}  # fmt: skip
-CONSTANTS |= {
-    f"{prefix}{flag.name}": int(flag)
-    for kind, prefix, names in (
-        (constants.JobFlag, "", ("KILL_INV_DEP", "NO_KILL_INV_DEP", "SPREAD_JOB", "USE_MIN_NODES",
-                                 "GRES_DISABLE_BIND", "GRES_ENFORCE_BIND", "GRES_ALLOW_TASK_SHARING",
-                                 "GRES_MULT_TASKS_PER_SHARING", "GRES_ONE_TASK_PER_SHARING", "STEPMGR_ENABLED")),
-    )
-    for flag in kind
-    if flag.name in names
-}  # fmt: skip
-CONSTANTS |= {f"MAIL_{flag.name}": int(flag) for flag in constants.MailFlag}
-CONSTANTS |= {code.name: int(code) for code in Errno}
+__all__ = [
+    "CONSTANTS",
+    "ERROR",
+    "SUCCESS",
+    "JobView",
+    "PluginResult",
+    "Refused",
+    "job_fields",
+    "memory_fields",
+    "partitions_for",
+]
 
 
 class Refused(Exception):

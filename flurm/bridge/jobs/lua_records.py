@@ -1,4 +1,4 @@
-"""Jobs, partitions and reservations for job_submit.lua, with the names and units of slurmctld 24.11.
+"""Jobs, partitions and reservations for job_submit.lua, with the names and units of slurmctld 26.05.
 
 They are based on the info records of `flurm.bridge.jobs.job_submit_fields`. This module adds the fields that are
 specific to Lua.
@@ -12,6 +12,7 @@ from flurm.bridge.accounting import tres as amounts
 from flurm.bridge.context import Context
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.jobs.job_submit_fields import job_fields, memory_fields, partitions_for
+from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.reservations import flags_to_wire
 from flurm.core.policy import tres
 from flurm.core.policy.effective_limits import find_qos
@@ -20,6 +21,8 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import Reservation
 from flurm.core.select.node_names import compress
 from protocol.constants import NICE_OFFSET, NO_VAL
+from protocol.credential import format_sluid
+from protocol.versions import NEWEST
 
 __all__ = ["job_rec", "part_list", "qos_priority", "read_job_script", "reservations"]
 
@@ -38,6 +41,7 @@ def job_rec(context: Context, job: Job) -> Fields:
     """Return the fields of job_submit.lua's `job_rec` for an existing job, except its script."""
     info, is_allocated = job_fields(context, job), job.allocation is not None
     pending_tasks = job.array.waiting.bit_count() if job.array is not None and job.array.task_id is None else None
+    sluid = format_sluid(sluid_of(job, NEWEST))
     lua_fields = {
         "argc": len(job.script.argv),
         "argv": dict(enumerate(job.script.argv, 1)),
@@ -46,8 +50,10 @@ def job_rec(context: Context, job: Job) -> Fields:
         "max_cpus": info["max_cpus"] or NO_VAL,
         "min_cpus": requested_cpus(job),
         "min_nodes": job.spec.min_nodes,
+        "original_sluid": sluid,
         "resizing": 0,
         "site_factor": info["site_factor"] - NICE_OFFSET,
+        "sluid": sluid,
         "spank_job_env": list(job.spec.spank_environment) or None,
         "spank_job_env_size": len(job.spec.spank_environment),
         "total_cpus": info["num_cpus"] * is_allocated,
@@ -58,9 +64,19 @@ def job_rec(context: Context, job: Job) -> Fields:
         info
         | aliases
         | lua_fields
+        | _switch_fields(job)
         | memory_fields("min", info["pn_min_memory"])
         | _tres_id_strings(context.cluster, job)
     )
+
+
+def _switch_fields(job: Job) -> Fields:
+    """Return when a job began to wait for its --switches, and whether it started while that limit applied."""
+    if not job.spec.req_switch:
+        return {"best_switch": 1, "wait4switch_start": 0}
+    since_s = max(job.eligible_s, job.submit_s)
+    is_met = job.allocation is not None and job.start_s < since_s + job.spec.wait_for_switch_s
+    return {"best_switch": int(is_met), "wait4switch_start": since_s}
 
 
 def _tres_id_strings(cluster: Cluster, job: Job) -> Fields:

@@ -16,12 +16,13 @@ from typing import Any
 import structlog
 
 from flurm.bridge.jobs import lua_records
-from flurm.bridge.jobs.job_submit_fields import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
 from flurm.bridge.sanitize import restore_text
+from flurm.bridge.script_constants import CONSTANTS
 from flurm.config import Config
 from flurm.controller.job_submit.plugins import SubmitRequest
 from flurm.controller.scripts.lua_runtime import VERSIONS, runtime, source
+from flurm.controller.scripts.lua_serializers import add_serializers
 from flurm.util.optional_deps import missing_extra_message
 
 __all__ = ["LuaScript"]
@@ -120,6 +121,7 @@ class LuaScript:
         self._lua, self._error = lua, lupa.LuaError
         load = lua.eval(b"loadstring or load")
         load(SLURM_TABLE.encode(), b"=slurm")(self._table(self._constants), self._log, self._log_user)
+        add_serializers(lupa, lua)
         callbacks = self._job, self._job_ids, self._script, self._reservations, self._qos_priority, self._has_expired
         self._invoke = load(_PRELUDE, b"=slurm")(*callbacks, INSTRUCTIONS_PER_TIMEOUT_CHECK)
         if self._slurm_conf:

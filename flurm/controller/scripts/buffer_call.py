@@ -7,8 +7,8 @@ starts do not see these variables.
 The file named by ANSWER receives one JSON object per line: {"log": level, "text": ...} for each log message, then
 {"failed": ..., "text": ..., "path_file": ...}, or {"error": ...} if the function did not return.
 
-The process starts without site-packages, so it may import only the standard library, lupa and the adjacent
-`lua_runtime`.
+The process starts without site-packages, so it may import only the standard library, lupa, PyYAML and the adjacent
+`lua_runtime` and `lua_serializers`.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ class Script:
             raise ScriptError(error) from error
         load = self._lua.eval(b"loadstring or load")
         load(call["prelude"].encode(), b"=slurm")(self.to_lua(call["constants"]), writer.log, writer.log_user)
+        import_module("lua_serializers").add_serializers(self._lupa, self._lua)
         self.call(chunk)
         for name in ARITY_IN_22_05:
             if self.get_function(f"slurm_bb_{name}") is None:
@@ -167,7 +168,7 @@ def main() -> None:
     writer = ResultWriter(os.environ.pop("ANSWER"))
     call = json.loads(Path(os.environ.pop("CALL")).read_bytes())
     files = {name: os.environ.pop(name) for name in call["files"]}
-    sys.path += [call["packages"], str(Path(__file__).parent)]
+    sys.path += [call["packages"], *call.get("yaml_packages", ()), str(Path(__file__).parent)]
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Programs started by the script expect the default.
     try:
         writer.write(**run_call(call, files, writer))

@@ -13,8 +13,8 @@ from typing import Any
 import structlog
 
 from flurm.bridge.burst_buffer.script_calls import ScriptCall, ScriptResult
-from flurm.bridge.jobs.job_submit_fields import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
+from flurm.bridge.script_constants import CONSTANTS
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
@@ -58,6 +58,7 @@ def build_run_request(
         "arguments": script_call.arguments,
         "files": list(files),
         "packages": _lupa_site_directory(),
+        "yaml_packages": [str(Path(spec.origin).parents[1])] if (spec := find_spec("yaml")) and spec.origin else [],
         "lua_version": config.lua_version,
         "prelude": SLURM_TABLE,
         "constants": CONSTANTS | {"CLUSTER_NAME": config.cluster_name, "SLURM_BB_BUSY": "BUSY"},

@@ -51,10 +51,10 @@ def call_lua(directory: Path, function: BufferFunction, text: str, timeout_s: in
     )
 
 
-def test_script_runs_with_configured_lua_version(tmp_path, monkeypatch):
+def test_script_runs_with_configured_lua_version_and_serializers(tmp_path, monkeypatch):
     monkeypatch.setattr(SITE, "config", BurstBufferSite("SlurmctldParameters=lua_version=5.3").config)
-    text = "function slurm_bb_data_in() return slurm.ERROR, _VERSION end"
-    assert "Lua 5.3" in str(call_lua(tmp_path, BufferFunction.DATA_IN, text))
+    text = "function slurm_bb_data_in() return slurm.ERROR, slurm.to_yaml({_VERSION}) end"
+    assert "- Lua 5.3" in str(call_lua(tmp_path, BufferFunction.DATA_IN, text))
 
 
 def test_function_receives_job_and_its_log_messages_are_forwarded(tmp_path):

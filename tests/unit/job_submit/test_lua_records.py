@@ -152,3 +152,34 @@ def test_part_list_omits_partitions_denied_to_user():
 def test_time_str2mins_returns_error_value_for_invalid_input(run_lua):
     body = 'for _, text in ipairs({30, "90:30", "x1", ""}) do say(slurm.time_str2mins(text)) end'
     assert run_lua(body, JobDescription()) == "30 91 -2 -2"
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ('slurm.to_json({a = {1, 2.5, "é"}, b = false})', '{"a":[1,2.5,"é"],"b":false}'),
+        ("slurm.from_json('{\"a\": [1, null, 7]}').a[3]", "7"),
+        ("slurm.to_yaml({a = {1}})", "a:\n- 1\n"),
+        ('slurm.from_yaml("a: [yes, 1:30]").a[2]', "1:30"),
+        ("slurm.SPREAD_SEGMENTS, slurm.MAIL_JOB_TIME890, slurm.EINPROGRESS", "8796093022208 32 115"),
+        ("#rec.sluid, rec.sluid == rec.original_sluid, rec.best_switch, rec.wait4switch_start", "14 true 1 0"),
+    ],
+)
+def test_script_has_helpers_and_fields_of_26_05(run_lua, expression, expected):
+    assert run_lua(f"say({expression})", JobDescription(), job=1) == expected
+
+
+@pytest.mark.parametrize(
+    "call",
+    ['from_json, "{x"', "from_json, nil", 'from_yaml, "a: ["', "to_json, print", "to_yaml, loop", "to_json, wide"],
+)
+def test_failed_conversion_raises_lua_error(run_lua, call):
+    tables = "local loop, wide = {}, {} loop[1] = loop for _ = 1, 40 do wide = {wide, wide} end"
+    assert run_lua(f"{tables} say(pcall(slurm.{call}))", JobDescription()).startswith("false slurm.")
+
+
+def test_job_record_tells_when_wait_for_switches_began():
+    site = SchedulingSite()
+    job = site.job(site.submit(req_switch=1, wait_for_switch_s=60))
+    record = job_rec(site.context(ALICE), job)
+    assert (record["best_switch"], record["wait4switch_start"]) == (0, site.now_s)
