@@ -8,10 +8,12 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from flurm.aliases import install_aliases
+from flurm.bridge.jobs.gres_spelling import choose_spelling, mixes_spellings
 from flurm.config import Config
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
+from flurm.controller.job_submit.python_hook import python_literals
 from flurm.controller.scripts.lua_runtime import compile_script, source
-from flurm.controller.scripts.lua_source import version_dependent_calls
+from flurm.controller.scripts.lua_source import string_literals, version_dependent_calls
 from flurm.controller.scripts.permissions import check_script_permissions
 from flurm.util.optional_deps import missing_extra_message
 from flurm.util.os_errors import format_os_error
@@ -38,6 +40,22 @@ def find_script_warnings(config: Config) -> Iterator[str]:
         with suppress(OSError, ImportError):  # `find_script_problems` reports these.
             if path.suffix == ".lua":
                 yield from _lua_warnings(path, config.lua_version)
+            if path.stem != "burst_buffer" and not config.gres_spelling:
+                yield from _spelling_warnings(path)
+
+
+def _spelling_warnings(path: Path) -> Iterator[str]:
+    """Yield a warning if a script does not show which spelling of GRES requests it expects."""
+    try:
+        literals = (string_literals if path.suffix == ".lua" else python_literals)(path.read_bytes())
+    except (SyntaxError, ValueError) as error:
+        yield f"{path}: {error}; the script cannot be loaded"
+        return
+    if mixes_spellings(literals):
+        yield (
+            f"{path}: the script contains both `gres:` and `gres/`, and will see only `gres/`; confirm this with "
+            f"SlurmctldParameters=gres_spelling={choose_spelling('', literals).value}, or choose gres_spelling=colon"
+        )
 
 
 def _lua_warnings(path: Path, version: str) -> Iterator[str]:

@@ -85,6 +85,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     launch_parameters: str | None = None
     federation_parameters: str | None = None
     mpi_ports: tuple[int, int] | None = None
+    gres_spelling: str = ""
     lua_version: str = ""
     pmix_library: str = ""
     mpi_default: str | None = None

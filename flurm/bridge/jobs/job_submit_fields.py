@@ -18,6 +18,7 @@ from flurm.bridge.authorization import partitions_denied_to_user
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.info.partitions import partition_info
+from flurm.bridge.jobs.gres_spelling import GresSpelling, respell
 from flurm.bridge.jobs.owner import requested_owner
 from flurm.bridge.jobs.partition_access import client_host
 from flurm.bridge.script_constants import CONSTANTS, ERROR, SUCCESS
@@ -31,6 +32,7 @@ from protocol.constants import (
     MEM_PER_CPU,
     NICE_OFFSET,
     NO_VAL,
+    NO_VAL16,
     NO_VAL64,
     PartitionFlag,
 )
@@ -95,6 +97,13 @@ class JobView:
         `part` is the component's offset in a heterogeneous job, or None for an ordinary job.
         """
         self._record, self._context, self._het_offset = record, context, part
+        self._spelling = GresSpelling.EQUALS
+
+    def with_spelling(self, spelling: GresSpelling) -> JobView:
+        """Return a view of the same job description that shows GRES requests in the given spelling."""
+        view = JobView(self._record, self._context, self._het_offset)
+        view._spelling = spelling
+        return view
 
     def get(self, name: str) -> Any:
         """Return a job description field by its job_submit name. If unset, it is None or a NO_VAL value."""
@@ -123,7 +132,9 @@ class JobView:
         if name in _COUNTS:
             return len(getattr(record, _COUNTS[name]))
         value = getattr(record, _ALIASES.get(name, name), None)
-        return value if isinstance(value, int | str | list) else None
+        if isinstance(value, str):
+            return respell(name, value, self._spelling, 0 if record.cpus_per_task == NO_VAL16 else record.cpus_per_task)
+        return value if isinstance(value, int | list) else None
 
     def _accounting_fields(self) -> dict[str, str]:
         """Return the user's default account and details of the association that the job would now use."""

@@ -220,6 +220,9 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "allow_user_triggers", FLAG, "allow_user_triggers"),
     *(Parameter("SlurmctldParameters", name, FLAG, name)
       for name in ("cloud_dns", "cloud_reg_addrs", "disable_triggers", "idle_on_node_suspend", "user_resv_delete")),
+    Parameter("SlurmctldParameters", "gres_spelling",
+              ValueType("colon, slash or equals", v.one_of("colon", "slash", "equals")), "gres_spelling",
+              note="FLURM only: how site scripts see GRES requests"),
     Parameter("SlurmctldParameters", "lua_version", ValueType("5.1 to 5.4", v.one_of("5.1", "5.2", "5.3", "5.4")),
               "lua_version", note="FLURM only: the Lua version for all site scripts"),
     Parameter("SlurmctldParameters", "max_powered_nodes", COUNT, "max_powered_nodes",

@@ -66,7 +66,7 @@ def check_submit_plugins(config: Config) -> None:
 
 def _plugin_settings(config: Config) -> tuple[object, ...]:
     """Return the settings whose change requires the job submit plugins to be loaded again."""
-    return config.job_submit_plugins, config.slurm_conf, config.lua_version
+    return config.job_submit_plugins, config.slurm_conf, config.lua_version, config.gres_spelling
 
 
 def _load_plugins(config: Config) -> tuple[SubmitPlugin, ...]:
@@ -85,7 +85,9 @@ def _load_plugin(name: str, config: Config) -> SubmitPlugin:
             case "lua":
                 return ScriptPlugin(directory / "job_submit.lua", partial(LuaScript, config=config))
             case "python":
-                return ScriptPlugin(directory / "job_submit.py", PythonHook)
+                return ScriptPlugin(
+                    directory / "job_submit.py", partial(PythonHook, gres_spelling=config.gres_spelling)
+                )
             case "all_partitions":
                 return AllPartitions()
             case "require_timelimit":

@@ -16,6 +16,7 @@ from typing import Any
 import structlog
 
 from flurm.bridge.jobs import lua_records
+from flurm.bridge.jobs.gres_spelling import choose_spelling, respell_fields
 from flurm.bridge.lua import SLURM_TABLE
 from flurm.bridge.sanitize import restore_text
 from flurm.bridge.script_constants import CONSTANTS
@@ -23,6 +24,8 @@ from flurm.config import Config
 from flurm.controller.job_submit.plugins import SubmitRequest
 from flurm.controller.scripts.lua_runtime import VERSIONS, runtime, source
 from flurm.controller.scripts.lua_serializers import add_serializers
+from flurm.controller.scripts.lua_source import run_main_chunk
+from flurm.core.records.jobs import Job
 from flurm.util.optional_deps import missing_extra_message
 
 __all__ = ["LuaScript"]
@@ -97,7 +100,7 @@ class LuaScript:
 
         Raises ValueError if Slurm would reject the script, or ImportError without lupa.
         """
-        self._path, self._slurm_conf = path, config.slurm_conf
+        self._path, self._slurm_conf, self._spelling_setting = path, config.slurm_conf, config.gres_spelling
         self._constants = {**CONSTANTS, "CLUSTER_NAME": config.cluster_name}
         self._request: SubmitRequest | None = None
         self._expired: Callable[[], bool] = lambda: False
@@ -118,7 +121,7 @@ class LuaScript:
             lupa, lua = runtime(version)
         except ImportError as error:
             raise ImportError(missing_extra_message("JobSubmitPlugins=lua", "lua")) from error
-        self._lua, self._error = lua, lupa.LuaError
+        self._lua = lua
         load = lua.eval(b"loadstring or load")
         load(SLURM_TABLE.encode(), b"=slurm")(self._table(self._constants), self._log, self._log_user)
         add_serializers(lupa, lua)
@@ -130,10 +133,8 @@ class LuaScript:
         loader = load(text, b"@" + str(self._path).encode())
         if isinstance(loader, tuple):
             raise ValueError(_text(loader[1]))
-        try:
-            result = loader()
-        except self._error as error:
-            raise ValueError(str(error)) from error
+        result, literals = run_main_chunk(lua, loader)
+        self._spelling = choose_spelling(self._spelling_setting, literals)
         if type(result) in (int, float) and result:
             raise ValueError(f"{self._path}: returned {result:g} when it was loaded")
         for name in (b"slurm_job_submit", b"slurm_job_modify"):
@@ -144,9 +145,9 @@ class LuaScript:
         """Call slurm_job_submit or slurm_job_modify and return its code. Raises TimeoutError at the time limit."""
         self._request, self._expired = request, expired
         partitions = self._table(lua_records.part_list(request.context, request.user_id))
-        record = None if request.job is None else self._table(lua_records.job_rec(request.context, request.job))
+        record = None if request.job is None else self._job_rec(request, request.job)
         name = b"slurm_job_submit" if request.job is None else b"slurm_job_modify"
-        view = request.view
+        view = request.view.with_spelling(self._spelling)
 
         def get_field(name: Any) -> Any:
             """Return a `job_desc` field to job_submit.lua, with nil for an empty list or table."""
@@ -204,7 +205,11 @@ class LuaScript:
         """Implement slurm.jobs[id]."""
         if self._request is None or (job := self._request.context.cluster.jobs.get(job_id or 0)) is None:
             return None
-        return self._table(lua_records.job_rec(self._request.context, job))
+        return self._job_rec(self._request, job)
+
+    def _job_rec(self, request: SubmitRequest, job: Job) -> Any:
+        """Return an existing job as a Lua table."""
+        return self._table(respell_fields(lua_records.job_rec(request.context, job), self._spelling))
 
     def _job_ids(self) -> Any:
         """Return a Lua table of the cluster's sorted job IDs, which is empty before the first request."""

@@ -10,6 +10,7 @@ None to accept the request, or `raise Refused(code, message)` to reject it. `slu
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,12 +18,19 @@ from typing import Any
 
 import structlog
 
+from flurm.bridge.jobs.gres_spelling import choose_spelling, respell_fields
 from flurm.bridge.jobs.job_submit_fields import CONSTANTS, Refused, job_fields, partitions_for
 from flurm.controller.job_submit.plugins import SubmitRequest
 
-__all__ = ["PythonHook"]
+__all__ = ["PythonHook", "python_literals"]
 
 log = structlog.get_logger(__name__)
+
+
+def python_literals(text: bytes) -> list[str]:
+    """Return the contents of a Python script's string literals. Raises SyntaxError or ValueError."""
+    nodes = ast.walk(ast.parse(text))
+    return [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
 
 
 class PythonHook:
@@ -31,7 +39,7 @@ class PythonHook:
     The constructor propagates errors from executing the file, and raises ValueError if it defines neither function.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, gres_spelling: str = "") -> None:
         """Execute the site's job_submit.py at `path`, with `slurm` and `Refused` predefined.
 
         Errors from the file propagate. Raises ValueError if it defines neither job_submit nor job_modify.
@@ -44,9 +52,11 @@ class PythonHook:
             "slurm": slurm,
             "Refused": Refused,
         }
-        exec(compile(path.read_bytes(), str(path), "exec"), self._namespace)  # noqa: S102  # The site's own code.
+        text = path.read_bytes()
+        exec(compile(text, str(path), "exec"), self._namespace)  # noqa: S102  # The site's own code.
         if not {"job_submit", "job_modify"} & self._namespace.keys():
             raise ValueError(f"{path}: neither job_submit nor job_modify is defined")
+        self._spelling = choose_spelling(gres_spelling, python_literals(text))
 
     def run(self, request: SubmitRequest, expired: Callable[[], bool]) -> int:
         """Call job_submit or job_modify, and return 0 or the error code that rejects the request."""
@@ -55,9 +65,11 @@ class PythonHook:
             return 0
         self._request = request
         partitions = partitions_for(request.context, request.user_id)
-        record = () if request.job is None else (job_fields(request.context, request.job),)
+        record = (
+            () if request.job is None else (respell_fields(job_fields(request.context, request.job), self._spelling),)
+        )
         try:
-            function(request.view, *record, partitions, request.context.uid)
+            function(request.view.with_spelling(self._spelling), *record, partitions, request.context.uid)
         except Refused as rejection:
             if rejection.message:
                 request.messages.append(rejection.message)

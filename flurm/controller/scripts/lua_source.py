@@ -1,11 +1,15 @@
-"""Inspection of a Lua script's text, without running it."""
+"""Inspection of a Lua script's text."""
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
 
-__all__ = ["string_literals", "version_dependent_calls"]
+__all__ = ["run_main_chunk", "string_literals", "version_dependent_calls"]
 
 _COMMENT_OR_STRING = re.compile(
     r"""--\[(=*)\[.*?\]\1\] | --[^\n]*
@@ -22,6 +26,26 @@ _VERSION_DEPENDENT = {
     r"""(?::)(read)\s*\(?\s*["'][alLn]""": "needs a format that starts with * in Lua 5.1",
 }
 _PIPE_STATUS = "does not return the exit status of an io.popen command in Lua 5.1"
+_TRACE_FILES = b"""
+local chunk, files, getinfo, sethook, pcall = ..., {}, debug.getinfo, debug.sethook, pcall
+sethook(function() files[getinfo(2, "S").source] = true end, "c")
+local ok, result = pcall(chunk)
+sethook()
+return ok, result, files
+"""
+
+
+def run_main_chunk(lua: Any, chunk: Any) -> tuple[Any, list[str]]:
+    """Run a script's top level. Return its result and the string literals of all files that ran. Raises ValueError."""
+    ok, result, names = lua.eval(b"loadstring or load")(_TRACE_FILES, b"=slurm")(chunk)
+    if not ok:
+        raise ValueError(result.decode(errors="replace") if isinstance(result, bytes) else str(result))
+    literals = []
+    for name in names:
+        with suppress(OSError):  # A script can give a chunk any name.
+            if name.startswith(b"@"):
+                literals += string_literals(Path(os.fsdecode(name[1:])).read_bytes())
+    return result, literals
 
 
 def string_literals(text: bytes) -> list[str]:
