@@ -107,6 +107,8 @@ class FenceClient:
     It is opened at the first fence. `on_failure` is called with the reason if a fence cannot complete.
     """
 
+    connect_timeout_s = CONNECT_TIMEOUT_S
+
     def __init__(self, host: str, secret: bytes, on_failure: Callable[[str], None]) -> None:
         """Start the thread that sends this node's PMIx fence data to `host`, the step's first node.
 
@@ -158,7 +160,7 @@ class FenceClient:
 
         Its candidate ports are retried until the timeout.
         """
-        deadline_s, ports = time.monotonic() + CONNECT_TIMEOUT_S, hub_ports(self._secret)
+        deadline_s, ports = time.monotonic() + self.connect_timeout_s, hub_ports(self._secret)
         while time.monotonic() < deadline_s:
             for port in ports:
                 with contextlib.suppress(OSError), socket.create_connection((self._host, port), AUTH_TIMEOUT_S) as hub:

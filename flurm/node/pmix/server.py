@@ -148,6 +148,13 @@ def _start_library(
     if plan["node_id"] == 0 and len(layout["nodes"]) > 1:
         FenceHub(secret)
     client = FenceClient(layout["hub"], secret, fail)
+    modex = ModexClient(layout, node_of)
+
+    def complete_fence(nodes: int, on_complete: Callable[[bytes], None], data: bytes) -> None:
+        """Deliver the data of a fence. A fence of all nodes shows that they have all started."""
+        if nodes == len(layout["nodes"]):
+            modex.mark_all_started()
+        on_complete(data)
 
     def fence(ranks: list[int], data: bytes, on_complete: Callable[[bytes], None]) -> None:
         """Complete a single-node PMIx fence immediately, or send a wider one to the step's first node."""
@@ -156,7 +163,7 @@ def _start_library(
         if nodes == 1:
             on_complete(data)
         else:
-            client.enter(ranks, nodes, data, on_complete)
+            client.enter(ranks, nodes, data, partial(complete_fence, nodes, on_complete))
 
     def abort(rank: int, status: int, text: str) -> None:
         """Report a task's PMIx abort to srun and to the stepd."""
@@ -174,7 +181,7 @@ def _start_library(
         fence,
         abort,
         on_client_state,
-        ModexClient(layout, node_of, fail).fetch,
+        modex.fetch,
         layout.get("library", ""),
     )
     library.register_namespace(len(plan["tasks"]), _namespace_info(plan, layout, library))
