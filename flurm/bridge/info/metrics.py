@@ -54,6 +54,18 @@ _MEANS = _names("""bf_depth_mean:bf_depth_tot bf_mean_cycle:bf_cycle_tot bf_mean
 _EXITS = _names("""sched_exit_end sched_exit_max_depth sched_exit_max_job_start sched_exit_lic sched_exit_rpc_cnt
     sched_exit_timeout bf_exit_end bf_exit_max_job_start bf_exit_max_job_test bf_exit_state_changed bf_exit_table_limit
     bf_exit_timeout""")
+_SUBJECTS = {
+    "slurm": "Controller statistics",
+    "slurm_account_jobs": "Jobs of the account",
+    "slurm_jobs": "Jobs in the cluster",
+    "slurm_node": "Resources of the node",
+    "slurm_nodes": "Nodes in the cluster",
+    "slurm_partition": "Resources of the partition",
+    "slurm_partition_jobs": "Jobs in the partition",
+    "slurm_partition_nodes": "Nodes in the partition",
+    "slurm_user_jobs": "Jobs of the user",
+}
+"""The start of a metric's HELP text, by the prefix of its name."""
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})
 
 
@@ -66,6 +78,8 @@ def _gauges(prefix: str, names: str, groups: Groups, label: str = "") -> Iterato
     labels = {key: f'{{{label}="{key.translate(_ESCAPES)}"}}' if key else "" for key in groups}
     for suffix, source in backing_off(_names(names).items()):
         name = f"{prefix}_{suffix}".rstrip("_")
+        unit = " (MiB)" if source.startswith("mem") else ""
+        yield f"# HELP {name} {_SUBJECTS[prefix]}: {source.replace('_', ' ')}{unit}\n"
         yield f"# TYPE {name} gauge\n"
         yield from (f"{name}{labels[key]} {values[source]}\n" for key, values in groups.items())
 

@@ -56,8 +56,14 @@ class ProbeService:
         """Answer one request and close its connection."""
         line, _, headers = head.partition(b"\r\n")
         method, _, target = line.decode("latin-1").partition(" ")
-        path = target.partition(" ")[0].partition("?")[0] if method == "GET" else ""
-        if path in ("/livez", "/healthz", "/readyz"):
+        path, _, query = (target.partition(" ")[0] if method == "GET" else "").partition("?")
+        if path == "/readyz" and any(item.partition("=")[0] == "verbose" for item in query.split("&")):
+            checks = {"live": self._is_live(), "accepting requests": is_ready}
+            body = "".join(f"{name}: {'yes' if is_ok else 'no'}\n" for name, is_ok in checks.items())
+            respond(
+                connection, HTTPStatus.OK if all(checks.values()) else HTTPStatus.SERVICE_UNAVAILABLE, body.encode()
+            )
+        elif path in ("/livez", "/healthz", "/readyz"):
             is_ok = self._is_live() and (is_ready or path != "/readyz")
             respond(connection, HTTPStatus.NO_CONTENT if is_ok else HTTPStatus.SERVICE_UNAVAILABLE)
         elif path == "/":
