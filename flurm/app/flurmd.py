@@ -82,6 +82,8 @@ class NodeDaemon:
 
     labels: tuple[str, str, str] = ("", "", "")
     """The Extra, InstanceId and InstanceType with which the node registers."""
+    boot_s: int = 0
+    """The boot time to report instead of the host's (`slurmd -b`), or 0."""
     before_reconfigure: Callable[[], None] | None = None
     """A callback that runs before each reload of the configuration."""
 
@@ -321,7 +323,7 @@ class NodeDaemon:
             joins_with=self._joins_with,
             node_conf=self._node_conf,
         )
-        return structs.replace(settings, labels=self.labels)
+        return structs.replace(settings, labels=self.labels, boot_s=self.boot_s)
 
     def _reloaded_settings(self, running: FlurmdSettings, config: Config) -> FlurmdSettings:
         """Return the new settings, keeping those that need a restart, such as the spool, node name and port."""

@@ -90,7 +90,7 @@ def build_registration(
         threads=hardware.threads_per_core,
         real_memory=hardware.real_memory_mib,
         tmp_disk=hardware.tmp_disk_mib,
-        up_time=host_status.up_time_s,
+        up_time=max(0, now_s - settings.boot_s) if settings.boot_s else host_status.up_time_s,
         hash_val=NO_VAL,
         cpu_load=host_status.cpu_load,
         free_mem=host_status.free_memory_mib,

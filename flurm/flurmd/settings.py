@@ -90,6 +90,8 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     """helpers.conf, with only the programs of this node."""
     labels: tuple[str, str, str] = ("", "", "")
     """The Extra, InstanceId and InstanceType with which the node registers."""
+    boot_s: int = 0
+    """The boot time to report instead of the host's (`slurmd -b`), or 0."""
     pmix_env: dict[str, str] = {}
     pmix_library: str = ""
     serves_http: bool = True

@@ -14,7 +14,9 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import psutil
 import structlog
+from msgspec import structs
 
 from flurm.app.flurmd import NodeDaemon
 from flurm.cli.configless import CONFIGLESS_DIR, ConfiglessCache, find_servers
@@ -36,14 +38,16 @@ from flurm.config import Config, ConfigError
 from flurm.config.drop_in import SYSTEM_SLURM_CONF, load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.hostnames import find_local_nodes
 from flurm.config.roles import ConfigRole
+from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node import slurmd_leftovers
 from flurm.node.daemon_startup import SpoolLockedError
+from flurm.node.gres.conf import describe_device
 from flurm.otp import OtpError
 from flurm.storage import trusted_paths
 from flurm.upgrade import handover
 from flurm.util import systemd
 
-__all__ = ["resolve_node_name", "run"]
+__all__ = ["print_gres", "resolve_node_name", "run"]
 
 DEFAULT_SPOOL_DIR = "/var/spool/slurmd"
 
@@ -57,6 +61,19 @@ def run(options: SlurmdOptions) -> int:
         return _run_daemon(options)
     except (ConfigError, DaemonError, SpoolLockedError, OSError, OtpError) as error:
         return report_fatal_error(SLURMD, error)
+
+
+def print_gres(options: SlurmdOptions) -> int:
+    """Print this node's GRES to stderr, as `slurmd -G` does, and return the exit status."""
+    try:
+        config = _make_config_loader(options, _find_config_cache(options))()
+        joins_with = options.dynamic_conf if options.is_dynamic else None
+        settings = build_flurmd_settings(config, own_uid=os.getuid(), joins_with=joins_with)
+    except (ConfigError, DaemonError, OSError) as error:
+        return report_fatal_error(SLURMD, error)
+    for device in settings.node_gres.devices:
+        print(f"Gres {describe_device(device)} Count={device.count}", file=sys.stderr)
+    return 0
 
 
 def resolve_node_name(config: Config, hostname: str, requested: str | None, *, is_dynamic: bool = False) -> str:
@@ -82,10 +99,7 @@ def _run_daemon(options: SlurmdOptions) -> int:
     """Set up the node daemon as slurmd, serve until it is stopped, and return the exit status."""
     if os.geteuid() != 0:
         print(f"{SLURMD}: not running as root: jobs of other users cannot be started", file=sys.stderr)
-    servers, slurm_conf = options.conf_server, slurm_conf_path(options.slurm_conf)
-    if servers is None and slurm_conf == Path(SYSTEM_SLURM_CONF) and not os.access(slurm_conf, os.F_OK):
-        servers = find_servers()
-    config_cache = ConfiglessCache(servers, CONFIGLESS_DIR) if servers is not None else None
+    slurm_conf, config_cache = slurm_conf_path(options.slurm_conf), _find_config_cache(options)
     read_config = _make_config_loader(options, config_cache)
     config = read_config()
     name, hostname = config.slurmd.node_name, _short_hostname()
@@ -115,6 +129,10 @@ def _run_daemon(options: SlurmdOptions) -> int:
         save_files=config_cache.store_pushed if config_cache is not None else None,
     )
     daemon.labels = options.labels
+    if options.reports_reboot:
+        # The process's start time survives a restart in place. It is truncated twice, and must not precede the request
+        # for the reboot.
+        daemon.boot_s = int(psutil.Process().create_time()) + 2
     pid_file = PidFile(pid_path(config, "SlurmdPidFile", name, hostname))
     if handover.received is not None and not options.systemd:
         pid_file.reacquire(log.warning)
@@ -124,6 +142,14 @@ def _run_daemon(options: SlurmdOptions) -> int:
         return serve_node(daemon, log_file, notify_ready)
     finally:
         pid_file.remove()
+
+
+def _find_config_cache(options: SlurmdOptions) -> ConfiglessCache | None:
+    """Return the cache for the files of a controller, or None if this node has its own slurm.conf."""
+    servers, slurm_conf = options.conf_server, slurm_conf_path(options.slurm_conf)
+    if servers is None and slurm_conf == Path(SYSTEM_SLURM_CONF) and not os.access(slurm_conf, os.F_OK):
+        servers = find_servers()
+    return ConfiglessCache(servers, CONFIGLESS_DIR) if servers is not None else None
 
 
 def _make_config_loader(options: SlurmdOptions, config_cache: ConfiglessCache | None) -> Callable[[], Config]:
@@ -155,9 +181,10 @@ def _make_config_loader(options: SlurmdOptions, config_cache: ConfiglessCache | 
         }
         if config.slurmd_spool_dir is None:
             overrides["slurmd.spool_dir"] = DEFAULT_SPOOL_DIR
-        return load_drop_in(
+        config = load_drop_in(
             slurm_conf, "SlurmdDebug", verbosity=options.verbosity, overrides=overrides, role=ConfigRole.NODE
         )
+        return structs.replace(config, **dict.fromkeys(options.parameters, True))
 
     return read_config
 

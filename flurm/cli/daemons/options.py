@@ -5,7 +5,7 @@ from __future__ import annotations
 import getopt
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -72,6 +72,9 @@ class SlurmdOptions(NamedTuple):
     systemd: bool = False
     labels: tuple[str, str, str] = ("", "", "")
     """The Extra, InstanceId and InstanceType with which the node registers."""
+    reports_reboot: bool = False
+    parameters: tuple[str, ...] = ()
+    """The SlurmdParameters flags that are added to those of slurm.conf."""
 
 
 class DaemonUsageError(Exception):
@@ -79,13 +82,19 @@ class DaemonUsageError(Exception):
 
 
 def parse_daemon_args(
-    argv: Sequence[str], short_options: str, long_options: Sequence[str] = ()
+    argv: Sequence[str],
+    short_options: str,
+    long_options: Sequence[str] = (),
+    unsupported: Mapping[str, str] | None = None,
 ) -> list[tuple[str, str]]:
-    """Parse `argv` into (option, value) pairs as getopt(3) does. Raises DaemonUsageError."""
+    """Parse `argv` into (option, value) pairs as getopt(3) does. Raises DaemonUsageError.
+
+    `unsupported` maps the names of rejected options, without dashes, to their error messages.
+    """
     try:
         options, rest = getopt.getopt(list(argv), short_options, [*long_options, "help"])
     except getopt.GetoptError as error:
-        raise DaemonUsageError(str(error)) from None
+        raise DaemonUsageError((unsupported or {}).get(error.opt, str(error))) from None
     if rest:
         raise DaemonUsageError(f"unexpected argument {rest[0]}")
     return options
@@ -106,7 +115,7 @@ def handle_help_and_version(options: Sequence[tuple[str, str]], usage: str) -> b
         print(usage, end="")
     elif "-h" in flags:  # Slurm's daemons print this to stderr.
         print(usage, end="", file=sys.stderr)
-    elif "-V" in flags:
+    elif flags & {"-V", "--version"}:
         print(VERSION_TEXT)
     else:
         return False

@@ -27,6 +27,7 @@ from flurm.node.gres.host import GpuDriverError
 from protocol.hostlist import HostlistError, expand
 
 __all__ = [
+    "describe_device",
     "expand_setting",
     "format_node_gres",
     "gres_conf_errors",
@@ -148,11 +149,16 @@ def gres_conf_lines(node: str, devices: Sequence[GresDevice]) -> Iterator[str]:
         yield f"NodeName={node} AutoDetect=full"
         return
     for entry in devices:
-        values = {
-            "Type": entry.type, "File" if len(entry.files) == 1 else "MultipleFiles": ",".join(entry.files),
-            "Cores": format_tasks(entry.cores), "Links": entry.links, "Flags": ",".join(entry.flags),
-        }  # fmt: skip
-        yield " ".join([f"NodeName={node} Name={entry.name}", *(f"{key}={v}" for key, v in values.items() if v)])
+        yield f"NodeName={node} {describe_device(entry)}"
+
+
+def describe_device(entry: GresDevice) -> str:
+    """Format a device in the syntax of gres.conf, without its count."""
+    values = {
+        "Type": entry.type, "File" if len(entry.files) == 1 else "MultipleFiles": ",".join(entry.files),
+        "Cores": format_tasks(entry.cores), "Links": entry.links, "Flags": ",".join(entry.flags),
+    }  # fmt: skip
+    return " ".join([f"Name={entry.name}", *(f"{key}={v}" for key, v in values.items() if v)])
 
 
 def _file_sort_key(device: GresDevice) -> str:

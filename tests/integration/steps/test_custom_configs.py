@@ -95,3 +95,12 @@ def test_test_exec_rejects_unexecutable_program_before_allocation():
         assert cluster.client("squeue -h -t all").stdout == ""
         for args in ("true", "-D /usr/bin ./true", "-D /usr bin/true"):
             assert cluster.client(f"{PROGRAMS}/flurm srun {args}").exit == 0, args
+
+
+def test_asynchronous_step_gets_reserved_ports():
+    require_release("26.05")
+    script = "timeout -s KILL 8 srun --async -o ports printenv SLURM_STEP_RESV_PORTS > /dev/null; swait -Q; cat ports"
+    conf = ("SlurmctldParameters=enable_stepmgr", "PrologFlags=Contain", "MpiParams=ports=12000-12001")
+    with FlurmCluster("26.05", conf) as cluster:
+        result = cluster.client(f"salloc -Q --resv-ports=2 sh -c '{script}'", "alice")
+    assert result.stdout == "12000-12001\n", result

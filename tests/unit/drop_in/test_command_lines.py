@@ -7,6 +7,7 @@ import re
 import pytest
 
 from flurm.cli import slurmctld, slurmd
+from flurm.cli.daemons import node
 from flurm.cli.daemons import options as slurm_options
 from flurm.cli.main import main as flurm
 
@@ -59,7 +60,7 @@ def test_invalid_arguments_print_usage_and_exit_1(capsys, module, argv):
 
 @pytest.mark.parametrize("module", [slurmctld, slurmd])
 def test_the_usage_lists_every_option_and_no_other(module):
-    listed = re.findall(r"^  (-\w(?:, -\w)*)(?:, --help)?( [A-Z]+)?  ", module.USAGE, re.M)
+    listed = re.findall(r"^  (-\w(?:, -\w)*)(?:, --help|, --version)?( [A-Z]+)?  ", module.USAGE, re.M)
     letters = {f"{flag[1]}{':' if value else ''}" for flags, value in listed for flag in flags.split(", ")}
     assert letters == set(re.findall(r"\w:?", module.SHORT_OPTIONS))
 
@@ -107,3 +108,29 @@ def test_missing_config_file_is_awaited_then_reported(capsys, write_conf, monkey
     stderr = capsys.readouterr().err
     assert "waiting for it" in stderr
     assert f"fatal: {tmp_path}/nowhere: there is no such file" in stderr
+
+
+def test_slurmd_accepts_the_long_version_option(capsys):
+    assert slurmd.main(["--version"]) == 0
+    assert capsys.readouterr().out.startswith("slurm ")
+
+
+@pytest.mark.parametrize("option", ["-F", "-DFgpu", "--ca-cert-file=ca.pem"])
+def test_slurmd_rejects_unsupported_options_with_a_reason(capsys, option):
+    assert slurmd.main(["-C", option]) == 1
+    assert "is not supported" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "option", ["-c", "-M", "-dx", "--authinfo=ttl=9", "--parameters=config_overrides,l3cache_as_socket"]
+)
+def test_slurmd_warns_about_ignored_options(capsys, option):
+    assert slurmd.main(["-C", option]) == 0
+    assert capsys.readouterr().err.count("is ignored: ") == 1
+
+
+def test_slurmd_parameters_are_added_to_those_of_slurm_conf(write_conf):
+    write_conf(GOOD_CONF + "SlurmdParameters=config_overrides\n")
+    options = slurmd._build_options([("-N", "n1"), ("--parameters", "Shutdown_On_Reboot")])
+    config = node._make_config_loader(options, None)()
+    assert config.config_overrides and config.shutdown_on_reboot
