@@ -95,7 +95,8 @@ class _JobSearch:
             )
         nodes = self._nodes = set(hostlist.expand_untrusted(cond.used_nodes))
         self._matches_nodes = cache(lambda text: not nodes or not nodes.isdisjoint(hostlist.expand(text)))
-        self._owner = cache(self._association_fields)
+        # A cached bound method would form a reference cycle, which leaks if the heap is frozen during the query.
+        self._owners: dict[tuple[str, int, str], Row] = {}
 
     def find_keys(self) -> list[tuple[int, int, str]]:
         """Return `(job id, submit time, cluster)` for the matching job records.
@@ -179,7 +180,8 @@ class _JobSearch:
 
         This also fetches the reservation name and, if requested, the script or environment.
         """
-        owner = self._owner(row["cluster"], row["associd"], row["wckey"] or "")
+        owner_key = row["cluster"], row["associd"], row["wckey"] or ""
+        owner = self._owners.get(owner_key) or self._owners.setdefault(owner_key, self._association_fields(*owner_key))
         job = wire.DbJob(**{name: row[name] for name in _JOB_COLUMNS}, **owner)
         job.state = row["state"] if job.end == NEVER else row["end_state"]
         job.nodes, job.wckey = job.nodes or "None assigned", job.wckey or ""

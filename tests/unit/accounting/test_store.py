@@ -1,5 +1,6 @@
 """Tests of the accounting store: writing events from the outbox to the database, and reading them back."""
 
+import gc
 import random
 import sqlite3
 import time
@@ -341,3 +342,13 @@ def test_start_of_an_old_array_does_not_repeat_the_rollup(harness):
     harness.schedule()
     assert harness.cluster.active and harness.cluster.pending
     assert not harness.store.roll_up(harness.now_s)
+
+
+def test_job_query_is_freed_without_the_cycle_collector(harness):
+    harness.run()
+    gc.disable()
+    try:
+        assert len(harness.sacct()) == 1
+        assert [item for item in gc.get_objects(0) if type(item).__name__ == "_JobSearch"] == []
+    finally:
+        gc.enable()
