@@ -51,8 +51,8 @@ def _is_deselected(item: pytest.Item) -> bool:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    """Split slow test files across workers in a thorough run; otherwise use xdist's scheduler."""
-    if THOROUGH and config.getvalue("dist") == "loadscope":
+    """Replace xdist's `loadscope` scheduler with one that starts slow files first."""
+    if config.getvalue("dist") == "loadscope":
         from tests.support.xdist_scheduler import SlowFilesFirstScheduling
 
         return SlowFilesFirstScheduling(config, log)

@@ -1,13 +1,15 @@
-"""An xdist scheduler that balances a thorough run across workers.
+"""An xdist scheduler that keeps all workers and processors busy.
 
 xdist assigns a whole file or class at a time, starting with those that have the most tests. A file with a few slow
-tests therefore starts last and runs on one worker. This scheduler starts such files first and splits them into batches.
+tests therefore starts last and runs on one worker, and the tests that mostly wait all run at the same time. This
+scheduler starts slow files first, splits them into batches, and mixes the other files in a fixed pseudo-random order.
 """
 
 from __future__ import annotations
 
 import functools
 import itertools
+import zlib
 
 from xdist.scheduler import LoadScopeScheduling
 
@@ -41,6 +43,14 @@ BATCH_SIZES = {
     "compat/power/test_against_slurm.py": 1,
     "compat/spank/test_against_slurm.py": 1,
     "compat/burst_buffer/test_against_slurm.py": 1,
+    "integration/upgrade/test_frozen_logs.py": 1000,
+    "integration/upgrade/test_rolling_from_release.py": 1000,
+    "integration/upgrade/test_frozen_installations.py": 1000,
+    "compat/slurm/test_clients.py": 1000,
+    "integration/upgrade/test_hot_upgrade_refusals.py": 1000,
+    "integration/training/test_torchrun.py": 1000,
+    "simulation/otp/test_against_model.py": 1000,
+    "integration/fault_tolerance/test_fencing.py": 1000,
 }
 """The number of tests per batch for each slow file. Tests in these files must not depend on each other.
 
@@ -70,6 +80,7 @@ class SlowFilesFirstScheduling(LoadScopeScheduling):
         return self._scope_by_test.get(nodeid) or super()._split_scope(nodeid)
 
     def _assign_work_unit(self, node) -> None:
-        if first := next((scope for scope in self._scope_by_test.values() if scope in self.workqueue), None):
-            self.workqueue.move_to_end(first, last=False)
+        slow = next((scope for scope in self._scope_by_test.values() if scope in self.workqueue), None)
+        first = slow or min(self.workqueue, key=lambda scope: zlib.crc32(scope.encode()))
+        self.workqueue.move_to_end(first, last=False)
         super()._assign_work_unit(node)
