@@ -92,6 +92,7 @@ nav:
       - Scripts and plugins:
           - administration/prolog-and-epilog.md
           - administration/job-submit-plugins.md
+          - administration/cli-filter.md
           - administration/spank.md
           - administration/node-features.md
           - administration/burst-buffers.md

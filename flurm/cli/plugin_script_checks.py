@@ -1,4 +1,4 @@
-"""Static checks that the controller can load the site's job_submit and burst buffer scripts."""
+"""Static checks of the site's job_submit, burst buffer and cli_filter scripts."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from flurm.aliases import install_aliases
 from flurm.bridge.jobs.gres_spelling import choose_spelling, mixes_spellings
 from flurm.config import Config
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
+from flurm.config.cli_filter import cli_filter_script_path
 from flurm.controller.job_submit.python_hook import python_literals
 from flurm.controller.scripts.lua_runtime import compile_script, source
 from flurm.controller.scripts.lua_source import string_literals, version_dependent_calls
@@ -26,19 +27,29 @@ _JOB_SUBMIT = {"lua": "job_submit.lua", "python": "job_submit.py"}
 def find_script_problems(config: Config) -> Iterator[str]:
     """Yield a message for each plugin script problem that would keep the controller from starting."""
     for key, path in _configured_scripts(config):
-        try:
-            check_script_permissions(path)
-        except OSError as error:
-            yield f"{key}: {format_os_error(error)}"
-        if path.suffix == ".lua" and find_spec("lupa") is None:
-            yield missing_extra_message(key, "lua")
+        yield from _load_problems(key, path)
+
+
+def _load_problems(key: str, path: Path) -> Iterator[str]:
+    """Yield the reasons why the script of the setting `key` cannot be opened or run."""
+    try:
+        check_script_permissions(path)
+    except OSError as error:
+        yield f"{key}: {format_os_error(error)}"
+    if path.suffix != ".py" and find_spec("lupa") is None:
+        yield missing_extra_message(key, "lua")
 
 
 def find_script_warnings(config: Config) -> Iterator[str]:
     """Yield a message for each place where a site script may not do what its author meant. No script is run."""
-    for _, path in _configured_scripts(config):
-        with suppress(OSError, ImportError):  # `find_script_problems` reports these.
-            if path.suffix == ".lua":
+    paths = [path for _, path in _configured_scripts(config)]
+    if cli_filter := cli_filter_script_path(config):
+        paths.append(cli_filter)
+        for problem in _load_problems("CliFilterPlugins=lua", cli_filter):
+            yield f"{problem}; FLURM's sbatch, salloc and srun will fail on this host"
+    for path in paths:
+        with suppress(OSError, ImportError):  # `_load_problems` reports these.
+            if path.suffix != ".py":
                 yield from _lua_warnings(path, config.lua_version)
             if path.stem != "burst_buffer" and not config.gres_spelling:
                 yield from _spelling_warnings(path)
@@ -47,7 +58,7 @@ def find_script_warnings(config: Config) -> Iterator[str]:
 def _spelling_warnings(path: Path) -> Iterator[str]:
     """Yield a warning if a script does not show which spelling of GRES requests it expects."""
     try:
-        literals = (string_literals if path.suffix == ".lua" else python_literals)(path.read_bytes())
+        literals = (string_literals if path.suffix != ".py" else python_literals)(path.read_bytes())
     except (SyntaxError, ValueError) as error:
         yield f"{path}: {error}; the script cannot be loaded"
         return

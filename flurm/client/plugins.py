@@ -1,8 +1,8 @@
-"""Loading of SPANK plugins in srun (local context), sbatch and salloc (allocator context).
+"""Loading of cli_filter.lua and SPANK plugins in srun (local context), sbatch and salloc (allocator context).
 
 Plugins add options, so they are loaded into the command's process before it parses its arguments. `active_hooks()`
 returns them for the rest of the command. If plugstack.conf lists none, it returns `NO_PLUGINS` and no other SPANK code
-is imported. See docs/administration/spank.md.
+is imported. See docs/administration/spank.md. `active_filter()` likewise returns the site's cli_filter.lua.
 """
 
 from __future__ import annotations
@@ -14,13 +14,20 @@ from typing import TYPE_CHECKING
 from flurm.client.spank_hooks import NO_PLUGINS, SpankHooks
 
 if TYPE_CHECKING:
+    from flurm.client.cli_filter.script import CliFilter
     from flurm.config.records import Config
 
-__all__ = ["COMMANDS", "NO_PLUGINS", "active_hooks", "loaded"]
+__all__ = ["COMMANDS", "NO_PLUGINS", "active_filter", "active_hooks", "loaded"]
 
 COMMANDS = ("salloc", "sbatch", "srun")
 
 _active: list[SpankHooks] = []
+_filters: list[CliFilter] = []
+
+
+def active_filter() -> CliFilter | None:
+    """Return the running command's cli_filter.lua, or None if the site has none."""
+    return _filters[0] if _filters else None
 
 
 def active_hooks() -> SpankHooks:
@@ -30,8 +37,8 @@ def active_hooks() -> SpankHooks:
 
 @contextlib.contextmanager
 def loaded(command: str, config: Config | None) -> Iterator[None]:
-    """Keep the site's SPANK plugins loaded for the duration of the block. Raises CommandError."""
-    if config is None or _active:
+    """Keep the site's plugins loaded for the duration of the block. Raises CommandError."""
+    if config is None or _active or _filters:
         yield
         return
     from flurm.config.plugstack import plugstack_file
@@ -41,7 +48,15 @@ def loaded(command: str, config: Config | None) -> Iterator[None]:
 
         _active.append(load_plugins(command, config))
     try:
+        if config.cli_filter_plugins:
+            from flurm.config.cli_filter import cli_filter_script_path
+
+            if path := cli_filter_script_path(config):
+                from flurm.client.cli_filter.script import CliFilter
+
+                _filters.append(CliFilter(command, path, config, active_hooks()))
         yield
     finally:
+        _filters.clear()
         if _active:
             _active.pop().finish()

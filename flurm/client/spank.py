@@ -6,7 +6,7 @@ import ctypes
 import os
 import sys
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import count, takewhile
 from typing import TYPE_CHECKING
 
@@ -50,7 +50,7 @@ def load_plugins(command: str, config: Config) -> SpankHooks:
     if not (plugin_stack.load(lines, config.slurm_conf or "") and plugin_stack.call("init")):
         message = "Plug-in initialization failed" if command == "srun" else "Failed to initialize plugin stack"
         raise CommandError(f"{command}: error: {message}")
-    _sync_environ()
+    sync_environ()
     return _LoadedSpankHooks(command, plugin_stack)
 
 
@@ -87,6 +87,14 @@ class _LoadedSpankHooks(SpankHooks):
             lines += [" " * _HELP_INDENT + line for line in text]
         return lines
 
+    def options_by_plugin(self, given: Mapping[str, str | None]) -> dict[str, dict[str, str]]:
+        """Return the values of the plugins' options in `given`, by plugin and option name."""
+        values: dict[str, dict[str, str]] = {option.plugin: {} for option in self._by_dest.values()}
+        for dest, option in self._by_dest.items():
+            if dest in given:
+                values[option.plugin][option.name] = given[dest] or "set"
+        return values
+
     def apply_options(self, given: ParsedOptions) -> None:
         """Pass the SPANK plugins their options, then call `slurm_spank_init_post_opt`.
 
@@ -109,7 +117,7 @@ class _LoadedSpankHooks(SpankHooks):
                 raise self._error(f"Invalid --{self._by_dest[dest].name} argument: {argument or NO_ARGUMENT}", 255)
         if not self._stack.call("init_post_opt"):
             raise self._error("Plugin stack post-option processing failed" + "." * (self._command == "srun"))
-        _sync_environ()
+        sync_environ()
 
     def add_to_job(self, job: wire.JobDescription) -> None:
         """Add the SPANK option variables and job control environment to a job submission."""
@@ -137,7 +145,7 @@ class _LoadedSpankHooks(SpankHooks):
         self._context.items = {}
         if not succeeded:
             raise self._error("Failure in local plugin stack")
-        _sync_environ()
+        sync_environ()
         request.spank_job_env = self._job_control_env()
         request.options.items = [
             JobOptionInfo(OPTION_TYPE, f"{option.name}:{option.plugin}", self._context.option_values[option.variable])
@@ -166,8 +174,8 @@ class _LoadedSpankHooks(SpankHooks):
         return CommandError(f"{self._command}: error: {text}", status)
 
 
-def _sync_environ() -> None:
-    """Update `os.environ` with changes that SPANK plugins made through setenv(3) and the like."""
+def sync_environ() -> None:
+    """Update `os.environ` with changes that plugins made through setenv(3) and the like."""
     environ = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
     items = takewhile(lambda entry: entry is not None, (environ[index] for index in count())) if environ else ()
     c_env = {name: value for name, equals, value in (entry.partition(b"=") for entry in items) if name and equals}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from flurm.client.options import Option, ParsedOptions
@@ -22,6 +22,10 @@ class SpankHooks:
     def help_lines(self) -> list[str]:
         """Return the `--help` lines for the plugins' options."""
         return []
+
+    def options_by_plugin(self, given: Mapping[str, str | None]) -> dict[str, dict[str, str]]:
+        """Return the values of the plugins' options in `given`, by plugin and option name."""
+        return {}
 
     def apply_options(self, given: ParsedOptions) -> None:
         """Pass the plugins their options from the parsed command line. Raises CommandError."""

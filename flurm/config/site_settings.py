@@ -85,6 +85,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     launch_parameters: str | None = None
     federation_parameters: str | None = None
     mpi_ports: tuple[int, int] | None = None
+    cli_filter_plugins: str | None = None
+    cli_filter_lua_path: str = ""
     gres_spelling: str = ""
     lua_version: str = ""
     pmix_library: str = ""

@@ -22,7 +22,7 @@ _FIELDS = frozenset({
 _OLD_PREFIX = re.compile(r"gres%?:(?!\s|%s$)")
 _NEW_PREFIX = re.compile(r"gres%?/")
 _COLON_COUNT = re.compile(r"gpu\S*:|:\]|:\(?[%\\]d|^:$")
-_EQUALS_COUNT = re.compile(r"(?<!-)[cg]pu\S*=|\[[^]\s]*=|=\(|^=$")
+_EQUALS_COUNT = re.compile(r"(?<!-)[cg]pu\S*=|\[[^]\s]*=|=\(|=[%\\]d[+*]|^=$")
 
 
 class GresSpelling(Enum):

@@ -54,6 +54,9 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     while command[:1] == [":"]:
         parsed, command = parse("salloc", OPTIONS + plugins.active_hooks().options, command[1:], stop_at_operand=True)
         parsed_components.append(parsed)
+    if cli_filter := plugins.active_filter():
+        env_options = dict(options_from_env(os.environ, OPTIONS))
+        parsed_components = [cli_filter.apply(env_options, item, command) for item in parsed_components]
     parsed = [item for component in parsed_components for item in component]
     plugins.active_hooks().apply_options(parsed)
     log = CommandLog(
@@ -82,6 +85,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     except RpcError as error:
         log.error(error.message)
         raise log.make_error(f"Job submit/allocate failed: {error}") from error
+    if cli_filter:
+        cli_filter.post_submit(allocations[0].job_id)
     if "bell" in options and "no_bell" not in options and sys.stdout.isatty():
         print("\a", end="", flush=True)
     if "no_shell" in options:

@@ -78,6 +78,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         ]
         plugins.active_hooks().apply_options(directives + all_parsed)
     options = _merge_components(component_options)
+    if "wrap" in cli_options and plugins.active_filter():  # The filter may have changed the command.
+        script = _load_script(options, operands)
     CommandLog("sbatch", is_verbose="verbose" in options).dump_options(options)
     requested = cluster_selection.requested_clusters("sbatch", options, controller)
     for option in ("uid", "gid"):
@@ -104,13 +106,16 @@ def _resolve_component_options(script: Script, cli_options: list[dict[str, str |
     components: list[Options] = []
     variables = dict(options_from_env(os.environ))
     external_options = set(variables).union(*cli_options)
-    for text, explicit in zip_longest(split_hetjob_script(script.text), cli_options):
+    for text, given in zip_longest(split_hetjob_script(script.text), cli_options):
+        explicit = given or {}
         defaults = merge_env_options(parse_directives(text or "", script.name, external_options), variables)
-        CommandLog("sbatch").info(memory_conflict_warning(defaults, explicit or {}))
-        inherited = inherited_options(components[-1], defaults | (explicit or {})) if components else {}
+        if cli_filter := plugins.active_filter():
+            explicit = collect_options(cli_filter.apply(defaults, list(explicit.items()), script.argv))
+        CommandLog("sbatch").info(memory_conflict_warning(defaults, explicit))
+        inherited = inherited_options(components[-1], defaults | explicit) if components else {}
         components.append(
             expand_hostfiles(
-                resolve_options(inherited | defaults, explicit or {}), "sbatch", os.environ.get(HOSTFILE_ENV_VAR)
+                resolve_options(inherited | defaults, explicit), "sbatch", os.environ.get(HOSTFILE_ENV_VAR)
             )
         )
     return components
@@ -277,6 +282,8 @@ def _submit(
         raise CommandError("sbatch: error: Batch job submission failed: Unexpected message received")
     for line in (response.job_submit_user_msg or "").splitlines():
         print(f"sbatch: {line}", file=sys.stderr)
+    if cli_filter := plugins.active_filter():
+        cli_filter.post_submit(response.job_id)
     if "parsable" in options:
         print(f"{response.job_id};{cluster_name}" if cluster_name else response.job_id)
     elif "quiet" not in options:

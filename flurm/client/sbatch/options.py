@@ -23,6 +23,7 @@ __all__ = [
     "merge_env_options",
     "options_from_env",
     "resolve_options",
+    "without_overridden",
 ]
 
 _MEMORY_OPTIONS = ("mem", "mem_per_cpu", "mem_per_gpu")
@@ -150,6 +151,15 @@ def inherited_options(previous: Mapping[str, str | None], explicit: Mapping[str,
         for name in group
     ]
     return {name: value for name, value in previous.items() if name in _INHERITED_OPTIONS and name not in overridden}
+
+
+def without_overridden(
+    defaults: Mapping[str, str | None], given: Mapping[str, str | None], program: str
+) -> dict[str, str | None]:
+    """Return the `defaults` that `given` neither sets, under any name, nor excludes. Raises CommandError."""
+    names = {*given, *dict(translate_newer_options(given.items(), program))}
+    groups = _MEMORY_OPTIONS, ("cpus_per_task", "cpus_per_gpu"), *_EXCLUSIVE_PAIRS
+    return _without(defaults, names.union(*(group for group in groups if names.intersection(group))))
 
 
 def memory_conflict_warning(defaults: Mapping[str, str | None], cli_options: Mapping[str, str | None]) -> str | None:

@@ -51,6 +51,9 @@ _SBATCH_ENV_VARS = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "S
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run srun and return the exit status of the tasks."""
     segments = het_components.parse_segments(argv)
+    if cli_filter := plugins.active_filter():
+        env_options = dict(options_from_env(os.environ, OPTIONS))
+        segments = [item._replace(parsed=cli_filter.apply(env_options, item.parsed, item.command)) for item in segments]
     parsed = [item for component in segments for item in component.parsed]
     plugins.active_hooks().apply_options(parsed)
     log = CommandLog("srun", "quiet" in dict(parsed), "verbose" in dict(parsed + options_from_env(os.environ, OPTIONS)))
@@ -197,6 +200,8 @@ class _Srun:
                 completion = wire.StepComplete(item.step_id, 0, item.nnodes - 1, 256)
                 self._controller.request(MessageType.REQUEST_STEP_COMPLETE, completion)
             raise
+        if cli_filter := plugins.active_filter():
+            cli_filter.post_submit(job_id, requests[0].step_id.step_id)
         if requests[1:]:
             het_layout.set_het_offsets(requests, layout, allocs[0].job_id if allocs[1:] else NO_VAL)
         for part_launcher in launchers:

@@ -158,10 +158,17 @@ OTHER_KEYS = (
     *key_group(
         Support.DIFFERS, "FLURM's client commands ignore this setting; it still applies to Slurm's commands",
         Key("BcastParameters", TEXT, "bcast_parameters"),
-        Key("CliFilterParameters", TEXT, "cli_filter_params", since="25.05"),
-        Key("CliFilterPlugins", TEXT, "cli_filter_plugins", compatible=("cli_filter/none",), prefix="cli_filter/none"),
         Key("DataParserParameters", TEXT, "data_parser_parameters", since="23.11"),
         Key("SbcastParameters", TEXT),
+    ),
+    *key_group(
+        Support.DIFFERS, "FLURM's client commands run only the lua plugin; the others still apply to Slurm's commands",
+        Key("CliFilterPlugins", TEXT, "cli_filter_plugins", setting="cli_filter_plugins",
+            compatible=("cli_filter/none", "cli_filter/lua", "lua"), prefix="cli_filter/none"),
+    ),
+    *key_group(
+        Support.SUPPORTED, "",
+        Key("CliFilterParameters", TEXT, "cli_filter_params", since="25.05"),
     ),
     *key_group(
         Support.DIFFERS,

@@ -134,6 +134,7 @@ PARAMETERS = (
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
     Parameter("AuthInfo", "ttl", TTL, "munge_ttl"),
     Parameter("AuthInfo", "use_client_ids", FLAG, "use_client_ids"),
+    Parameter("CliFilterParameters", "cli_filter_lua_path", TEXT, "cli_filter_lua_path"),
     Parameter("MpiParams", "pmix_library", TEXT, "pmix_library", note="FLURM only: the path of libpmix on the nodes"),
     Parameter("MpiParams", "ports", ValueType("first-last", _parse_ports), "mpi_ports", "no ports are reserved"),
     *_flags("MpiParams", "disable_slurm_hydra_bootstrap", Support.NO_EFFECT, "FLURM sets no Hydra variables"),

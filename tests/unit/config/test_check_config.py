@@ -20,7 +20,7 @@ from tests.support.config.config_files import run_check
     ("file", "line"),
     [
         ("slurm.conf", "SwitchType=switch/hpe_slingshot"),
-        ("slurm.conf", "CliFilterPlugins=lua"),
+        ("slurm.conf", "CliFilterPlugins=syslog"),
         ("slurm.conf", "AcctGatherProfileType=acct_gather_profile/hdf5"),
         ("slurm.conf", "LaunchParameters=use_interactive_step,enable_nss_slurm"),
         ("slurm.conf", "NamespaceType=namespace/linux"),
