@@ -29,7 +29,7 @@ import structlog
 from actors.tracer import TRACER, SpanBatch
 from flurm.bridge.cluster_config import may_have_stale_nodes
 from flurm.bridge.nodes.health_reports import nodes_to_check
-from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, launches_prologs
+from flurm.bridge.nodes.prologs_health_checks import health_check_schedule, is_check_due_after_boot, launches_prologs
 from flurm.config.select_types import select_type_warning
 from flurm.controller import messages as m
 from flurm.controller.agent import node_probes, node_rpcs
@@ -194,7 +194,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.signals = SignalQueues()
         state.prober = FailureProber()
         may_be_stale = self._is_managed and may_have_stale_nodes(cluster, self.now_s())
-        state.unnotified = set(cluster.nodes if may_be_stale else ())
+        state.unnotified = set(cluster.nodes if may_be_stale or self.system.env.config.reconfig_on_restart else ())
         state.time_limits = TimeLimitUpdates()
         effects: tuple[Effect, ...] = ()
         with self._failures.guard("resuming node requests after a leader change"):
@@ -401,6 +401,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _accept_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
         """Propose a node registration, even if the checks before and after it keep failing."""
         name = command.name
+        node = self._cluster().nodes.get(name)
         with self._failures.guard("processing node registrations"):
             context, held = self._context(), state.held.get(name)
             self._feed(name, events.RegistrationAccepted(command, held.command if held else None), context, state)
@@ -413,6 +414,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
         )
         with self._failures.guard("handling lost job launches"):
             self._feed(name, events.RegistrationProposed(command), self._context(), state)
+        with self._failures.guard("scheduling node health checks"):
+            # The check starts after the proposal, so that the registration cannot undo a drain by the check.
+            if is_check_due_after_boot(self.system.env.config, node, command.facts.boot_s):
+                self._start_task(node_rpcs.AgentTask(node_rpcs.TaskKind.HEALTH, name), state)
 
     def _reply_to_deferred(self, deferred: liveness_effects.DeferRegistration, reply_to: Sender, state: State) -> None:
         """Acknowledge a node registration that must be verified first, or delay the reply.

@@ -91,7 +91,8 @@ class Registrar(GenServer[NodeEnvironment]):
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
         """Run the node's health check, then register with the controller for the first time."""
-        self.system.env.maintenance.run_health_check()
+        if state.settings.checks_health_at_start:
+            self.system.env.maintenance.run_health_check()
         self._register(state)
         return NoReply(state)
 

@@ -15,7 +15,8 @@ from flurm.config import ConfigError
 from flurm.config.cpu_bind import has_conflicting_bindings
 from flurm.config.debug_levels import from_slurm_level
 from flurm.config.from_slurm import parse_node_line
-from flurm.config.records import NodeConfig
+from flurm.config.power_actions import controller_reboot_program, find_action
+from flurm.config.records import NodeConfig, PowerActionConfig
 from flurm.core.commands import (
     CreateNodes,
     CreatePartition,
@@ -154,17 +155,36 @@ def _find_gres_shortage(gres: str, names: str, context: Context) -> str | None:
 
 
 def reboot_nodes(record: wire.RebootRequest, context: Context) -> Action:
-    """Handle REQUEST_REBOOT_NODES (`scontrol reboot [ASAP] [nextstate=] [reason=] NODES`)."""
+    """Handle REQUEST_REBOOT_NODES (`scontrol reboot [ASAP] [nextstate=] [reason=] [action=] NODES`)."""
+    action = find_action(context.config, record.power_action_name)
+    if record.power_action_name and action is None:
+        return Rejected(Refusal.INVALID_POWER_ACTION)
+    names = expand_node_sets(record.node_list, context)
+    if action and (refusal := _check_power_action(action, names, context.cluster)):
+        return refusal
     return unsupported.check_supported(record, context.cluster.settings) or to_job_manager(
         RebootNodes(
             now_s=context.now_s,
             user_id=context.uid,
-            names=expand_node_sets(record.node_list, context),
+            names=names,
             asap=bool(record.flags & RebootFlag.ASAP),
             next_state=_NEXT_STATES.get(record.next_state),
             reason=record.reason or None,
+            action=action.name if action else None,
+            controller_program=controller_reboot_program(context.config, record.power_action_name),
         )
     )
+
+
+def _check_power_action(action: PowerActionConfig, names: str, cluster: Cluster) -> Rejected | None:
+    """Reject a reboot action that an older controller or node daemon would replace with RebootProgram."""
+    if not capabilities.supports_power_actions(cluster):
+        return Rejected(Refusal.INVALID_POWER_ACTION, "power actions need machine version 6; upgrade all controllers")
+    for name in known_nodes(cluster, names) or ():
+        facts = cluster.nodes[name].facts
+        if action.runs_on_node and facts and 0 < facts.protocol_version < Version.V26_05:
+            return Rejected(Refusal.INVALID_POWER_ACTION, f"the daemon of {name} is too old to run power actions")
+    return None
 
 
 _CONFLICTING_CPU_BIND = Rejected(

@@ -18,6 +18,7 @@ from flurm.config.burst_buffer import burst_buffer_settings
 from flurm.config.cpu_bind import parse_cpu_bind
 from flurm.config.mcs import build_mcs_settings
 from flurm.config.power import build_power_saving
+from flurm.config.power_actions import controller_reboot_program
 from flurm.config.reconfigure import check_utf8
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.scheduling import build_scheduling_settings
@@ -150,7 +151,7 @@ def _build_settings(config: Config) -> Settings:
         epilog_limit_s=config.epilog_limit_s,
         mail_program=config.mail_prog or DEFAULT_MAIL_PROGRAM,
         resume_timeout_s=config.resume_timeout or _MAX_RESUME_TIMEOUT_S,
-        reboot_program=config.reboot_program if config.reboot_from_controller else None,
+        reboot_program=controller_reboot_program(config, config.reboot_program),
         user_triggers=config.allow_user_triggers,
         cpus_per_gpu=config.def_cpu_per_gpu,
         memory_per_gpu_mib=config.def_mem_per_gpu,
@@ -216,6 +217,7 @@ def node_from_config(node: NodeConfig, index: int, now_s: int) -> Node:
         system_memory_mib=node.mem_spec_limit_mib,
         topology=node.topology or None,
         configured_topology=node.topology or None,
+        suspend_time_s=node.suspend_time,
     )
     return with_system_cores(record, node.core_spec_count, node.cpu_spec_list)
 

@@ -37,8 +37,6 @@ def _is_set(number: int) -> bool:
     return number != NO_VAL16
 
 
-_POWER_ACTION = UnsupportedOption("power_action_name", "named power actions")
-
 UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
     wire.JobDescription: (
         UnsupportedOption("container_id", "--container-id"),
@@ -57,12 +55,11 @@ UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
     ),
     wire.NodeUpdate: (
         UnsupportedOption("cert_token", "CertToken"),
-        _POWER_ACTION,
+        UnsupportedOption("power_action_name", "choosing a power action for a power-up or power-down"),
     ),
     wire.RebootRequest: (
         UnsupportedOption("features", "changing node features on reboot"),
         UnsupportedOption("flags", "forced reboots", int(RebootFlag.FORCE)),
-        _POWER_ACTION,
     ),
 }
 

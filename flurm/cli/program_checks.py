@@ -18,6 +18,7 @@ from flurm.aliases import install_aliases
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
 from flurm.bridge.name_service import uid_of
 from flurm.config import Config
+from flurm.config.power_actions import find_action
 from flurm.config.slurmconf.cluster_keys import CLUSTER_KEYS
 from flurm.config.slurmconf.value_types import PROGRAM, PROGRAMS
 from flurm.console.sanitize import sanitize_text
@@ -39,6 +40,11 @@ def find_unrunnable_programs(config: Config, *, is_controller: bool, is_node: bo
 
     On a host that is neither controller nor node, only srun's programs are checked.
     """
+    for action in config.power_actions.values():
+        if is_node if action.runs_on_node else is_controller:
+            uid = _uid_to_check(config, "PowerAction", on_nodes=action.runs_on_node)
+            for problem in _find_problems("PowerAction", action.argv[0], uid, on_nodes=action.runs_on_node):
+                yield sanitize_text(f"PowerAction={action.name} cannot be run on this host: {problem}")
     for key, text in _configured_programs(config):
         on_nodes = key in _NODE_KEYS and not (key == "RebootProgram" and config.reboot_from_controller)
         if not ((is_node if on_nodes else is_controller) or (key in _SRUN_KEYS and not is_controller)):
@@ -56,7 +62,7 @@ def _configured_programs(config: Config) -> Iterator[tuple[str, str]]:
         if key.kind in (PROGRAM, PROGRAMS) or key.name in _SRUN_KEYS or is_script:
             value = getattr(node_programs if key.name in ("Prolog", "Epilog") else config, key.setting)
             for text in value if key.kind is PROGRAMS else [value]:
-                if text and text.lower() != "none" and text != DEFAULT_MAIL_PROGRAM:
+                if text and text.lower() != "none" and text != DEFAULT_MAIL_PROGRAM and not find_action(config, text):
                     yield key.name, text
 
 

@@ -14,7 +14,14 @@ import flurm.config.nodes as nodes
 import flurm.config.settings as settings
 from flurm.config.errors import ConfigError, closest_match
 from flurm.config.machine import Machine
-from flurm.config.records import Config, ControllerAddress, NodeConfig, NodeSetConfig, PartitionConfig
+from flurm.config.records import (
+    Config,
+    ControllerAddress,
+    NodeConfig,
+    NodeSetConfig,
+    PartitionConfig,
+    PowerActionConfig,
+)
 from flurm.config.roles import ConfigRole
 from flurm.config.show_cgroup import read_cgroup_settings
 from flurm.config.site_settings import SiteSettings
@@ -64,7 +71,7 @@ def build_site_config(
     with errors:
         _check_job_id_range(values, effective)
     with errors:
-        _reject_power_action_references(conf, effective)
+        values["power_actions"] = _parse_power_actions(conf, effective)
     controllers = _parse_controllers(conf, values.get("slurmctld_port", 6817))
     if not values.get("enable_ipv6"):
         warnings += _ipv6_warnings(controllers)
@@ -257,12 +264,23 @@ def _check_job_id_range(values: Mapping[str, Any], effective: Mapping[str, Setti
         raise setting.error(f"MaxJobId ({highest}) must not be less than FirstJobId ({lowest})")
 
 
-def _reject_power_action_references(conf: ParsedFile, effective: Mapping[str, Setting]) -> None:
-    """Raise ConfigError if a key such as ResumeProgram names a PowerAction, which FLURM cannot run."""
-    actions = {record.name.value for record in conf.records["PowerAction"]}
-    for key in ("RebootProgram", "ResumeFailProgram", "ResumeProgram", "SuspendProgram"):
-        if key in effective and effective[key].value in actions:
-            raise effective[key].error(f"FLURM does not run named power actions; set {key} to a program path")
+def _parse_power_actions(conf: ParsedFile, effective: Mapping[str, Setting]) -> dict[str, PowerActionConfig]:
+    """Return the PowerAction lines by lower-case name. Raises ConfigError."""
+    actions: dict[str, PowerActionConfig] = {}
+    for record in conf.records["PowerAction"]:
+        name, location = record.name.value, (record.text("Location") or "").lower()
+        argv = tuple((record.text("Program") or "").split())  # As in Slurm, quotes do not group arguments.
+        if location not in ("slurmctld", "slurmd") or not argv:
+            raise record.name.error("a power action needs a Program, and Location=slurmctld or Location=slurmd")
+        if name.lower() in actions:
+            raise record.name.error(f"power action {name} is defined more than once")
+        actions[name.lower()] = PowerActionConfig(name, argv, runs_on_node=location == "slurmd")
+    for key in ("ResumeFailProgram", "ResumeProgram", "SuspendProgram"):
+        if key in effective and (action := actions.get(effective[key].value.lower())) and action.runs_on_node:
+            raise effective[key].error(
+                f"nodes run power actions only for reboots; set {key} to a path or an action with Location=slurmctld"
+            )
+    return actions
 
 
 def _parse_controllers(conf: ParsedFile, default_port: int) -> tuple[ControllerAddress, ...]:

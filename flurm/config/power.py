@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flurm.config.errors import ConfigError
+from flurm.config.power_actions import to_stored_program
 from flurm.config.records import Config
 from flurm.core.records.power import EXCLUDABLE_STATES, POWER_SAVING_OFF, PowerSaving, SuspendExclusions
 from flurm.core.records.record import UNLIMITED
@@ -13,14 +14,14 @@ __all__ = ["build_power_saving", "check_power_saving"]
 def build_power_saving(config: Config) -> PowerSaving | None:
     """Return the power saving settings, or None if power saving is disabled.
 
-    It requires ResumeProgram, SuspendProgram and a SuspendTime on the cluster or a partition.
+    It requires ResumeProgram, SuspendProgram and a SuspendTime on the cluster, a partition or a node.
     """
     if not (config.resume_program and config.suspend_program and _has_suspend_time(config)):
         return None
     return PowerSaving(
-        resume_program=config.resume_program,
-        suspend_program=config.suspend_program,
-        resume_fail_program=config.resume_fail_program,
+        resume_program=to_stored_program(config, config.resume_program),
+        suspend_program=to_stored_program(config, config.suspend_program),
+        resume_fail_program=config.resume_fail_program and to_stored_program(config, config.resume_fail_program),
         suspend_time_s=UNLIMITED if config.suspend_time is None else config.suspend_time,
         suspend_timeout_s=config.suspend_timeout,
         resume_rate=config.resume_rate,
@@ -68,5 +69,6 @@ def check_power_saving(config: Config, warnings: list[str]) -> None:
 
 
 def _has_suspend_time(config: Config) -> bool:
-    """Return whether the cluster or any partition has a finite SuspendTime."""
-    return not {config.suspend_time, *(partition.suspend_time for partition in config.partitions)} <= {None, UNLIMITED}
+    """Return whether the cluster, a partition or a node has a finite SuspendTime."""
+    times = {partition.suspend_time for partition in config.partitions} | {node.suspend_time for node in config.nodes}
+    return not {config.suspend_time, *times} <= {None, UNLIMITED}

@@ -51,6 +51,15 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     tres_weights: str | None = None
     restricted_cores_per_gpu: int | None = None
     topology: str | None = None
+    suspend_time: int | None = None
+
+
+class PowerActionConfig(msgspec.Struct, frozen=True):
+    """A PowerAction: a named reboot or power saving program with its leading arguments."""
+
+    name: str
+    argv: tuple[str, ...]
+    runs_on_node: bool
 
 
 class NodeSetConfig(msgspec.Struct, frozen=True):
@@ -317,6 +326,8 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     nodes: tuple[NodeConfig, ...] = ()
     node_defaults: dict[str, str] = {}
     """The NodeName=DEFAULT values in effect at the end of slurm.conf, for nodes that are created or join later."""
+    power_actions: dict[str, PowerActionConfig] = {}
+    """The PowerAction lines by lower-case name."""
     node_sets: dict[str, NodeSetConfig] = {}
     partitions: tuple[PartitionConfig, ...] = ()
     partition_defaults: dict[str, str] = {}

@@ -204,6 +204,7 @@ NODE = (
     Key("cpu_bind", v.text),
     Key("tres_weights", v.text),
     Key("restricted_cores_per_gpu", UINT16),
+    Key("suspend_time", v.seconds_or_never),
     Key("topology", v.text),
 )
 

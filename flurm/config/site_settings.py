@@ -214,6 +214,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     over_memory_kill: bool = False
     enable_expedited_requeue: bool = False
     reboot_from_controller: bool = False
+    reconfig_on_restart: bool = False
     requeue_delay: int | None = None
     requeue_setup_env_fail: bool = False
     rl_bucket_size: int = 30

@@ -732,6 +732,9 @@ class RebootNodes(Command, frozen=True):
     next_state: str | None = None
     """The state after the reboot: "resume", "down", or None to keep the previous state."""
     reason: str | None = None
+    action: str | None = None
+    controller_program: str | None = None
+    """The PowerAction that replaces RebootProgram, and its program if the controller runs it."""
 
 
 class RebootTick(Command, frozen=True, tag="LookAtReboots"):

@@ -35,7 +35,7 @@ _ADDRESS_FIELDS = ("hostname", "address")
 _DEFINITION_FIELDS = (
     "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
     "real_memory_mib", "tmp_disk_mib", "weight", "features", "active_features", "gres", "system_cores",
-    "system_memory_mib", "cpu_bind", "bcast_address", "configured_topology",
+    "system_memory_mib", "cpu_bind", "bcast_address", "configured_topology", "suspend_time_s",
 )  # fmt: skip
 CONFIGURED_NODE_FIELDS = _DEFINITION_FIELDS + _ADDRESS_FIELDS
 """The fields of a node that a changed configuration overwrites."""

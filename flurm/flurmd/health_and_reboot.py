@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import threading
 from collections.abc import Callable
@@ -77,16 +78,20 @@ class NodeMaintenance:
         finally:
             self._builtin_checking.release()
 
-    def reboot(self, features: str) -> None:
-        """Start RebootProgram with flurmd's environment, passing any features requested for the next boot."""
-        programs = self._settings().programs
-        if not programs.reboot:
+    def reboot(self, features: str, action: str | None = None) -> None:
+        """Start a power action or RebootProgram with flurmd's environment, passing any features for the next boot."""
+        settings = self._settings()
+        programs = settings.programs
+        argv = settings.power_actions.get((action or programs.reboot).lower())
+        if action and not argv:
+            log.error("cannot reboot the node: its slurm.conf has no such PowerAction for slurmd", action=action)
+            return
+        if not (program := shlex.join(("exec", *argv)) if argv else programs.reboot):
             log.error("cannot reboot the node: RebootProgram is not set")
             return
-        log.info("reboot requested; running RebootProgram", program=programs.reboot, features=features)
+        log.info("reboot requested; running RebootProgram", program=program, features=features)
         background_thread(
-            "reboots the node",
-            partial(_run_reboot_program, programs.reboot, features, programs.slurm_conf, self._settings().node_name),
+            "reboots the node", partial(_run_reboot_program, program, features, programs.slurm_conf, settings.node_name)
         ).start()
 
 

@@ -244,10 +244,11 @@ def _reboot(exchange: RpcExchange, system: NodeSystem) -> None:
     """Run RebootProgram, which is expected to stop this daemon. The controller expects no reply."""
     record: RebootRequest | None = exchange.record
     features = record.features or "" if record is not None else ""
-    background_thread("reboots the node", lambda: _change_features_and_reboot(features, system)).start()
+    action = record.power_action_name if record is not None else None
+    background_thread("reboots the node", lambda: _change_features_and_reboot(features, action, system)).start()
 
 
-def _change_features_and_reboot(features: str, system: NodeSystem) -> None:
+def _change_features_and_reboot(features: str, action: str | None, system: NodeSystem) -> None:
     helpers, names = system.env.settings.feature_helpers, tuple(filter(None, features.split(",")))
     if helpers is not None:
         if not feature_helpers.activate(helpers, names):
@@ -255,7 +256,7 @@ def _change_features_and_reboot(features: str, system: NodeSystem) -> None:
         if helpers.features.issuperset(names) and helpers.are_rebootless(names):
             system.cast(m.REGISTRAR, m.REGISTER)
             return
-    system.env.maintenance.reboot(features)
+    system.env.maintenance.reboot(features, action)
     if system.env.settings.shuts_down_on_reboot:
         system.env.shutdown()
 

@@ -86,6 +86,9 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     topology: dict[str, str] = {}
     """The environment variables that give the node's position in the switch tree."""
     shuts_down_on_reboot: bool = False
+    power_actions: dict[str, tuple[str, ...]] = {}
+    """The command of each PowerAction with Location=slurmd, by lower-case name."""
+    checks_health_at_start: bool = True
     feature_helpers: HelperSettings | None = None
     """helpers.conf, with only the programs of this node."""
     labels: tuple[str, str, str] = ("", "", "")
@@ -153,6 +156,8 @@ def build_flurmd_settings(
         join_keys=dynamic.explicit_keys,
         core_cpus=_core_cpus(config, slurmd, name),
         shuts_down_on_reboot=config.shutdown_on_reboot,
+        power_actions={key: action.argv for key, action in config.power_actions.items() if action.runs_on_node},
+        checks_health_at_start="reboot_only" not in config.health_check_node_state,
         feature_helpers=_own_helpers(config.feature_helpers, name),
         pmix_env=_read_pmix_env(Path(program_settings(config).conf_dir, MPI_CONF.file)),
         pmix_library=config.pmix_library,

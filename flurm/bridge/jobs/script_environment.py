@@ -18,11 +18,12 @@ from flurm.bridge.info.requested import SPLIT_SHARING_MODES, job_sharing_mode
 from flurm.bridge.info.resources import cpu_groups
 from flurm.bridge.nodes.power_saving import oversubscribe_name, resume_file
 from flurm.bridge.sanitize import restore_text
+from flurm.config.power_actions import find_stored_action
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
-from flurm.core.scripts.prolog_epilog import MAIL, POWER, RESERVATION, RESUME, TRIGGER
+from flurm.core.scripts.prolog_epilog import MAIL, POWER, REBOOT, RESERVATION, RESUME, TRIGGER
 from protocol.constants import JobExclusive
 from protocol.hostlist import expand, fold, fold_sorted
 from protocol.spank import sanitize_control_env
@@ -40,14 +41,18 @@ def build_script_request(run: ProgramRun, index: int, cluster: Cluster, config: 
     """
     environment, names = _job_variables(run.job, cluster) if run.job is not None else ({}, {})
     environment |= dict(run.variables)
-    if run.kind in (TRIGGER, RESERVATION, *POWER) and config.slurm_conf:
+    action = find_stored_action(config, run.programs[index]) if run.kind in (REBOOT, *POWER) else None
+    argv = action.argv if action else _program_argv(run, index)
+    if (action or run.kind in (TRIGGER, RESERVATION, *POWER)) and config.slurm_conf:
         environment["SLURM_CONF"] = config.slurm_conf
-    if run.kind in POWER:
-        run = run.with_(arguments=(fold(expand(run.arguments[0])),))  # Use Slurm's hostlist notation.
+    if action or run.kind in POWER:
+        run = run.with_(
+            arguments=(fold(expand(run.arguments[0])), *run.arguments[1:])
+        )  # Use Slurm's hostlist notation.
         environment["PATH"] = os.environ.get("PATH", os.defpath)
     return {
         "run": run.id,
-        "argv": [_to_c_string(arg) for arg in (*_program_argv(run, index), *run.arguments)],
+        "argv": [_to_c_string(arg) for arg in (*argv, *run.arguments)],
         "env": {name: _to_c_string(value) for name, value in environment.items()},
         "names": names,
         "files": {"SLURM_RESUME_FILE": resume_file(cluster, run.arguments[0])} if run.kind == RESUME else {},

@@ -130,7 +130,10 @@ def build_notify(job_id: int, text: str) -> wire.JobNotify:
 def build_reboot(node: Node) -> wire.RebootRequest:
     """Build the REQUEST_REBOOT_NODES record for one node."""
     features = ",".join(node.job_boot.features) if node.job_boot else ""
-    return wire.RebootRequest(features=features or None, next_state=NO_VAL, node_list=node.name, reason=node.reason)
+    action = node.reboot.action if node.reboot and not node.job_boot else None
+    return wire.RebootRequest(
+        features=features or None, next_state=NO_VAL, node_list=node.name, reason=node.reason, power_action_name=action
+    )
 
 
 def _wire_state(job: Job) -> int:

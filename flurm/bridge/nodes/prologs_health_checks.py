@@ -14,7 +14,13 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 
-__all__ = ["HealthCheckSchedule", "awaits_prologs", "health_check_schedule", "launches_prologs"]
+__all__ = [
+    "HealthCheckSchedule",
+    "awaits_prologs",
+    "health_check_schedule",
+    "is_check_due_after_boot",
+    "launches_prologs",
+]
 
 
 def launches_prologs(config: Config) -> bool:
@@ -80,11 +86,17 @@ class HealthCheckSchedule(NamedTuple):
 
 
 def health_check_schedule(config: Config) -> HealthCheckSchedule:
-    """Build the configured schedule. The default state is ANY; START_ONLY disables periodic checks."""
+    """Build the configured schedule. The default state is ANY; START_ONLY and REBOOT_ONLY disable it."""
     states = config.health_check_node_state - {"cycle"} or frozenset({"any"})
-    is_enabled = config.health_check_program is not None and "start_only" not in states
+    is_enabled = config.health_check_program is not None and not states & {"start_only", "reboot_only"}
     interval_s = config.health_check_interval if is_enabled else 0
     return HealthCheckSchedule(interval_s, states, "cycle" in config.health_check_node_state)
+
+
+def is_check_due_after_boot(config: Config, node: Node | None, boot_s: int) -> bool:
+    """Return whether REBOOT_ONLY is set and a node that registers with this boot time completes a reboot."""
+    reboot = node and (node.job_boot or node.reboot)
+    return reboot is not None and 0 < reboot.issued_s < boot_s and "reboot_only" in config.health_check_node_state
 
 
 def _health_check_states(node: Node) -> frozenset[str]:

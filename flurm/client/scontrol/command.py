@@ -135,10 +135,10 @@ def _takeover(args: list[str], controller: Callable[[], ControllerClient]) -> in
 def _reboot(args: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run `scontrol reboot`.
 
-    Fails without a RebootProgram, since the nodes would go down and never return.
+    Fails without a RebootProgram or an action, since the nodes would go down and never return.
     """
     record, client, error_prefix = reboot.parse_reboot(args), controller(), "scontrol_reboot_nodes error"
-    if not getattr(
+    if not record.power_action_name and not getattr(
         request_or_fail(client, MessageType.REQUEST_BUILD_INFO, LastUpdate(), error_prefix), "reboot_program", None
     ):
         raise CommandError(f"scontrol: error: RebootProgram isn't defined\n{error_prefix}: Unspecified error")

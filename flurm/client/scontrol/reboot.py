@@ -1,4 +1,4 @@
-"""`scontrol reboot [ASAP] [nextstate=resume|down] [reason=TEXT] ALL|NODES`, and `cancel_reboot NODES`."""
+"""`scontrol reboot [ASAP] [nextstate=resume|down] [reason=TEXT] [action=NAME] ALL|NODES`, and `cancel_reboot NODES`."""
 
 from __future__ import annotations
 
@@ -21,6 +21,8 @@ def parse_reboot(args: list[str]) -> RebootRequest:
                 record.flags |= RebootFlag.ASAP
             case ("reason", "=", _):
                 record.reason = arg.partition("=")[2]
+            case ("action", "=", _):
+                record.power_action_name = arg.partition("=")[2]
             case ("nextstate", "=", state):
                 if (entry := lookup_keyword(state, _NEXT_STATES)) is None:
                     raise CommandError(f"Invalid state: {arg.partition('=')[2]}\nValid states: DOWN, RESUME")

@@ -148,7 +148,7 @@ PARAMETERS = (
         _NETWORK_NOTE),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
     Parameter("DependencyParameters", "disable_remote_singleton", FLAG, "disable_remote_singleton"),
-    *_flags("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
+    *_flags("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE REBOOT_ONLY START_ONLY"),
     Parameter("JobAcctGatherParams", "OverMemoryKill", FLAG, "over_memory_kill"),
     *_flags("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill", Support.NO_EFFECT,
         "not needed: this is already FLURM's default behavior"),
@@ -236,6 +236,7 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "preempt_send_user_signal", FLAG, "preempt_send_user_signal"),
     Parameter("SlurmctldParameters", "enable_expedited_requeue", FLAG, "enable_expedited_requeue"),
     Parameter("SlurmctldParameters", "reboot_from_controller", FLAG, "reboot_from_controller"),
+    Parameter("SlurmctldParameters", "reconfig_on_restart", FLAG, "reconfig_on_restart"),
     Parameter("SlurmctldParameters", "rl_enable", FLAG, "rl_enable"),
     *(Parameter("SlurmctldParameters", name, _POSITIVE, name, "the default is used")
       for name in ("rl_bucket_size", "rl_refill_period", "rl_refill_rate", "rl_table_size")),

@@ -55,8 +55,7 @@ NODE_NAME = RecordKind("NodeName", (
     _supported("Topology", TEXT, setting="topology", since="25.05"),
     _differs("Parameters", TEXT, since="26.05",
         note="the controller and flurmd apply only the cluster-wide SlurmdParameters"),
-    _differs("SuspendTime", TEXT, since="26.05",
-        note="the node powers down after the SuspendTime of its partitions or the cluster instead"),
+    _supported("SuspendTime", TEXT, setting="suspend_time", since="26.05"),
     _passed_on("TRESWeights", TEXT, setting="tres_weights"),
     _differs("RestrictedCoresPerGPU", U16, setting="restricted_cores_per_gpu", since="23.11",
         note="FLURM does not reserve cores for GPU jobs, so jobs without GPUs can use every core"),
@@ -124,9 +123,10 @@ DOWN_NODES = RecordKind("DownNodes", (
     _supported("State", TEXT, setting="state"),
 ))  # fmt: skip
 
-_ACTION_NOTE = "FLURM never runs named power actions and refuses requests for them; set ResumeProgram or RebootProgram"
-POWER_ACTION = RecordKind(
-    "PowerAction", tuple(_differs(name, TEXT, since="26.05", note=_ACTION_NOTE) for name in ("Location", "Program"))
-)
+POWER_ACTION = RecordKind("PowerAction", (
+    _differs("Location", TEXT, setting="power_actions", since="26.05",
+        note="nodes run actions only for reboots, and `scontrol power` refuses the option action="),
+    _supported("Program", TEXT, setting="power_actions", since="26.05"),
+))  # fmt: skip
 
 RECORDS = (NODE_NAME, PARTITION_NAME, NODE_SET, DOWN_NODES, POWER_ACTION)

@@ -149,3 +149,8 @@ def supports_gres_sharing_modes(cluster: Cluster) -> bool:
 def supports_reserved_ports(cluster: Cluster) -> bool:
     """Return whether steps can reserve ports."""
     return cluster.machine_version >= 6
+
+
+def supports_power_actions(cluster: Cluster) -> bool:
+    """Return whether a reboot request can name a PowerAction."""
+    return cluster.machine_version >= 6

@@ -45,7 +45,9 @@ def request(cluster: Cluster, command: RebootNodes) -> Outcome:
 def _mark_requested(node: Node, command: RebootNodes) -> Node:
     """Set REBOOT_REQUESTED and a reason on a node, and drain it for ASAP."""
     drains = command.asap and not node.flags & NodeFlag.DRAIN
-    reboot = Reboot(asap=drains, next_state=command.next_state)
+    reboot = Reboot(
+        asap=drains, next_state=command.next_state, action=command.action, controller_program=command.controller_program
+    )
     flags = node.flags | NodeFlag.REBOOT_REQUESTED | (NodeFlag.DRAIN if drains else NodeFlag.NONE)
     node = node.with_(flags=flags, reboot=reboot)
     reason = command.reason or node.reason
@@ -113,22 +115,23 @@ def _is_reboot_overdue(cluster: Cluster, node: Node, now_s: int) -> bool:
 def tick(cluster: Cluster, command: RebootTick) -> Outcome:
     """Issue requested reboots to idle nodes, and set nodes DOWN that exceeded ResumeTimeout."""
     now_s, effects = command.now_s, []
-    by_controller: list[str] = []
+    by_program: dict[str, list[str]] = {}
     for name in sorted(cluster.rebooting, key=lambda name: cluster.nodes[name].index):
         node = cluster.nodes[name]
         if _is_ready_to_reboot(node):
-            runs_on_controller = cluster.settings.reboot_program is not None
-            cluster = put_node(cluster, _mark_issued(cluster, node, now_s, is_sent=runs_on_controller))
-            if runs_on_controller:
-                by_controller.append(name)
+            assert node.reboot is not None
+            program = node.reboot.controller_program if node.reboot.action else cluster.settings.reboot_program
+            cluster = put_node(cluster, _mark_issued(cluster, node, now_s, is_sent=program is not None))
+            if program is not None:
+                by_program.setdefault(program, []).append(name)
             else:
                 effects.append(RebootNode(name))
         elif _is_reboot_overdue(cluster, node, now_s):
             cluster = put_node(cluster, _mark_timed_out(node, now_s))
-    if by_controller:
+    for program, names in by_program.items():
         cluster = queue_program(
-            cluster, REBOOT, (cluster.settings.reboot_program or "",), now_s,
-            arguments=(",".join(by_controller),), limit_s=PROGRAM_TIMEOUT_S,
+            cluster, REBOOT, (program,), now_s,
+            arguments=(",".join(names),), limit_s=PROGRAM_TIMEOUT_S,
         )  # fmt: skip
     reboot_effects: tuple[Effect, ...] = tuple(effects)
     return Outcome(cluster.with_(nodes_changed_s=now_s), effects=(*reboot_effects, ScheduleSoon()))

@@ -62,6 +62,9 @@ class Reboot(Record, frozen=True, metaclass=AcceptsOldFields):
     """When the reboot was issued; 0 while the node still has jobs."""
     is_delivered: bool = msgspec.field(default=False, name="told")
     """Whether the node has received the request."""
+    action: str | None = None
+    controller_program: str | None = None
+    """The PowerAction that replaces RebootProgram, and its program if the controller runs it."""
 
 
 class FeatureHelper(Record, frozen=True):
@@ -188,6 +191,8 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     """The node's `Topology=`, such as "fabric:leaf1,racks:b2". None leaves it where the topology file puts it."""
     configured_topology: str | None = None
     """The `Topology=` in slurm.conf, to which a static node returns when it powers down."""
+    suspend_time_s: int | None = None
+    """The node's own SuspendTime, which overrides those of its partitions and the cluster."""
 
     def __post_init__(self) -> None:
         """Convert the node's core sets to `Mask` if they were given as plain integers."""

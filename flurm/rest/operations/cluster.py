@@ -20,15 +20,16 @@ from flurm.rest.record_codec import Deferred, ListOf, RecordCodec, Row
 from flurm.rest.request_context import ApiError
 from flurm.rest.responses import round_trip_codec
 from flurm.rest.tables.configuration import SLURM_CONF, SLURM_CONF_META
+from flurm.rest.tables.enums import NODE_STATE
 from flurm.rest.tables.nodes import NODE, NODE_UPDATE, PARTITION, attach_partitions
 from flurm.rest.tables.partition_updates import PARTITION_UPDATE
 from flurm.rest.tables.reservations import LICENSE, RESERVATION, RESERVATION_UPDATE
 from flurm.rest.tables.statistics import SHARES, STATISTICS
 from protocol import messages as wire
-from protocol.constants import NO_VAL, NO_VAL64, MessageType, ReservationFlag, ShowFlag
+from protocol.constants import NO_VAL, NO_VAL64, MessageType, NodeState, NodeStateFlag, ReservationFlag, ShowFlag
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
-from protocol.field_constants import StatsCommand
+from protocol.field_constants import RebootFlag, StatsCommand
 
 __all__ = ["OPERATIONS", "PING_ROWS", "PingResult", "measure_ping"]
 
@@ -143,6 +144,23 @@ def _update_nodes(call: ApiCall) -> None:
     if not call.body.node_names:
         raise ApiError("specify the nodes to update in the 'name' field", source="name")
     call.rpc(MessageType.REQUEST_UPDATE_NODE, call.body)
+
+
+def _reboot_nodes(call: ApiCall) -> None:
+    """Request a reboot. Soperator relies on this endpoint, which SchedMD's slurmrestd does not have."""
+    body = call.body
+    if not body.nodes:
+        raise ApiError("specify the nodes to reboot in the 'nodes' field", source="nodes")
+    if body.next_state not in (NodeState.UNKNOWN, NodeState.DOWN, NodeStateFlag.RESUME):
+        raise ApiError("the next state must be DOWN or RESUME", source="next_state")
+    request = wire.RebootRequest(
+        node_list=body.nodes,
+        flags=(RebootFlag.ASAP if body.asap else 0) | (RebootFlag.FORCE if body.force else 0),
+        next_state=body.next_state or NO_VAL,
+        reason=body.reason,
+        power_action_name=body.power_action,
+    )
+    call.rpc(MessageType.REQUEST_REBOOT_NODES, request)
 
 
 def _create_nodes(call: ApiCall) -> None:
@@ -309,6 +327,14 @@ _SHARES_QUERY = RecordCodec(
 _CONFIGURATION = Row("slurm_conf", SLURM_CONF, "conf"), Row("slurm_conf_meta", SLURM_CONF_META, "conf")
 _PARTITIONS_BODY = round_trip_codec("partitions_mod_req", [Row("partitions", ListOf(PARTITION_UPDATE))], _LAST_UPDATE)
 _NEW_NODE_BODY = RecordCodec("create_node_req", Row("node_conf", TEXT, "extra"), factory=wire.NodeUpdate)
+_REBOOT_BODY = RecordCodec(
+    "reboot_nodes_req",
+    *(Row(key, TEXT) for key in ("nodes", "reason", "power_action")),
+    Row("asap", BOOL),
+    Row("force", BOOL),
+    Row("next_state", NODE_STATE),
+    factory=with_defaults(nodes=None, reason=None, power_action=None, asap=False, force=False, next_state=0),
+)
 
 OPERATIONS = (
     Operation("GET ping/", "get_ping", "Ping the controllers", _ping, (Row("pings", ListOf(_PING)),)),
@@ -319,6 +345,7 @@ OPERATIONS = (
     Operation("GET reconfigure/", "get_reconfigure", "Reload the configuration", _reconfigure),
     Operation("GET nodes/", "get_nodes", "List the nodes visible to the user", _get_nodes, _NODES, INFO_QUERY),
     Operation("GET node/{node_name}", "get_node", "Get a node", _get_nodes, _NODES, INFO_QUERY),
+    Operation("POST nodes/reboot", "post_nodes_reboot", "Reboot nodes", _reboot_nodes, body=_REBOOT_BODY, since=44),
     Operation("POST nodes/", "post_nodes", "Update, drain or resume nodes", _update_nodes, body=NODE_UPDATE),
     Operation("POST node/{node_name}", "post_node", "Update, drain or resume a node", _update_nodes, body=NODE_UPDATE),
     Operation("POST new/node/", "post_new_node", "Create nodes from a slurm.conf line", _create_nodes,

@@ -166,6 +166,20 @@ def test_unprivileged_user_cannot_change_cluster_or_accounts(server):
         assert response.json["errors"][0]["error"] in ("Invalid user id", "Access/permission denied"), response.text
 
 
+@pytest.mark.parametrize(
+    ("user", "body", "message"),
+    [
+        (USER, {"nodes": "n1"}, "denied"),
+        (None, {}, "specify the nodes"),
+        (None, {"nodes": "n1", "next_state": ["IDLE"]}, "DOWN or RESUME"),
+        (None, {"nodes": "n1", "next_state": ["RESUME"], "power_action": "none"}, "Invalid power action"),
+    ],
+)
+def test_unauthorized_or_invalid_reboot_is_refused(server, user, body, message):
+    response = (server.client(user) if user else server.client()).request("POST", f"{SLURM}/nodes/reboot", body)
+    assert response.status >= 400 and message in response.text, response.text
+
+
 def send_request_head(served, user: str, head: str) -> socket.socket:
     """Send only the head of a request as `user`, and return the socket, which has a small receive buffer."""
     connection = socket.socket()

@@ -40,6 +40,7 @@ MIXED_CLUSTER = make_cluster(
     "HealthCheckNodeState.IDLE",
     "HealthCheckNodeState.MIXED",
     "HealthCheckNodeState.NONDRAINED_IDLE",
+    "HealthCheckNodeState.REBOOT_ONLY",
     "HealthCheckNodeState.START_ONLY",
 )
 @pytest.mark.parametrize(
@@ -51,6 +52,7 @@ MIXED_CLUSTER = make_cluster(
         ("NONDRAINED_IDLE", "idle"),
         ("alloc,mixed", "full half"),
         ("START_ONLY", ""),
+        ("REBOOT_ONLY", ""),
     ],
 )
 def test_health_check_selects_nodes_in_configured_states(states, checked):

@@ -29,7 +29,7 @@ from tests.support.config.config_files import run_check
         ("slurm.conf", "ProctrackType=proctrack/pgid"),
         ("slurm.conf", "SbcastParameters=DestDir=/tmp"),
         ("slurm.conf", "DataParserParameters=v0.0.40"),
-        ("slurm.conf", "NodeName=z SuspendTime=60"),
+        ("slurm.conf", "PowerAction=nap Location=slurmd Program=/bin/true"),
         ("slurm.conf", "NodeName=z Parameters=l3cache_as_socket"),
         ("slurm.conf", "SelectTypeParameters=CR_Core,CR_NO_DIST_TOPO_BLOCK"),
         ("cgroup.conf", "CgroupPlugin=cgroup/v1"),

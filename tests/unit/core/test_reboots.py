@@ -186,3 +186,12 @@ def test_fail_reason_survives_cancelled_and_completed_reboot():
     reboot_tick(world)
     finish_reboot(world)
     assert node_status(world) == (NodeState.IDLE, NodeFlag.FAIL, "fan : reboot issued")
+
+
+@pytest.mark.parametrize("default", [None, "/reboot"])
+def test_power_action_decides_where_the_reboot_runs(default):
+    world = World(settings=Settings(reboot_program=default))
+    reboot(world, "n1", action="local")
+    reboot(world, "n2", action="bmc", controller_program="PowerAction=bmc")
+    assert reboot_tick(world) == ["n1"]
+    assert [(*run.programs, *run.arguments) for run in world.cluster.programs.values()] == [("PowerAction=bmc", "n2")]

@@ -27,10 +27,13 @@ class PowerTimeSetting:
             (item for item in overrides if item[0] is not None), reverse=True
         )
         self._default_s = default_s
+        self._is_suspend_time = field == "suspend_time_s"
         self.max_s = max([default_s, *(seconds for seconds, _ in self._overrides)])
 
     def for_node(self, node: Node) -> int:
-        """Return a node's power saving time in seconds: its partitions' largest, or else the cluster's."""
+        """Return a node's power saving time in seconds: its own, its partitions' largest, or the cluster's."""
+        if node.suspend_time_s is not None and self._is_suspend_time:
+            return node.suspend_time_s
         for seconds, nodes in self._overrides:
             if nodes >> node.index & 1:
                 return seconds
