@@ -23,7 +23,7 @@ from actors.tracer import TRACER, SpanBatch
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.names import CONSENSUS
 from flurm.controller.rpc.acceptor import SERVE, Acceptor
-from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, RATE_LIMITED, NotLeaderError, RpcService
+from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, OLD_VERSION, RATE_LIMITED, NotLeaderError, RpcService
 from flurm.controller.rpc.exchange import ReplyFrame, RequestRefusedError, RpcRequest
 from flurm.controller.rpc.forwarding import ForwardedConnection
 from flurm.controller.rpc.manager_calls import ManagerCall, ManagerCoroutine
@@ -51,7 +51,7 @@ from flurm.raft.events import TransferLeadership
 from flurm.storage.errors import StorageError
 from flurm.util.threads import hand_off_dispatcher, set_blocking_hook
 from protocol.chunked_body import ChunkedBody
-from protocol.errors import DecodeError
+from protocol.errors import DecodeError, UnknownVersionError
 from protocol.persist import PersistTarget, detect_persist_target
 
 SPAN_BATCH_SIZE = 64
@@ -235,8 +235,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
                 self._send(connection, reply)
             self._record_request(exchange, time.monotonic() - started_s, context)
         except DecodeError as error:
-            context.service.count_refusal("undecodable")
-            log.warning("controller cannot decode request from a client", peer=arrival.peer[0], reason=str(error))
+            self._report_undecodable(arrival, error, context)
         except RequestRefusedError as refusal:
             self._refuse(arrival, refusal, context)
         except NotLeaderError as not_leader:
@@ -248,10 +247,18 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             if not is_queued:
                 self._finish(arrival, exchange, context)
 
+    def _report_undecodable(self, arrival: IncomingRequest, error: DecodeError, context: HandlerContext) -> None:
+        """Count and log a request that cannot be decoded."""
+        context.service.count_refusal("undecodable")
+        if isinstance(error, UnknownVersionError):
+            context.service.unsupported_clients.record(error.version, arrival.peer[0])
+        else:
+            log.warning("controller cannot decode request from a client", peer=arrival.peer[0], reason=str(error))
+
     def _refuse(self, arrival: IncomingRequest, refusal: RequestRefusedError, context: HandlerContext) -> None:
         """Count and log a refused request, and send its error reply if it has one."""
         context.service.count_refusal(refusal.kind)
-        if refusal.kind != RATE_LIMITED:  # The rate limiter logs as often as rl_log_freq allows.
+        if refusal.kind not in (RATE_LIMITED, OLD_VERSION):  # These have their own rate-limited log lines.
             log.warning(
                 "client request refused by the controller",
                 peer=arrival.peer[0],

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from protocol.errno import Errno, errno_text
 
-__all__ = ["DecodeError", "EncodeError", "Errno", "ProtocolError", "errno_text"]
+__all__ = ["DecodeError", "EncodeError", "Errno", "ProtocolError", "UnknownVersionError", "errno_text"]
 
 
 class ProtocolError(Exception):
@@ -27,6 +27,15 @@ class DecodeError(ProtocolError):
         self.message, self.field, self.offset, self.reason = message, field, offset, reason
         location = "" if offset is None else f" at byte {offset}"
         super().__init__(f"{message}{'.' if field else ''}{field}{location}: {reason or 'malformed'}")
+
+
+class UnknownVersionError(DecodeError):
+    """A frame whose protocol version has no known header layout, so that not even an error can be sent back."""
+
+    def __init__(self, version: int, reason: str) -> None:
+        """Record the frame's protocol version and the explanation."""
+        super().__init__("frame", "version", 0, reason)
+        self.version = version
 
 
 class EncodeError(ProtocolError):

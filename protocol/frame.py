@@ -27,7 +27,7 @@ from protocol.constants import (
     MAX_MESSAGE_SIZE,
     HeaderFlag,
 )
-from protocol.errors import DecodeError, EncodeError
+from protocol.errors import DecodeError, EncodeError, UnknownVersionError
 from protocol.schema import Record
 from protocol.versions import Version
 from protocol.wire import Address, read_address, write_address
@@ -262,7 +262,7 @@ def _read_header(data: bytes, max_ret_items: int) -> tuple[Frame, int, int]:
         offset = _HEADER.size
     if not Version.V22_05 - 0x200 <= version <= versions.NEWEST or version & 0xFF:
         reason = f"unknown protocol version {versions.name(version)} ({versions.describe_unsupported(version)})"
-        raise DecodeError("frame", "version", 0, reason)
+        raise UnknownVersionError(version, reason)
     frame = Frame(msg_type, version, flags)
     if forward_count:
         frame.forward, offset = _read_forward(data, offset, version, flags, forward_count)

@@ -10,7 +10,18 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-__all__ = ["NEWEST", "OLDEST", "Version", "by_name", "describe_unsupported", "is_supported", "name", "spoken_by"]
+__all__ = [
+    "NEWEST",
+    "OLDEST",
+    "SUPPORTED_RANGE",
+    "Version",
+    "by_name",
+    "describe_unsupported",
+    "is_supported",
+    "name",
+    "spoken_by",
+    "unsupported_release",
+]
 
 
 class Version(IntEnum):
@@ -38,13 +49,20 @@ def name(version: int) -> str:
     return _NAMES.get(version) or f"0x{version:04x}"
 
 
-def describe_unsupported(version: int) -> str:
-    """Name the release of an unsupported version and the supported range, assuming two new releases a year."""
-    release = {0x2400: "Slurm 20.11", 0x2500: "Slurm 21.08"}.get(version, "no known Slurm release")
+SUPPORTED_RANGE = f"FLURM supports Slurm {name(OLDEST)} to {name(NEWEST)}"
+
+
+def unsupported_release(version: int) -> str | None:
+    """Name the release of an unsupported version, assuming two new releases a year. Return None if none fits."""
     later, remainder = divmod(version - Version.V26_05, 256)
     if 0 < later <= 20 and not remainder:
-        release = f"probably Slurm {26 + later // 2}.{'11' if later % 2 else '05'}"
-    return f"{release}; FLURM supports Slurm {name(OLDEST)} to {name(NEWEST)}"
+        return f"probably Slurm {26 + later // 2}.{'11' if later % 2 else '05'}"
+    return {0x2400: "Slurm 20.11", 0x2500: "Slurm 21.08"}.get(version)
+
+
+def describe_unsupported(version: int) -> str:
+    """Name the release of an unsupported version and the supported range."""
+    return f"{unsupported_release(version) or 'no known Slurm release'}; {SUPPORTED_RANGE}"
 
 
 def by_name(text: str) -> Version:

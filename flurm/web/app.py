@@ -112,6 +112,7 @@ def _monitoring_routes(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "awaits_own_node": _is_awaiting_registration(cluster, config.embedded_node_name),
             "certificate_until_s": system.env.peers.certificate_until_s if system.env.peers else None,
             "distrust": system.env.peers.certificate_errors() if system.env.peers else {},
+            "unsupported_clients": system.env.service.unsupported_clients.recent(),
             "awaits_restart": keys_needing_restart(config, system.env.reading.config) if system.env.reading else [],
             "waits_for": system.env.published.not_ready_reason(config.member_name),
             "members": system.env.published.members.addresses,

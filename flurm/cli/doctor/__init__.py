@@ -19,7 +19,19 @@ import click
 from flurm.aliases import install_aliases
 from flurm.bridge.name_service import uid_of
 from flurm.cli.common import SECONDS, format_config_error
-from flurm.cli.doctor import accounting, cgroups, clocks, cluster, host_names, keys, machine, node_jobs, ports, role
+from flurm.cli.doctor import (
+    accounting,
+    cgroups,
+    clients,
+    clocks,
+    cluster,
+    host_names,
+    keys,
+    machine,
+    node_jobs,
+    ports,
+    role,
+)
 from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
 from flurm.cli.group import config_option
@@ -44,8 +56,9 @@ AREAS: dict[str, Callable[[DoctorContext], Iterator[Finding]]] = {
     "keys": keys.check,
     "clocks": clocks.check,
     "cluster": cluster.check,
+    "clients": clients.check,
 }
-_COMMON_AREAS = ("names", "clocks", "cluster")
+_COMMON_AREAS = ("names", "clocks", "cluster", "clients")
 """The areas that also apply to a host that is neither a controller nor a node."""
 _COLOURS = {Level.OK: "green", Level.NOTE: "cyan", Level.WARNING: "yellow", Level.FAILURE: "red"}
 DEFAULT_TIMEOUT_S = 120
@@ -85,8 +98,8 @@ def command(
     """Check this host for problems and suggest fixes.
 
     The checks depend on whether the host is a controller, a compute node or a login host. They cover the configuration,
-    directories, cgroups, name resolution, ports, keys, clocks and the connection to the cluster. They change nothing
-    and need no running controller.
+    directories, cgroups, name resolution, ports, keys, clocks, the connection to the cluster and the release of Slurm's
+    commands. They change nothing and need no running controller.
 
     With --cluster, the command also reports the nodes whose users, shared directories, clocks or versions differ from
     this host's. Busy, drained and down nodes are listed as not checked.

@@ -58,6 +58,7 @@ from flurm.controller.rpc.manager_calls import (
 from flurm.controller.rpc.rate_limit import RateLimiter, backoff_code
 from flurm.controller.rpc.request_shares import RequestShares
 from flurm.controller.rpc.stepmgr_proxy import proxy_to_stepmgr
+from flurm.controller.rpc.unsupported_clients import UnsupportedClients
 from flurm.core.commands import AuditAdminRequest
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
 from flurm.core.outcome import is_super_user
@@ -86,6 +87,7 @@ RESERVED_HANDLERS = 8
 MAX_INLINE_BYTES = 65_536
 """Larger requests take too long to verify and decode on the dispatcher thread."""
 RATE_LIMITED = "rate_limited"
+OLD_VERSION = "version"
 _NO_PLUGIN_RESULT = PluginResult()
 _FINAL_REPLIES = (Rejected, Done)
 
@@ -126,6 +128,7 @@ class RpcService:
         self.pool = HandlerPool(handlers, self.shares.max_handlers)
         self._rate_limiter = RateLimiter()
         self.refused: dict[str, int] = {}
+        self.unsupported_clients = UnsupportedClients(env.clock.monotonic)
         self.reply_health = FailureStreak()
         """Tracks whether handlers survive to deliver the managers' replies."""
         self.admission = AdmissionControl(max(handlers_max - RESERVED_HANDLERS, 1))
@@ -147,11 +150,8 @@ class RpcService:
             hand_off_dispatcher()
         frame = decode_frame(data, is_request=True)
         if not is_supported(frame.version):
-            raise RequestRefusedError(
-                "version",
-                f"Slurm protocol version {frame.version:#x} is not supported ({describe_unsupported(frame.version)})",
-                self._framer.bad_version(frame),
-            )
+            self.unsupported_clients.record(frame.version, peer[0])
+            raise RequestRefusedError(OLD_VERSION, describe_unsupported(frame.version), self._framer.bad_version(frame))
         if forwarded is not None:
             identity = get_forwarded_identity(frame, forwarded.uid, forwarded.gid)
         else:

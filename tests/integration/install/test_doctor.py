@@ -18,8 +18,10 @@ from msgspec.structs import replace
 from flurm.cli.doctor import check_context, clocks, cluster, host_names, machine
 from flurm.cli.status import describe_web_ui
 from flurm.config import Machine, load
-from protocol.constants import NodeState, NodeStateFlag
+from protocol.constants import AUTH_PLUGIN_MUNGE, MessageType, NodeState, NodeStateFlag
+from protocol.frame import AuthSection, Frame, encode_frame
 from protocol.messages import NodeInfo
+from protocol.versions import OLDEST
 from tests.support.controller.in_process import write_config
 from tests.support.core.configured_site import load_config
 from tests.support.ports import free_ports
@@ -354,3 +356,37 @@ def test_root_is_warned_about_install_inaccessible_to_users(tmp_path, monkeypatc
     assert (finding.level, finding.text.split()[-1]) == ("warning", str(installed.parent))
     modes.clear()
     assert not list(machine.check_install_permissions(installed / "python"))
+
+
+@pytest.mark.parametrize(
+    ("output", "level", "expected"),
+    [
+        ("slurm 26.11.0", "warning", "belongs to Slurm 26.11; FLURM supports Slurm 22.05 to 26.05"),
+        ("slurm-wlm 21.08.5", "warning", "belongs to Slurm 21.08"),
+        ("slurm 22.05.8-flurm", "warning", ""),
+        ("", "note", "did not report its release"),
+    ],
+)
+def test_installed_commands_of_unsupported_release_are_named(doctor, tmp_path, monkeypatch, output, level, expected):
+    (tmp_path / "sinfo").write_text(f"#!/bin/sh\necho {output}\n")
+    (tmp_path / "sinfo").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    findings = doctor("clients", level)
+    assert expected in findings if expected else not findings
+
+
+def test_clients_that_the_controller_refused_are_named(doctor, controller_config):
+    for version in (0x2E00, 0x2500):
+        request = bytearray(
+            encode_frame(Frame(MessageType.REQUEST_PING, OLDEST, auth=AuthSection(AUTH_PLUGIN_MUNGE, "x")))
+        )
+        request[4:6] = version.to_bytes(2)
+        if version < OLDEST:  # Older headers have another field after the flags.
+            request[8:8] = bytes(2)
+            request[:4] = (len(request) - 4).to_bytes(4)
+        with socket.create_connection(("127.0.0.1", load(controller_config).slurmctld_port), 100) as client:
+            client.sendall(request)
+            client.recv(1)
+    findings = doctor("clients", "warning", "--config", controller_config)
+    for release in ("probably Slurm 26.11", "Slurm 21.08"):
+        assert f"127.0.0.1 ({release}); FLURM supports Slurm 22.05 to 26.05" in findings
