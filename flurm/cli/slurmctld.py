@@ -32,7 +32,8 @@ Usage: slurmctld [OPTIONS]
   -D          Stay in the foreground and log to standard error as well.
   -f FILE     Read this slurm.conf instead of $SLURM_CONF or /etc/slurm/slurm.conf.
   -h, --help  Print this help and exit.
-  -i, -r, -R  Accepted but ignored: all state is always recovered.
+  -i          Replace a running controller even if no_quick_restart is set.
+  -r, -R      Accepted but ignored: all state is always recovered.
   -L FILE     Log to this file instead of SlurmctldLogFile.
   -n VALUE    Run at this nice value.
   -q          Log less; may be repeated.
@@ -74,6 +75,7 @@ def _build_options(parsed: list[tuple[str, str]]) -> SlurmctldOptions:
         nice=parse_int_option("-n", values.get("-n", "0")),
         verbosity=flags.count("-v") - flags.count("-q"),
         chdir_to_state="-s" in values,
+        replaces_daemon="-i" in values,
         systemd="--systemd" in values,
     )
 

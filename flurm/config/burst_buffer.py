@@ -46,7 +46,11 @@ def apply_burst_buffer_conf(config: Config, warnings: list[str]) -> Config:
     unsupported = [
         name for name in _split_commas(config.burst_buffer_type or "") if name not in (PLUGIN, "burst_buffer/none")
     ]
-    warnings += [f"BurstBufferType: {name} is ignored because FLURM supports only {PLUGIN}" for name in unsupported]
+    warnings += [
+        f"BurstBufferType: {name} is ignored because FLURM supports only {PLUGIN}; "
+        "DataWarp is not supported, so #DW lines create no buffers and stage no files"
+        for name in unsupported
+    ]
     if burst_buffer_settings(config) is None or not burst_buffer_conf_path(config).exists():
         return config
     parsed = parse_file(str(burst_buffer_conf_path(config)), BURST_BUFFER_CONF).require_valid()

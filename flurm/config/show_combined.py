@@ -168,6 +168,7 @@ def _conf_flags(config: Config) -> int:
         256: "job_extra" in stored,
         512: "job_script" in stored,
         1024: "job_env" in stored,
+        0x10000: "no_stdio" in stored,
     }
     return sum(bit for bit, is_set in bits.items() if is_set)
 

@@ -173,6 +173,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     slurmctld_pid_file: str = "/run/slurmctld.pid"
     slurmd_pid_file: str = "/run/slurmd.pid"
 
+    no_quick_restart: bool = False
     allow_user_triggers: bool = False
     allow_zero_lic: bool = False
     config_overrides: bool = False

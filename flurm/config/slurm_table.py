@@ -85,7 +85,7 @@ def parse_shared_settings(texts: Mapping[str, str]) -> dict[str, object]:
 def check_option_lists(values: Mapping[str, object], file: TomlSource, warnings: list[str]) -> None:
     """Validate the options inside [flurm] keys such as scheduler_parameters. Raises ConfigError."""
     for key in SLURM_CONF.keys:
-        if (key.name in OPTION_LIST_KEYS or key.name == "SelectTypeParameters") and key.setting in values:
+        if key.name in OPTION_LIST_KEYS and key.setting in values:
             _validate_value(key, values[key.setting], file, (key.setting,), warnings)
 
 

@@ -233,7 +233,8 @@ def job_submit_plugins(value: object) -> tuple[str, ...]:
     plugins = tuple(item.strip().removeprefix("job_submit/") for item in strings(value))
     if unknown := [item for item in plugins if item not in JOB_SUBMIT_PLUGINS]:
         raise ValueError(
-            f"expected one or more of {', '.join(JOB_SUBMIT_PLUGINS)}; FLURM does not support {', '.join(unknown)}"
+            f"expected one or more of {', '.join(JOB_SUBMIT_PLUGINS)}; FLURM does not support {', '.join(unknown)}, "
+            "because it loads no C plugins other than SPANK; port the rules to job_submit.lua"
         )
     return plugins
 

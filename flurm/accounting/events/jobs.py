@@ -233,9 +233,6 @@ def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
         restart_cnt=min(job.restarts, 0xFFFF),
         segment_size=spec.segment_size,
         sluid=sluid_of(job, NEWEST),
-        std_err=script.std_err,
-        std_in=script.std_in,
-        std_out=script.std_out or _default_output_path(job),
         submit_line=script.submit_line,
         submit_time=queued_s,
         timelimit=_time_limit(job, partition),
@@ -244,6 +241,9 @@ def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
         wckey=spec.wckey,
         work_dir=script.work_dir,
     )
+    if "no_stdio" not in cluster.accounting.stored:
+        record.std_in, record.std_err = script.std_in, script.std_err
+        record.std_out = script.std_out or _default_output_path(job)
     record.script_hash, record.env_hash = stored_digests(cluster, script)
     record.exclusive, record.oversubscribe = requested.SPLIT_SHARING_MODES.get(
         requested.job_sharing_mode(job, cluster), (0, 0)

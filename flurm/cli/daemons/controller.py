@@ -89,7 +89,9 @@ def _run_daemon(options: SlurmctldOptions, slurm_conf: Path) -> int:
     if handover.received is not None and not options.systemd:
         pid_file.reacquire(log.warning)
     elif not options.systemd:
-        pid_file.acquire(lambda text: print(f"{SLURMCTLD}: {text}", file=sys.stderr), lambda: _preflight(config, user))
+        pid_file.acquire(
+            lambda text: print(f"{SLURMCTLD}: {text}", file=sys.stderr), lambda: _preflight(config, user, options)
+        )
         pid_file.chown(user)
     try:
         if options.clear_state and handover.received is None:
@@ -113,11 +115,13 @@ def check_munge_key_readable(config: Config) -> None:
         )
 
 
-def _preflight(config: Config, user: DaemonUser) -> None:
+def _preflight(config: Config, user: DaemonUser, options: SlurmctldOptions) -> None:
     """Check the configuration, keys, certificates and plugins with the privileges that startup will use.
 
     Raises ConfigError or DaemonError.
     """
+    if config.no_quick_restart and not options.replaces_daemon:
+        raise DaemonError("a controller is already running and no_quick_restart is set; stop it first, or use -i")
     certificates = (config.raft_ca, config.raft_certificate, config.raft_key)
     try:
         startup.read_config_files(config)

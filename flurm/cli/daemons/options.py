@@ -45,6 +45,8 @@ class SlurmctldOptions(NamedTuple):
     verbosity: int = 0
     chdir_to_state: bool = False
     systemd: bool = False
+    replaces_daemon: bool = False
+    """Whether -i overrides SlurmctldParameters=no_quick_restart."""
 
 
 class SlurmdbdOptions(NamedTuple):

@@ -319,6 +319,7 @@ _STORED = {
     int(ConfigFlag.SJE): "job_env",
     int(ConfigFlag.SJX): "job_extra",
     int(ConfigFlag.SJS): "job_script",
+    int(ConfigFlag.NO_STDIO): "no_stdio",
 }
 _PROLOG = {
     int(PrologFlag.ALLOC): "Alloc",

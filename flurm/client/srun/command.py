@@ -70,8 +70,11 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         job_id = het_components.resolve_jobid_option(options, client, log)
         allocs = het_components.fetch_allocations(job_id, segments, client, log)
     pack_nodes = client is not None and "cr_pack_nodes" in client.config.select_type_parameters.lower()
+    is_exact = client is None or "srun_exclusive_allocation" not in (client.config.launch_parameters or "").lower()
     components = (
-        het_components.for_existing_job(segments, allocs, job_id, log, pack_nodes=pack_nodes)
+        het_components.for_existing_job(
+            segments, allocs, job_id, log, pack_nodes=pack_nodes, exclusive_is_exact=is_exact
+        )
         if allocs
         else het_components.for_new_job(segments, log)
     )

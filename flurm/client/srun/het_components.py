@@ -93,9 +93,18 @@ def for_new_job(segments: list[CommandSegment], log: CommandLog) -> list[StepCom
 
 
 def for_existing_job(
-    segments: list[CommandSegment], allocs: list[wire.Allocation], job_id: int, log: CommandLog, *, pack_nodes: bool
+    segments: list[CommandSegment],
+    allocs: list[wire.Allocation],
+    job_id: int,
+    log: CommandLog,
+    *,
+    pack_nodes: bool,
+    exclusive_is_exact: bool = True,
 ) -> list[StepComponent]:
-    """Return the components of a step within `allocs`, in job component order. Raises CommandError."""
+    """Return the components of a step within `allocs`, in job component order. Raises CommandError.
+
+    Without `exclusive_is_exact`, --exclusive concerns only new allocations and does not imply --exact.
+    """
     components, named_group = [], next((group for group, item in enumerate(allocs) if item.job_id == job_id), 0)
     for index, (parsed, command) in enumerate(segments):
         default_group = index if segments[1:] and allocs[1:] else named_group
@@ -107,6 +116,8 @@ def for_existing_job(
                 **effective_options(parsed, variables, [earlier.parsed for earlier in segments[:index]]),
                 "jobid": str(job_id),
             }
+            if not exclusive_is_exact:
+                options.pop("exclusive", None)
             options = inherit_cpus_per_task(options, variables)
             fitted = step.fit_to_allocation(
                 allocs[group],

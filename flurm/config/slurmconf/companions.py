@@ -11,6 +11,7 @@ from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, Support
 from flurm.config.slurmconf.value_types import TEXT, U32, YES_NO, ValueType
 
 _SLURMD_ONLY_NOTE = "only Slurm's slurmd uses this setting; flurmd does not need it"
+_KMEM_NOTE = "flurmd sets no separate limit on kernel memory, because cgroup v1 is not supported"
 _IGNORED_NOTE = "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"
 
 
@@ -60,9 +61,25 @@ CGROUP_CONF = Grammar(
         number="AllowedRAMSpace AllowedSwapSpace MinRAMSpace",
         yes_no="ConstrainDevices ConstrainRAMSpace ConstrainSwapSpace",
     )
-    + _keys(Support.DIFFERS, _IGNORED_NOTE, ("100",), text="MaxKmemPercent MaxRAMPercent MaxSwapPercent")
-    + _keys(Support.DIFFERS, _IGNORED_NOTE, text="AllowedKmemSpace MemorySwappiness MinKmemSpace")
-    + _keys(Support.DIFFERS, _IGNORED_NOTE, ("no",), yes_no="ConstrainKmemSpace SignalChildrenProcesses")
+    + _keys(
+        Support.DIFFERS,
+        "flurmd derives a job's limits only from its allocation, so they can exceed this share of the node's memory",
+        ("100",),
+        text="MaxRAMPercent MaxSwapPercent",
+    )
+    + _keys(Support.DIFFERS, _KMEM_NOTE, ("100",), text="MaxKmemPercent")
+    + _keys(Support.DIFFERS, _KMEM_NOTE, ("no",), text="AllowedKmemSpace MinKmemSpace", yes_no="ConstrainKmemSpace")
+    + _keys(
+        Support.DIFFERS,
+        "jobs on flurmd use the host's swappiness, because cgroup v1 is not supported",
+        text="MemorySwappiness",
+    )
+    + _keys(
+        Support.DIFFERS,
+        "flurmd always sends a step's signals to all of its processes, including the children of its tasks",
+        ("yes",),
+        yes_no="SignalChildrenProcesses",
+    )
     + _keys(
         Support.DIFFERS,
         "flurmd always confines jobs to their allocated cores, unless TaskPlugin is task/none",
@@ -71,13 +88,14 @@ CGROUP_CONF = Grammar(
     )
     + _keys(
         Support.DIFFERS,
-        "flurmd supports only cgroup v2; see docs/administration/resources.md",
+        "cgroup v1 is not supported; whatever this value is, flurmd uses cgroup v2 if it can, and otherwise CPU "
+        "affinity and memory polling; see docs/administration/resources.md",
         ("autodetect", "cgroup/v2"),
         text="CgroupPlugin",
     )
     + _keys(
         Support.NO_EFFECT,
-        _SLURMD_ONLY_NOTE,
+        "only Slurm's slurmd uses this setting; flurmd chooses the paths and controllers of its cgroups itself",
         text="""
             AllowedDevicesFile CgroupMountpoint CgroupReleaseAgentDir CgroupSlice EnableExtraControllers
             MemoryLimitEnforcement MemoryLimitThreshold SystemdTimeout

@@ -1,5 +1,6 @@
 """The compatibility report of `flurm check-config`: settings that FLURM treats differently than Slurm."""
 
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import msgspec
 
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.companions import COMPANIONS, UNSUPPORTED_FILES
+from flurm.config.slurmconf.ignored_options import IMPLEMENTED_VALUES
 from flurm.config.slurmconf.keys import Grammar, Support
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, option_support, split_options
 from flurm.config.slurmconf.parser import ParsedFile, Setting, parse_file
@@ -83,9 +85,11 @@ def _classify_settings(file: ParsedFile, grammar: Grammar) -> Iterator[Finding]:
 
 def _classify_options(setting: Setting) -> Iterator[Finding]:
     """Yield FLURM's support status for each option in a slurm.conf list such as SchedulerParameters."""
-    if setting.key == "SelectTypeParameters" and "CR_NO_DIST_TOPO_BLOCK" in setting.value.upper():
-        note = "this flag does not change the order in which a step's tasks are assigned to nodes"
-        yield _make_finding(f"{setting.key} CR_NO_DIST_TOPO_BLOCK", setting, "", Support.DIFFERS, note)
+    if setting.key in IMPLEMENTED_VALUES:
+        pattern, note = IMPLEMENTED_VALUES[setting.key]
+        for value in filter(None, map(str.strip, setting.value.split(","))):
+            if not re.fullmatch(pattern, value, re.IGNORECASE):
+                yield _make_finding(f"{setting.key} {value}", setting, "", Support.DIFFERS, note)
     for option, row, _ in split_options(setting.key, setting.value) if setting.key in OPTION_LIST_KEYS else ():
         if option.lower() != "none":
             state, note = option_support(setting.key, option, row)

@@ -4,7 +4,7 @@ Each key has one table row that determines its parsing, its field in `scontrol s
 generated slurm.conf, and its entry in `flurm check-config` and docs/reference/slurm-conf.md.
 
 The rows are in cluster_keys.py and other_keys.py (cluster-wide keys), record_keys.py (nodes, partitions and other
-records), parameters.py (options within a value) and companions.py (gres.conf, topology.conf and others).
+records), parameters.py and ignored_options.py (options within a value) and companions.py (gres.conf and other files).
 """
 
 from enum import Enum

@@ -4,6 +4,7 @@ Most of these keys either behave differently than in Slurm, or are accepted with
 them. Each group states its own status.
 """
 
+from flurm.config.slurmconf.ignored_options import C_PLUGINS_NOTE
 from flurm.config.slurmconf.keys import ExportPolicy, Key, Since, Support, key_group, old_default
 from flurm.config.slurmconf.value_types import (
     ACCOUNTING_PLUGIN,
@@ -24,8 +25,7 @@ ALWAYS, NEVER = ExportPolicy.ALWAYS, ExportPolicy.NEVER
 
 OTHER_KEYS = (
     *key_group(
-        Support.DIFFERS, "FLURM does not implement this feature",
-        Key("BurstBufferParameters", TEXT),
+        Support.DIFFERS, "flurmd never sets CPU or GPU frequencies, so jobs run with the node's current settings",
         Key("CpuFreqDef", TEXT),
         Key("CpuFreqGovernors", TEXT),
         Key("GpuFreqDef", TEXT, "gpu_freq_def", old_default("high,memory=high")),
@@ -87,7 +87,6 @@ OTHER_KEYS = (
         Support.NO_EFFECT,
         "obsolete or specific to slurmctld; FLURM queues unsent accounting records on disk without a time limit",
         Key("AccountingStorageLoc", TEXT),
-        Key("AccountingStorageParameters", TEXT, "accounting_storage_params"),
         Key("AccountingStorageUser", TEXT, "accounting_storage_user", "root"),
         Key("AccountingStoreJobComment", YES_NO),
         Key("MaxDBDMsgs", U32, "max_dbd_msgs", 0),
@@ -98,13 +97,13 @@ OTHER_KEYS = (
     ),
     *key_group(
         Support.DIFFERS,
-        "FLURM does not load Slurm's site factor plugins; implement site_factor() in a scheduler plugin instead",
+        f"{C_PLUGINS_NOTE}, so no site factor is computed; implement site_factor() in a scheduler plugin instead",
         Key("PriorityParameters", TEXT, "priority_params"),
         Key("PrioritySiteFactorParameters", TEXT),
         Key("PrioritySiteFactorPlugin", TEXT, compatible=("site_factor/none",), prefix="site_factor/none"),
     ),
     *key_group(
-        Support.DIFFERS, "FLURM runs prolog and epilog scripts as prep/script does, and loads no other PrEp plugin",
+        Support.DIFFERS, f"FLURM runs prolog and epilog scripts only, as prep/script does; {C_PLUGINS_NOTE}",
         Key("PrEpParameters", TEXT, "prep_params"),
         Key("PrEpPlugins", TEXT, "prep_plugins", "prep/script", compatible=("prep/script",)),
     ),
@@ -116,7 +115,8 @@ OTHER_KEYS = (
             compatible=("select/cons_tres", "select/cons_res")),
     ),
     *key_group(
-        Support.DIFFERS, "only topology/tree and topology/block affect job placement; other plugins are ignored",
+        Support.DIFFERS,
+        "ring and torus topologies are not supported; any plugin but tree and block places jobs as on a flat network",
         Key("TopologyPlugin", TEXT, "topology_plugin",
             Since(Since("topology/none", "23.11", "topology/default"), "25.05", "topology/flat"),
             setting="topology_plugin",
@@ -156,10 +156,8 @@ OTHER_KEYS = (
             compatible=("ext_sensors/none",)),
     ),
     *key_group(
-        Support.DIFFERS, "FLURM's client commands ignore this setting; it still applies to Slurm's commands",
-        Key("BcastParameters", TEXT, "bcast_parameters"),
+        Support.DIFFERS, "this setting changes the --json and --yaml output of Slurm's commands, but not of FLURM's",
         Key("DataParserParameters", TEXT, "data_parser_parameters", since="23.11"),
-        Key("SbcastParameters", TEXT),
     ),
     *key_group(
         Support.DIFFERS, "FLURM's client commands run only the lua plugin; the others still apply to Slurm's commands",
@@ -200,7 +198,6 @@ OTHER_KEYS = (
         Key("CoreSpecPlugin", TEXT, "core_spec_plugin", old_default("core_spec/none")),
         Key("EpilogMsgTime", U32, "epilog_msg_time", 2000),
         Key("GetEnvTimeout", U16, "get_env_timeout", 2),
-        Key("JobAcctGatherType", TEXT, "job_acct_gather_type", old_default("jobacct_gather/none")),
         Key("SlurmdHttpAuthParameters", TEXT, "slurmd_http_auth_params", since="25.05"),
         Key("SlurmdSyslogDebug", LEVEL, "slurmd_syslog_debug", 10, export=NEVER),
     ),
@@ -214,7 +211,6 @@ OTHER_KEYS = (
     *key_group(
         Support.NO_EFFECT, "not needed: FLURM has built-in behavior for this setting",
         Key("GroupUpdateForce", U16, "group_force", 1),
-        Key("HashPlugin", TEXT, "hash_plugin", "hash/k12", since="22.05"),
         Key("HttpParserType", TEXT, "http_parser_type", since="25.05"),
         Key("KeepAliveTime", U32),
         Key("RoutePlugin", TEXT, "route_plugin", "route/default"),
@@ -271,10 +267,37 @@ OTHER_KEYS = (
     *key_group(
         Support.NO_EFFECT, "applies only to JobCompType plugins that FLURM does not support",
         Key("JobCompHost", TEXT, "job_comp_host", "localhost"),
-        Key("JobCompParams", TEXT, "job_comp_params"),
         Key("JobCompPass", TEXT, export=NEVER),
         Key("JobCompPassScript", TEXT, export=NEVER, since="26.05"),
         Key("JobCompPort", U32, "job_comp_port", 0),
         Key("JobCompUser", TEXT, "job_comp_user", "root"),
+    ),
+    *key_group(
+        Support.DIFFERS, "burst buffers use only the settings in burst_buffer.conf",
+        Key("BurstBufferParameters", TEXT),
+    ),
+    *key_group(
+        Support.DIFFERS,
+        "FLURM's sbcast and srun take the destination and compression only from their options, and send no libraries",
+        Key("BcastParameters", TEXT, "bcast_parameters"),
+        Key("SbcastParameters", TEXT),
+    ),
+    *key_group(
+        Support.DIFFERS,
+        "records are sent only when a job ends, without its script or comments, and only to the target in JobCompLoc",
+        Key("JobCompParams", TEXT, "job_comp_params"),
+    ),
+    *key_group(
+        Support.DIFFERS,
+        "every step is recorded regardless of max_step_records, and the SSL options do not encrypt any connection",
+        Key("AccountingStorageParameters", TEXT, "accounting_storage_params"),
+    ),
+    *key_group(
+        Support.NO_EFFECT, "FLURM verifies both K12 and SHA-3 message hashes, and always sends K12",
+        Key("HashPlugin", TEXT, "hash_plugin", "hash/k12", since="22.05"),
+    ),
+    *key_group(
+        Support.NO_EFFECT, "flurmd always measures the usage of jobs; the plugin matters only to Slurm's slurmd",
+        Key("JobAcctGatherType", TEXT, "job_acct_gather_type", old_default("jobacct_gather/none")),
     ),
 )  # fmt: skip

@@ -12,6 +12,7 @@ import msgspec
 import flurm.config.values as v
 from flurm.config.errors import closest_match
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
+from flurm.config.slurmconf.ignored_options import DIFFERING_OPTIONS, UNNEEDED_OPTIONS
 from flurm.config.slurmconf.keys import Support
 from flurm.config.slurmconf.value_types import TEXT, ValueType
 
@@ -87,23 +88,10 @@ _PERCENT = ValueType("percent", _parse_percent)
 _SCRIPT_SIZE = ValueType("bytes, up to 4 MiB", v.integer(1, MAX_SCRIPT_BYTES))
 _LINE_SIZE = ValueType("bytes, up to 1 MiB", v.integer(1, 1 << 20))
 
-_NETWORK_NOTE = "FLURM's networking does not use this option"
+UNKNOWN_OPTION_NOTE = "FLURM does not know this option and ignores it"
+_NETWORK_NOTE = "FLURM keeps its own settings for name lookups and idle connections"
 _RESTART_NOTE = "a daemon changes its listening addresses only when it restarts"
 _STRICT_ORDER_NOTE = "not needed: FLURM always preempts jobs in strict order"
-_ALLOC_NOTE = "flurmd treats this flag as PrologFlags=Alloc"
-_UNNEEDED_SCHEDULER_OPTIONS = {
-    "batch_sched_delay defer defer_batch max_rpc_cnt max_sched_time sched_interval sched_min_interval":
-        "the scheduler runs a bounded quick pass after each event, without blocking requests",
-    "default_queue_depth partition_job_depth":
-        "the quick pass limits its own work, and the backfill sweep covers the rest of the queue",
-    "bf_continue": "a backfill sweep always continues where it paused",
-    "bf_yield_interval bf_yield_rpc_cnt bf_yield_sleep": "backfill runs in short slices and holds no lock",
-    "bf_resolution bf_window_linear": "backfill plans to the second",
-    "bf_node_space_size": "the backfill plan has no table of fixed size",
-    "bf_running_job_reserve": "the backfill plan always includes running jobs",
-    "bf_hetjob_immediate":
-        "a heterogeneous job starts as soon as all its components fit; this option does not imply bf_hetjob_prio=min",
-}  # fmt: skip
 
 
 def _constant_type(option: str) -> ValueType:
@@ -122,7 +110,7 @@ def _flags(key: str, names: str, state: Support = Support.SUPPORTED, note: str =
 PARAMETERS = (
     *_flags("AccountingStorageEnforce", "all associations limits nojobs nosteps qos safe wckeys"),
     *_flags("AccountingStorageEnforce", "none", Support.NO_EFFECT, "this is already the default"),
-    *_flags("AccountingStoreFlags", "job_comment job_env job_extra job_script"),
+    *_flags("AccountingStoreFlags", "job_comment job_env job_extra job_script no_stdio"),
     Parameter("AuthAltParameters", "disable_token_creation", FLAG, "disable_token_creation"),
     Parameter("AuthAltParameters", "jwks", TEXT, "jwks"),
     Parameter("AuthAltParameters", "jwt_key", TEXT, "jwt_key"),
@@ -143,18 +131,17 @@ PARAMETERS = (
     Parameter("CommunicationParameters", "EnableIPv6", FLAG, "enable_ipv6", note=_RESTART_NOTE),
     Parameter("CommunicationParameters", "NoCtldInAddrAny", FLAG, "no_ctld_in_addr_any", note=_RESTART_NOTE),
     Parameter("CommunicationParameters", "NoInAddrAny", FLAG, "no_in_addr_any", note=_RESTART_NOTE),
-    *_flags("CommunicationParameters", "NoAddrCache block_null_hash CheckGhalQuiesce DisableIPv4 "
+    *_flags("CommunicationParameters", "NoAddrCache CheckGhalQuiesce "
         "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", Support.NO_EFFECT,
         _NETWORK_NOTE),
+    *_flags("FederationParameters", "fed_display"),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
     Parameter("DependencyParameters", "disable_remote_singleton", FLAG, "disable_remote_singleton"),
     *_flags("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE REBOOT_ONLY START_ONLY"),
     Parameter("JobAcctGatherParams", "OverMemoryKill", FLAG, "over_memory_kill"),
     *_flags("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill", Support.NO_EFFECT,
         "not needed: this is already FLURM's default behavior"),
-    *_flags("JobAcctGatherParams", "NoShared UsePss no_file_cache", Support.DIFFERS,
-        "this option does not change how flurmd measures memory usage"),
-    *_flags("LaunchParameters", "use_interactive_step"),
+    *_flags("LaunchParameters", "srun_exclusive_allocation use_interactive_step"),
     Parameter("LaunchParameters", "disable_send_gids", FLAG, "disable_send_gids"),
     Parameter("LaunchParameters", "test_exec", FLAG, "test_exec"),
     Parameter("LaunchParameters", "enable_nss_slurm", FLAG, "enable_nss_slurm", state=Support.DIFFERS,
@@ -166,10 +153,12 @@ PARAMETERS = (
       for name in ("send_user_signal", "youngest_first")),
     *_flags("PreemptParameters", "strict_order", Support.NO_EFFECT, _STRICT_ORDER_NOTE),
     *_flags("SchedulerParameters", "preempt_strict_order", Support.NO_EFFECT, _STRICT_ORDER_NOTE),
+    *_flags("PriorityFlags", "ACCRUE_ALWAYS CALCULATE_RUNNING DEPTH_OBLIVIOUS INCR_ONLY MAX_TRES MAX_TRES_GRES "
+        "NO_FAIR_TREE NO_NORMAL_ALL NO_NORMAL_ASSOC NO_NORMAL_PART NO_NORMAL_QOS NO_NORMAL_TRES "
+        "SMALL_RELATIVE_TO_TIME"),
     *_flags("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
     *_flags("PrivateData", "cloud", Support.NO_EFFECT, "not needed: FLURM always shows powered-down nodes"),
     *_flags("PrologFlags", "Alloc Contain DeferBatch ForceRequeueOnFail NoHold Serial X11"),
-    *_flags("PrologFlags", "RunInJob", Support.DIFFERS, _ALLOC_NOTE),
     *_flags("ReconfigFlags", "KeepNodeStateFuture", Support.NO_EFFECT,
         "not needed: FLURM has built-in behavior for this setting"),
     Parameter("ReconfigFlags", "KeepPartInfo", FLAG, "keep_part_info"),
@@ -192,8 +181,6 @@ PARAMETERS = (
         ("bf_max_time", ValueType("seconds, 1 to 3600", v.integer(1, 3600))))),
     *(Parameter("SchedulerParameters", name, FLAG, name)
       for name in ("bf_busy_nodes", "bf_licenses", "bf_one_resv_per_job")),
-    *(row for names, reason in _UNNEEDED_SCHEDULER_OPTIONS.items()
-      for row in _flags("SchedulerParameters", names, Support.NO_EFFECT, f"not needed: {reason}")),
     *_flags("SchedulerParameters", "bf_allow_magnetic_slot", Support.DIFFERS,
         "this option does not change how backfill plans jobs that a magnetic reservation attracts"),
     *_flags("SchedulerParameters", "bf_topopt_enable bf_topopt_iterations", Support.DIFFERS,
@@ -218,6 +205,10 @@ PARAMETERS = (
     Parameter("SchedulerParameters", "requeue_setup_env_fail", FLAG, "requeue_setup_env_fail"),
     Parameter("ScronParameters", "enable", FLAG, "scron_enable"),
     Parameter("ScronParameters", "explicit_scancel", FLAG, "scron_explicit_scancel"),
+    *_flags("SelectTypeParameters", "CR_Core CR_Core_Memory CR_CPU CR_CPU_Memory CR_Memory CR_Socket CR_Socket_Memory "
+        "CR_CORE_DEFAULT_DIST_BLOCK CR_LLN CR_ONE_TASK_PER_CORE CR_Pack_Nodes ENFORCE_BINDING_GRES LL_SHARED_GRES "
+        "MULTIPLE_SHARING_GRES_PJ CR_ENFORCE_BINDING_GRES"),
+    Parameter("SlurmctldParameters", "no_quick_restart", FLAG, "no_quick_restart"),
     Parameter("SlurmctldParameters", "allow_user_triggers", FLAG, "allow_user_triggers"),
     *(Parameter("SlurmctldParameters", name, FLAG, name)
       for name in ("cloud_dns", "cloud_reg_addrs", "disable_triggers", "idle_on_node_suspend", "user_resv_delete")),
@@ -245,14 +236,14 @@ PARAMETERS = (
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),
     Parameter("TopologyParam", "SwitchAsNodeRank", FLAG, "switch_as_node_rank"),
     Parameter("TopologyParam", "BlockAsNodeRank", FLAG, "block_as_node_rank"),
-    *_flags("TopologyParam", "Dragonfly RoutePart RouteTree TopoMaxSizeUnroll TopoOptional", Support.DIFFERS,
-        "FLURM ignores this topology option; with topology/tree, placement is topology-aware for every job"),
     Parameter("TaskPluginParam", "OOMKillStep", FLAG, "oom_kill_step"),
     *(Parameter("TaskPluginParam", binding, _constant_type(binding), "task_binding")
       for binding in ("Cores", "None", "Sockets", "Threads")),
     Parameter("TaskPluginParam", "Verbose", FLAG, "tells_task_binding"),
-    *_flags("TaskPluginParam", "Autobind SlurmdOffSpec SlurmdSpecOverride", Support.DIFFERS,
-        "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"),
+    *(row for key, notes in DIFFERING_OPTIONS.items() for names, note in notes.items()
+      for row in _flags(key, names, Support.DIFFERS, note)),
+    *(row for key, notes in UNNEEDED_OPTIONS.items() for names, note in notes.items()
+      for row in _flags(key, names, Support.NO_EFFECT, f"not needed: {note}")),
 )  # fmt: skip
 OPTION_LIST_KEYS = frozenset(parameter.key for parameter in PARAMETERS)
 """The keys whose values are parsed as option lists."""
@@ -287,12 +278,6 @@ def parse_option_settings(key: str, text: str, warnings: list[str]) -> dict[str,
     return values
 
 
-_SLURM_ONLY_OPTIONS = frozenset({
-    "disable_hetjob_steps", "enable_async_reply", "interactive_step_set_cpu_freq", "max_job_bf", "sbatch_wait_nodes",
-})  # fmt: skip
-"""Valid Slurm options that are not in the table. They must not be reported as misspellings of similar names."""
-
-
 def option_support(key: str, option: str, row: Parameter | None) -> tuple[Support, str]:
     """Return FLURM's support status for an option within a slurm.conf key, and a note that explains it.
 
@@ -301,5 +286,5 @@ def option_support(key: str, option: str, row: Parameter | None) -> tuple[Suppor
     if row is not None:
         return row.state, row.note
     name, known = option.partition("=")[0], [entry.name for entry in PARAMETERS if entry.key == key]
-    hint = None if name.strip().lower() in _SLURM_ONLY_OPTIONS else closest_match(name, known)
-    return Support.DIFFERS, "FLURM ignores this option" + (f"; did you mean {hint}?" if hint else "")
+    hint = closest_match(name, known)
+    return Support.DIFFERS, UNKNOWN_OPTION_NOTE + (f"; did you mean {hint}?" if hint else "")

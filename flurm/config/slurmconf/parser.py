@@ -18,6 +18,10 @@ from flurm.config.errors import ConfigError, closest_match
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind
 from flurm.config.slurmconf.lexer import FileReader, Lexer, LogicalLine
 
+_UNSUPPORTED_RECORDS = {
+    ("slurm.conf", "frontendname"): "front-end nodes are not supported; remove this line and run a daemon on each node",
+    ("topology.conf", "ringname"): "ring topologies are not supported; describe the network as a tree or as blocks",
+}
 _PAIR = re.compile(r"\s*([A-Za-z0-9_.]+)\s*([-+*/]?)=\s*(?:\"([^\"]*)\"(?=\s|$)|(\S+))")
 
 
@@ -116,6 +120,9 @@ class _LineParser:
         if not pairs:
             return
         (name, value), *rest = pairs
+        if reason := _UNSUPPORTED_RECORDS.get((self.grammar.file, name.lower())):
+            self.result.errors.append(Setting(name, value, line.file, line.number).error(reason))
+            return
         record_kind = self.grammar.record(name)
         if record_kind is not None:
             self._add_record(record_kind, Setting(record_kind.name, value, line.file, line.number), rest)

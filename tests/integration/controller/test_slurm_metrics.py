@@ -64,6 +64,7 @@ def test_private_data_limits_metrics_to_valid_tokens_of_administrators(tmp_path)
 
 
 @pytest.mark.parametrize(("line", "status"), [("", 200), ("MetricsAuthUsers=nobody", 401)])
+@pytest.mark.keys("MetricsParameters.ignore_private_data")
 def test_ignore_private_data_opens_metrics_unless_users_are_listed(tmp_path, line, status):
     with controller_with(tmp_path, "PrivateData=jobs", "MetricsParameters=ignore_private_data", line) as controller:
         assert get(controller).status == status
@@ -82,6 +83,7 @@ def test_verbose_readiness_lists_its_checks(tmp_path):
     assert (response.status, response.text) == (200, "live: yes\naccepting requests: yes\n")
 
 
+@pytest.mark.keys("CommunicationParameters.disable_http")
 def test_disable_http_closes_the_connection(tmp_path):
     with controller_with(tmp_path, "CommunicationParameters=disable_http") as controller:
         for path in ("/livez", "/metrics/jobs"):

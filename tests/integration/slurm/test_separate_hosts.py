@@ -178,6 +178,16 @@ def test_valid_daemon_replaces_old_daemon(box: Sandbox, daemon, change) -> None:
 
 
 @thorough_only
+@pytest.mark.keys("SlurmctldParameters.no_quick_restart")
+def test_no_quick_restart_keeps_the_running_controller_unless_overridden(box: Sandbox) -> None:
+    old_pid = start_daemon(box, "slurmctld")
+    box.run("echo SlurmctldParameters=no_quick_restart >> /etc/slurm/slurm.conf")
+    refused = run_on_host(box, "ctl", f"{FLURM} slurmctld")
+    assert (refused.exit, "no_quick_restart is set" in refused.stderr) == (1, True), refused.stderr
+    assert f"killing old daemon [{old_pid.strip()}]" in run_on_host(box, "ctl", f"{FLURM} slurmctld -i").stderr
+
+
+@thorough_only
 def test_job_submit_startup_check_does_not_run_as_root(box: Sandbox) -> None:
     start_daemon(box, "slurmctld")
     box.run(f"cd /etc/slurm; {WITH_HOOK} 'import os; raise ValueError(os.getresuid())' > job_submit.py")

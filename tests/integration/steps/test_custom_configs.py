@@ -83,6 +83,17 @@ def test_x11_display_is_private_and_closes_with_job():
         assert "refused" in cluster.client(connect, "alice").stderr
 
 
+@thorough_only
+@pytest.mark.keys("LaunchParameters.srun_exclusive_allocation")
+def test_exclusive_step_gets_all_cpus_unless_it_is_exact():
+    require_release("22.05")
+    with FlurmCluster("22.05", ("LaunchParameters=srun_exclusive_allocation",)) as cluster:
+        cluster.client("mount -t tmpfs tmpfs /etc/munge")
+        srun = f"salloc -N1 -n2 {PROGRAMS}/flurm srun -n1 --exclusive"
+        results = [cluster.client(f"{srun} {option} printenv SLURM_CPUS_ON_NODE") for option in ("", "--exact")]
+        assert [result.stdout for result in results] == ["2\n", "1\n"], results
+
+
 @pytest.mark.keys("LaunchParameters.test_exec")
 def test_test_exec_rejects_unexecutable_program_before_allocation():
     require_release("22.05")

@@ -41,6 +41,7 @@ def test_more_ports_than_the_range_has_are_refused(site, command):
     assert "more ports than can be reserved" in site.try_run("flurm " + command.format("--resv-ports=4")).stderr
 
 
+@pytest.mark.keys("MpiParams.pmix_library")
 def test_pmix_uses_the_configured_library_and_variables(site):
     command = "flurm srun --mpi=pmix -w n1 printenv FIRST SECOND"
     assert LIBRARY in site.try_run(command).stderr

@@ -336,6 +336,15 @@ def test_job_extra_and_wckey_are_stored_when_enabled(harness, tmp_path):
     assert [(job.extra, job.wckey) for site in (harness, enabled) for job in site.sacct()] == [(None, ""), ("x", "*")]
 
 
+@pytest.mark.keys("AccountingStoreFlags.no_stdio")
+def test_no_stdio_omits_the_paths(harness, tmp_path):
+    private = AccountingHarness(tmp_path / "private", AccountingStoreFlags="no_stdio")
+    for site in (harness, private):
+        site.run(std_in="in", std_out="out", std_err="err")
+    paths = [(job.std_in, job.std_out, job.std_err) for site in (harness, private) for job in site.sacct()]
+    assert paths == [("in", "out", "err"), (None, None, None)]
+
+
 def test_job_pends_when_partition_denies_parent_account(tmp_path):
     harness = AccountingHarness(tmp_path, AccountingStorageEnforce="associations")
     harness.add("science")

@@ -212,6 +212,7 @@ def test_reset_accrue_time_clears_age_priority():
     assert job_info(site.cluster, site.job(job_id), NEWEST, 0, str).accrue_time == site.now_s
 
 
+@pytest.mark.keys("MpiParams.ports")
 def test_reserved_ports_of_a_job_must_fit_into_the_range():
     site = SchedulingSite("MpiParams=ports=100-101")
     assert site.send_rpc(JOB, make_job_description(resv_port_cnt=2)).job_id

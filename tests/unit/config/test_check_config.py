@@ -77,6 +77,29 @@ def test_power_action_error_suggests_alternative(tmp_path):
     assert "set ResumeProgram" in error["expected"]
 
 
+@pytest.mark.parametrize(
+    ("file", "line", "section", "message"),
+    [
+        ("slurm.conf", "BurstBufferType=datawarp", "warnings", "DataWarp is not supported"),
+        ("slurm.conf", "FrontendName=a FrontendAddr=b", "errors", "front-end nodes are not supported"),
+        ("slurm.conf", "TopologyPlugin=topology/3d_torus", "differs", "torus topologies are not supported"),
+        ("topology.conf", "RingName=a Nodes=b", "errors", "ring topologies are not supported"),
+        ("topology.yaml", "- {topology: a, ring: {rings: []}}", "warnings", "does not support ring topologies"),
+        ("cgroup.conf", "CgroupPlugin=cgroup/v1", "differs", "cgroup v1 is not supported"),
+        ("slurm.conf", "JobSubmitPlugins=site", "errors", "other than SPANK"),
+        ("slurm.conf", "TaskPlugin=affinity,site", "differs", "other than SPANK"),
+        ("slurm.conf", "PrEpPlugins=prep/site", "differs", "other than SPANK"),
+        ("slurm.conf", "PrioritySiteFactorPlugin=site", "differs", "other than SPANK"),
+        ("slurm.conf", "MpiDefault=cray_shasta", "differs", "srun fails"),
+        ("slurm.conf", "PriorityFlags=MAX_TRES,INCR_ONLI", "differs", "did you mean INCR_ONLY?"),
+        ("slurm.conf", "FederationParameters=fed_dispaly", "differs", "did you mean fed_display?"),
+    ],
+)
+def test_unsupported_feature_or_unknown_flag_is_named(tmp_path, file, line, section, message):
+    (finding,) = run_check(tmp_path, file, line)[section]
+    assert message in str(finding)
+
+
 def test_oci_conf_without_runtimerun_is_reported(tmp_path):
     assert "requires RunTimeRun" in run_check(tmp_path, "oci.conf", "RunTimeCreate=make")["differs"][0]
 

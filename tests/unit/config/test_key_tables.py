@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from flurm.config import Config, ConfigError, Machine, NodeConfig, PartitionConfig, SlurmdConfig, load, settings, show
@@ -10,6 +12,7 @@ from flurm.config.render import render_slurm_conf
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import parse_key_value, parse_site_settings
 from flurm.config.slurmconf import SLURM_CONF, Support
+from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import RELEASES
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
 from tests.support.config.setting_reads import all_setting_reads, product_modules, setting_reads_in
@@ -41,6 +44,14 @@ def test_every_implemented_key_is_read_by_code():
         ("Config", entry.setting) for entry in PARAMETERS if entry.setting and entry.state is Support.SUPPORTED
     }
     assert {entry for entry in implemented - all_setting_reads() if entry[1] not in LOAD_TIME_ONLY} == set()
+
+
+def test_no_table_has_duplicate_rows():
+    names = [(row.key, row.name.lower()) for row in PARAMETERS]
+    for grammar in (SLURM_CONF, *COMPANIONS):
+        for kind, table in {"": grammar, **grammar.records}.items():
+            names += [(grammar.file, kind, name.lower()) for name in table.names()]
+    assert [name for name, count in Counter(names).items() if count > 1] == []
 
 
 def test_every_key_maps_to_record_attribute():

@@ -14,7 +14,7 @@ from flurm.config import Config, NodeConfig, PartitionConfig, SlurmdConfig, load
 from flurm.config.reference import flurm_toml, slurm_conf
 from flurm.config.reference.markdown import descriptions
 from flurm.config.slurmconf import SLURM_CONF, Support
-from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
+from flurm.config.slurmconf.parameters import PARAMETERS
 from tests.support.config.config_files import HOST, USER
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / flurm_toml.PAGE
@@ -79,7 +79,7 @@ def test_reference_has_slurm_name_of_every_key_and_marks_differences(section):
             for entry in PARAMETERS
             if entry.setting == key.target and section == "## `[flurm]`"
         ]
-        differs = row is not None and row.state is Support.DIFFERS and row.name not in OPTION_LIST_KEYS
+        differs = row is not None and row.state is Support.DIFFERS
         expected = (row.name if row else ", ".join(parameters)) + (DIFFERS_SUFFIX if differs else "")
         if rows_of(section)[key.name][1] != expected.removeprefix(", "):
             mismatches[key.name] = expected.removeprefix(", ")

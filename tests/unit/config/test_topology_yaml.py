@@ -112,6 +112,7 @@ def test_configless_node_drops_a_file_that_the_controller_no_longer_has(tmp_path
     assert not (tmp_path / "topology.yaml").exists()
 
 
+@pytest.mark.keys("NodeName.Topology")
 def test_topology_address_follows_the_default_topology_and_the_nodes_setting(tmp_path):
     config = load_site(tmp_path, "NodeName=x Topology=fabric:s2")
     cases = ("n1", None), ("x", None), ("new", "fabric:root:s7")

@@ -211,6 +211,7 @@ def test_idle_nodes_of_a_held_block_are_shown_as_blocked():
 
 
 @pytest.mark.parametrize("key", ["ExclusiveTopo=YES", "Exclusive=TOPO"])
+@pytest.mark.keys("PartitionName.Exclusive", "PartitionName.ExclusiveTopo")
 def test_exclusive_partition_gives_whole_nodes_and_blocks(key):
     site = block_site(f"PartitionName=own Nodes=ALL {key}", blocks=1)
     assert site.job(site.run(partition="own")).allocation.held.cpus == 2
@@ -239,6 +240,7 @@ def test_options_have_no_effect_in_a_tree():
         ("tree", "Switch", "BlockAsNodeRank", "n1 n2 n3 n4"),
     ],
 )
+@pytest.mark.keys("TopologyParam.BlockAsNodeRank", "TopologyParam.SwitchAsNodeRank")
 def test_nodes_are_ranked_by_topology(plugin, unit, parameter, order):
     topology = f"{unit}Name=a Nodes=n[2,4]\n{unit}Name=b Nodes=n[1,3]\n"
     site = SchedulingSite(f"TopologyPlugin=topology/{plugin}", f"TopologyParam={parameter}", nodes=4, topology=topology)

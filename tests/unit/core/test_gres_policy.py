@@ -6,11 +6,13 @@ from flurm.core.records.gres import gres_totals
 from tests.support.resources.gpu_site import DETECTED, GpuSite
 
 
+@pytest.mark.keys("SelectTypeParameters.LL_SHARED_GRES")
 def test_least_loaded_gpu_provides_shards():
     site = GpuSite("SelectTypeParameters=CR_Core,LL_SHARED_GRES")
     assert [site.gres_indexes(site.run_gres(f"shard:{n}"))[0] for n in (1, 1, 2, 1, 3, 1, 3)] == [0, 2, 1, 3, 0, 2, 3]
 
 
+@pytest.mark.keys("SelectTypeParameters.MULTIPLE_SHARING_GRES_PJ")
 def test_shards_of_a_job_and_its_step_span_gpus():
     site = GpuSite("SelectTypeParameters=CR_Core,MULTIPLE_SHARING_GRES_PJ")
     step = site.create_step(site.run_gres("shard:6"), tres_per_node="gres/shard:6")

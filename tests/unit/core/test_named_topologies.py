@@ -72,6 +72,7 @@ def site(tmp_path):
     return Site(tmp_path)
 
 
+@pytest.mark.keys("PartitionName.Topology")
 def test_jobs_use_the_topology_of_their_partition(site):
     assert [site.partner_of_n1("debug"), site.partner_of_n1("gpu")] == ["n2", "n3"]
     site.send(M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="gpu", topology_name=""))

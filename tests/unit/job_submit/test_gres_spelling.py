@@ -45,6 +45,7 @@ def spellings_seen(script):
         ('p = "gres/gpu"', "colon", COLON),
     ],
 )
+@pytest.mark.keys("SlurmctldParameters.gres_spelling")
 def test_lua_script_sees_one_spelling(tmp_path, rule, setting, expected):
     (tmp_path / "rules.lua").write_text('p = "gres:gpu"')
     (path := tmp_path / "job_submit.lua").write_text(f"""{rule.replace("DIR", str(tmp_path))}

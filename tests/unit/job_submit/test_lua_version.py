@@ -11,6 +11,7 @@ from tests.support.core.world import ALICE
 from tests.support.scheduling.site import SchedulingSite
 
 
+@pytest.mark.keys("SlurmctldParameters.lua_version")
 def test_changed_lua_version_applies_to_next_request(tmp_path):
     (tmp_path / "job_submit.lua").write_text("""
         function slurm_job_modify() end

@@ -260,6 +260,7 @@ def test_extra_cpus_per_node_do_not_add_gpus(tasks, options, gpus, extra_options
     ("tasks", "options", "mib", "cpus"),
     [(2, {}, 400, 4), (2, {}, 1200, 12), (8, {}, 1600, 16), (2, {"cpus_per_task": 3}, 1600, 16)],
 )
+@pytest.mark.keys("SelectTypeParameters.CR_ONE_TASK_PER_CORE")
 def test_one_task_per_core_counts_all_threads_for_max_mem_per_cpu(tasks, options, mib, cpus):
     node = "NodeName=t Sockets=2 CoresPerSocket=4 ThreadsPerCore=2 RealMemory=1600"
     site = SchedulingSite("SelectTypeParameters=CR_Core_Memory,CR_ONE_TASK_PER_CORE", "MaxMemPerCPU=100", node)

@@ -43,7 +43,7 @@ def test_age_factor_grows_each_period_until_max_age():
     assert priorities == [1, 10, 100, 1000]
 
 
-@pytest.mark.keys("PriorityFlags")
+@pytest.mark.keys("PriorityFlags.ACCRUE_ALWAYS", "PriorityFlags.CALCULATE_RUNNING")
 @pytest.mark.parametrize(
     ("flags", "expected"), [("FAIR_TREE", [1, 1]), ("ACCRUE_ALWAYS", [1, 100]), ("CALCULATE_RUNNING", [100, 1])]
 )
@@ -86,6 +86,7 @@ def test_job_size_factor_favours_large_jobs_by_default(line, is_first):
 
 @pytest.mark.keys("PriorityWeightFairShare")
 @pytest.mark.parametrize(("flags", "expected"), [("FAIR_TREE", 100), ("INCR_ONLY", 300)])
+@pytest.mark.keys("PriorityFlags.INCR_ONLY")
 def test_usage_lowers_priority_unless_incr_only(flags, expected):
     site = full_site("PriorityWeightFairShare=300", f"PriorityFlags={flags}")
     alices_job, bobs_job = site.run(), site.run(user=BOB)
@@ -103,6 +104,7 @@ def test_dampening_softens_the_classic_formula():
     assert factors == pytest.approx([0.125, 0.5])
 
 
+@pytest.mark.keys("PriorityFlags.NO_FAIR_TREE", "PriorityFlags.DEPTH_OBLIVIOUS")
 def test_depth_oblivious_does_not_penalize_idle_user_in_busy_account():
     factors = []
     for flags in ("NO_FAIR_TREE", "DEPTH_OBLIVIOUS"):

@@ -376,6 +376,7 @@ def test_reason_comes_from_partition_that_has_required_node():
     assert site.reason(site.run(1, 60, partitions=("long", "short"), required_nodes="n1")) == "PartitionTimeLimit"
 
 
+@pytest.mark.keys("SelectTypeParameters.CR_CPU")
 def test_sibling_threads_of_allocated_cores_are_not_idle():
     threads = "NodeName=two Sockets=1 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=1000"
     site = SchedulingSite("SelectTypeParameters=CR_CPU", threads, "PartitionName=p Nodes=two")
