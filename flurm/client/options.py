@@ -24,6 +24,7 @@ __all__ = [
     "is_false_value",
     "optional_arg",
     "parse",
+    "recent",
     "shows_all",
     "with_arg",
 ]
@@ -56,6 +57,8 @@ class Option(NamedTuple):
     """Values of an optional argument that are also accepted as the next command-line argument."""
     never_empty: bool = False
     """For job options: reject `--name=` as Slurm does, because the field's parser would treat it as unset."""
+    is_recent: bool = False
+    """Whether an abbreviation that also fits an older option means that one, as `--res` means --reservation."""
 
 
 def flag(dest: str, short: str = "", *longs: str, env_var: str = "") -> Option:
@@ -80,6 +83,11 @@ def optional_arg(
     return Option(
         dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, env_var, detached_values, never_empty
     )
+
+
+def recent(option: Option) -> Option:
+    """Mark an option as added later, so that it does not make the abbreviations in existing scripts ambiguous."""
+    return option._replace(is_recent=True)
 
 
 JSON_YAML_OPTIONS = (optional_arg("json"), optional_arg("yaml"))
@@ -178,6 +186,7 @@ class _Parser:
         if name in UNSUPPORTED_OPTIONS.get(self.program, ()):
             raise self._unsupported_error(f"--{name}")
         matches = [long_name for long_name in self.longs if long_name.startswith(name)]
+        matches = [long_name for long_name in matches if not self.longs[long_name].is_recent] or matches
         if not matches:
             hint = did_you_mean(f"--{name}", (f"--{long_name}" for long_name in self.longs))
             raise self._error(f"unrecognized option '--{text}'{hint}")

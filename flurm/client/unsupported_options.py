@@ -1,15 +1,12 @@
 """Options of Slurm's commands that FLURM's commands do not support.
 
-They are rejected explicitly so that they are neither reported as typos nor taken as abbreviations of other options, as
-`--threads` would be. tests/compat/client/test_option_spellings.py checks that the list is complete.
+They are rejected explicitly so that they are neither reported as typos nor taken as abbreviations of other options.
+tests/compat/client/test_option_spellings.py checks that the list is complete.
 """
 
 __all__ = ["UNSUPPORTED_ENV_VARS", "UNSUPPORTED_OPTIONS", "UNSUPPORTED_SHORT_OPTIONS"]
 
-_JOB_OPTIONS = (
-    "container-id", "container-type", "context", "mem-update", "resources",
-    "stepmgr",
-)  # fmt: skip
+_JOB_OPTIONS = ("container-id", "context", "mem-update")
 UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
     "salloc": (*_JOB_OPTIONS, "get-user-env", "gid", "uid"),
     "sattach": ("debugger-test",),
@@ -19,14 +16,13 @@ UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
     "sinfo": ("json=", "yaml="),
     "sreport": ("sort",),
     "srun": (
-        *_JOB_OPTIONS, "accel-bind", "async", "bcast-exclude", "compress", "debugger-test", "external-launcher", "gid",
-        "ignore-signals", "msg-timeout", "no-allocate", "parsable", "send-libs", "slurmd-debug", "threads", "treewidth",
-        "uid", "wait-for-children",
+        *_JOB_OPTIONS, "accel-bind", "bcast-exclude", "debugger-test", "gid", "no-allocate", "send-libs",
+        "slurmd-debug", "treewidth", "uid", "wait-for-children",
     ),
     "strigger": ("front_end",),
 }  # fmt: skip
 """An entry with `=` means that the option exists but does not support that value, or any value if none follows."""
-UNSUPPORTED_SHORT_OPTIONS = {"sacct": "t", "sbcast": "FwZ", "sreport": "s", "srun": "TZ"}
+UNSUPPORTED_SHORT_OPTIONS = {"sacct": "t", "sbcast": "FwZ", "sreport": "s", "srun": "Z"}
 _JOB_ENV_SUFFIXES = ("CONTAINER_ID", "CONTAINER_TYPE")
 UNSUPPORTED_ENV_VARS: dict[str, tuple[str, ...]] = {
     "salloc": tuple(f"SALLOC_{suffix}" for suffix in _JOB_ENV_SUFFIXES),

@@ -23,7 +23,7 @@ from flurm.client import cluster_selection
 from flurm.client.connection import VERSION, ControllerClient
 from flurm.client.errors import RpcError
 from flurm.net import rpc
-from protocol.constants import NO_VAL, NO_VAL16, NOBODY, JobShared, MessageType, PartitionFlag
+from protocol.constants import NO_VAL, NO_VAL16, NOBODY, JobFlag, JobShared, MessageType, PartitionFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.hostlist import HostlistError, expand, fold_sorted
@@ -297,9 +297,9 @@ def _min_version_for(record: Record | None) -> int:
             return Version.V24_11
         case JobDescription() if _updates_field(record, "mcs_label") or record.segment_size != NO_VAL16:
             return Version.V24_11
-        case JobDescription() if record.resv_port_cnt != NO_VAL16:
+        case JobDescription() if record.resv_port_cnt != NO_VAL16 or record.bitflags & JobFlag.STEPMGR_ENABLED:
             return Version.V24_11
-        case JobDescription() if record.job_size_str or _updates_field(record, "extra"):
+        case JobDescription() if record.job_size_str or _updates_field(record, "extra") or _has_newer_tres(record):
             return Version.V23_11
         case ReservationUpdate() if (record.qos, record.allowed_parts) != (None, None):
             return Version.V25_11
@@ -312,6 +312,12 @@ def _min_version_for(record: Record | None) -> int:
         case PartitionUpdate() if record.max_cpus_per_socket != NO_VAL or record.flags & _POWER_DOWN_ON_IDLE:
             return Version.V23_11
     return VERSION
+
+
+def _has_newer_tres(job: JobDescription) -> bool:
+    """Return whether `job` requests licenses per task or binds a GRES other than GPUs, which 22.05 cannot do."""
+    bindings = job.tres_bind.split("+") if job.tres_bind else ()
+    return "license" in (job.tres_per_task or "") or not all(item.startswith("gpu:") for item in bindings)
 
 
 def _updates_field(job: JobDescription, field: str) -> bool:
@@ -342,7 +348,7 @@ def _adapt_request(version: int, record: Record | None) -> Record | None:
     }
     changes |= {name: NOBODY for name in ("user_id", "group_id") if getattr(record, name, None) == NO_VAL}
     if record.tres_bind:
-        changes["tres_bind"] = f"gres/{record.tres_bind}"
+        changes["tres_bind"] = "+".join(f"gres/{item.removeprefix('gres/')}" for item in record.tres_bind.split("+"))
     return msgspec.structs.replace(record, **changes)
 
 

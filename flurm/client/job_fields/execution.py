@@ -22,7 +22,7 @@ from flurm.client.job_fields.schema import (
     line_if_set,
     new_line,
 )
-from flurm.client.options import flag, optional_arg, with_arg
+from flurm.client.options import flag, optional_arg, recent, with_arg
 from flurm.client.text_files import decode_text_file
 from protocol.constants import NO_VAL, NO_VAL16, JobFlag, OpenMode
 from protocol.messages.job_info import JobInfo
@@ -206,7 +206,7 @@ FIELDS = (
         show=_stream_line("StdOut", _output_pattern)),
     JobField(desc_field="open_mode", option=with_arg("open_mode", env_var="SBATCH_OPEN_MODE", never_empty=True),
         parse=skip_empty(_parse_open_mode)),
-    JobField(desc_field="resv_port_cnt", option=optional_arg("resv_ports"), apply=_apply_resv_ports),
+    JobField(desc_field="resv_port_cnt", option=recent(optional_arg("resv_ports")), apply=_apply_resv_ports),
     JobField("segment_size", option=with_arg("segment", env_var="SBATCH_SEGMENT_SIZE"), apply=_apply_segment,
         squeue=Column("SEGMENT_SIZE", fmt=lambda size: str(size or "N/A"), min_version=Version.V25_05),
         show=new_line("SegmentSize", text=_format_segments)),
@@ -224,6 +224,7 @@ FIELDS = (
     JobField("burst_buffer", option=with_arg("bbf"), parse=_read_burst_buffer),
     JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE"), show=line_if_set("BurstBufferState")),
     JobField("container_id", squeue=Column("CONTAINERID", min_version=Version.V23_11)),
+    JobField("bitflags", option=recent(flag("stepmgr")), parse=always(JobFlag.STEPMGR_ENABLED)),
     JobField("cronspec", squeue=Column("CRON_JOB", fmt=lambda spec: "Yes" if spec else "No"),
         show=new_line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
     JobField("bitflags", option=optional_arg("kill_on_invalid_dep", detached_values=("yes", "no"), never_empty=True),

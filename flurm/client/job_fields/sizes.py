@@ -23,16 +23,18 @@ from flurm.client.job_fields.schema import (
     Column,
     FormatContext,
     JobField,
+    Options,
     Update,
     UpdateRequest,
     line_if_set,
     new_line,
     same_line,
 )
-from flurm.client.options import flag, optional_arg, with_arg
+from flurm.client.options import flag, optional_arg, recent, with_arg
 from protocol.constants import CORE_SPEC_THREAD, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
 from protocol.messages.common import MultiCoreData
 from protocol.messages.job_info import JobInfo
+from protocol.messages.job_submit import JobDescription
 from protocol.versions import Version
 
 __all__ = ["FIELDS"]
@@ -156,6 +158,12 @@ def _format_memory_item(job: JobInfo, view: FormatContext) -> str:
     return f"MinMemory{'CPU' if job.pn_min_memory & MEM_PER_CPU else 'Node'}={jobs.format_min_memory(job)}"
 
 
+def _apply_resources(job: JobDescription, options: Options) -> None:
+    """Append `--resources` to the job's licenses, as Slurm's commands do."""
+    if resources := options.get("resources"):
+        job.licenses = ",".join(filter(None, (job.licenses, resources)))
+
+
 FIELDS = (
     JobField("num_nodes", "min_nodes", option=with_arg("nodes", "N"), apply=apply_counts,
         update=Update("NumNodes ReqNodes", apply=_range_updater("min_nodes", "max_nodes")),
@@ -246,6 +254,7 @@ FIELDS = (
         squeue=Column("CONTIGUOUS", "O", sort_key=True), show=same_line("Contiguous")),
     JobField("licenses", option=with_arg("licenses", "L"), update=Update("L[icenses]"),
         squeue=Column("LICENSES", "W"), show=same_line("Licenses")),
+    JobField("licenses", option=recent(with_arg("resources")), apply=_apply_resources),
     JobField("licenses_allocated", squeue=Column("LICENSES_ALLOC", min_version=Version.V25_05)),
     JobField("network", option=with_arg("network", env_var="SBATCH_NETWORK"),
         squeue=Column("NETWORK"), show=same_line("Network")),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flurm.client.errors import CommandError
+from flurm.client.job_fields.environment import add_job_env
 from flurm.client.job_fields.formatters import or_na
 from flurm.client.job_fields.gpus import apply_gpu_options, parse_gpu_bind, parse_gpu_freq, parse_gres_flags
 from flurm.client.job_fields.parsers import ValueParser, parse_count, parse_size_mib, skip_empty
@@ -35,9 +36,11 @@ def _update_tres_per_task(change: UpdateRequest, value: str) -> None:
         name, _, amount = item.partition(":")
         if name.lower() == "cpu":
             change.record.cpus_per_task = parse_count(amount, 0)
-        else:
+        elif name.partition("/")[0] == "license":
             others.append(item)
-    change.record.tres_per_task = _parse_tres_update(",".join(others), 0)
+        else:
+            others.append(_parse_tres_update(item, 0))
+    change.record.tres_per_task = ",".join(others)
 
 
 def _parse_mem_per_tres_update(value: str, now_s: float) -> str:
@@ -85,6 +88,36 @@ def _apply_mem_per_gpu(job: JobDescription, options: Options) -> None:
         job.mem_per_tres = f"gres:gpu:{parse_size_mib(value, 0)}"
 
 
+def _apply_tres_per_task(job: JobDescription, options: Options) -> None:
+    """Add the licenses and GRES of `--tres-per-task`. Its CPUs and GPUs have become options of their own."""
+    if not (text := options.get("tres_per_task")):
+        return
+    items = (_parse_tres_update(item, 0) if item.startswith("gres/") else item for item in text.split(","))
+    job.tres_per_task = ",".join(filter(None, (job.tres_per_task, *items)))
+    if gres := _gres_per_task(options):
+        add_job_env(job, SLURM_TRES_PER_TASK=",".join(gres))
+
+
+def _gres_per_task(options: Options) -> list[str]:
+    """Return the items of `--tres-per-task` that request a GRES other than GPUs."""
+    return [item for item in (options.get("tres_per_task") or "").split(",") if item.startswith("gres/")]
+
+
+def _apply_tres_bind(job: JobDescription, options: Options) -> None:
+    """Add the bindings of GRES other than GPUs. By default, each task is bound to what it requests."""
+    counts: dict[str, int] = {}
+    for name, _, count in (item.partition("=") for item in _gres_per_task(options)):
+        if count.isdecimal() and int(count):  # A count with a suffix measures something other than devices.
+            untyped = name.partition(":")[0]
+            counts[untyped] = counts.get(untyped, 0) + int(count)
+    bindings = {name: f"{name}:per_task:{count}" for name, count in counts.items()}
+    bindings |= {item.partition(":")[0]: item for item in (options.get("tres_bind") or "").split("+") if item}
+    if bindings:
+        items = (item.removeprefix("gres/") for item in bindings.values())
+        job.tres_bind = "+".join(filter(None, (job.tres_bind, *items)))
+        add_job_env(job, SLURM_TRES_BIND="+".join(bindings.values()))
+
+
 def _parse_cpus_per_gpu(value: str, now_s: float) -> str:
     """Convert the `--cpus-per-gpu` count to the wire form `gres:gpu:COUNT`."""
     return f"gres:gpu:{parse_count(value, now_s)}"
@@ -117,6 +150,9 @@ FIELDS = (
     JobField("tres_per_task", option=with_arg("gpus_per_task", env_var="SBATCH_GPUS_PER_TASK"), parse=_parse_gpus,
         update=Update("TresPerT[ask]", apply=_update_tres_per_task),
         squeue=Column("TRES_PER_TASK", fmt=or_na, names="tres-per-task"), show=line_if_set("TresPerTask")),
+    JobField("tres_per_task", option=with_arg("tres_per_task", env_var="SBATCH_TRES_PER_TASK"),
+        apply=_apply_tres_per_task),
+    JobField("tres_bind", option=with_arg("tres_bind", env_var="SBATCH_TRES_BIND"), apply=_apply_tres_bind),
     JobField(desc_field="ntasks_per_tres", apply=apply_gpu_options,
         option=with_arg("ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", never_empty=True)),
     JobField(desc_field="bitflags", option=with_arg("gres_flags", env_var="SBATCH_GRES_FLAGS"),

@@ -14,7 +14,7 @@ from flurm.client import cluster_selection, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError, exit_status_overrides
 from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
-from flurm.client.options import ParsedOptions, flag, optional_arg, parse, with_arg
+from flurm.client.options import ParsedOptions, flag, optional_arg, parse
 from flurm.client.sbatch.options import collect_options, inherited_options, options_from_env, resolve_options
 from flurm.client.sbatch.request import Options
 from flurm.client.steps import allocation, het_environment
@@ -36,8 +36,6 @@ OPTIONS = build_option_table(
         optional_arg("kill_command", "K", env_var="SALLOC_KILL_CMD"),
         flag("no_bell", env_var="SALLOC_NO_BELL"),
         flag("no_shell"),
-        with_arg("tres_bind", env_var="SALLOC_TRES_BIND"),
-        with_arg("tres_per_task", env_var="SALLOC_TRES_PER_TASK"),
     ),
     "SALLOC",
 )

@@ -12,18 +12,26 @@ from flurm.client.errors import CommandError
 from flurm.client.options import ParsedOptions
 from flurm.util.lazy_pattern import lazy_pattern
 
-__all__ = ["NODE_COUNTS", "translate_newer_options"]
+__all__ = ["GRES_BINDING", "NODE_COUNTS", "translate_newer_options"]
 
 NODE_COUNTS = "node_counts"
 """A pseudo-option with the list from `--nodes=1,2,4`, or None. `nodes` then holds the overall range."""
+GRES_BINDING = r"gres/[^:+]+:(?i:(?:verbose,)?(?:closest|none|(?:single|per_task):\d+|(?:map|mask):[\dxa-f*,]+))"
+"""The pattern of one item of --tres-bind."""
 _NODE_COUNT_ITEM = lazy_pattern(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
-_OPTION_BY_TRES = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}
+_TRES_ITEM = lazy_pattern(
+    r"cpu[=:](?P<cpus>\+?0*[1-9][0-9]*)"
+    r"|(?P<kind>gres|license)[/:](?P<name>[^\s=:]+)(?:(?::|=(?=.*:))(?P<type>[^\s=:]+))??"
+    r"(?:[=:](?P<count>[0-9]+[kmgtp]?))?",
+    re.IGNORECASE,
+)
 
 
 def translate_newer_options(options: Iterable[tuple[str, str | None]], program: str) -> ParsedOptions:
     """Replace job options of newer Slurm releases with older equivalents, preserving order.
 
-    This covers --tres-per-task, --tres-bind and a list of counts in --nodes. Raises CommandError.
+    This covers --tres-per-task, --tres-bind and a list of counts in --nodes. The first two keep only the items that
+    have no older option, or None. Raises CommandError.
     """
     translated: ParsedOptions = []
     for name, value in options:
@@ -31,7 +39,9 @@ def translate_newer_options(options: Iterable[tuple[str, str | None]], program: 
             case "tres_per_task" if value:
                 translated += _split_tres_per_task(value, program)
             case "tres_bind" if value:
-                translated.append(("gpu_bind", _tres_bind_to_gpu_bind(value, program)))
+                translated += _split_tres_bind(value, program)
+            case "container_type" if value and value.rpartition("/")[2] != "oci":  # OCI is the default.
+                raise CommandError(f"{program}: error: FLURM does not support --container-type={value}; use oci", 255)
             case "nodes" if value and ("," in value or ":" in value):
                 translated += [(name, _node_count_range(value, program)), (NODE_COUNTS, value)]
             case "nodes":
@@ -42,22 +52,37 @@ def translate_newer_options(options: Iterable[tuple[str, str | None]], program: 
 
 
 def _split_tres_per_task(spec: str, program: str) -> ParsedOptions:
-    """Convert a value such as `cpu=4,gres/gpu=2` to --cpus-per-task and --gpus-per-task."""
+    """Split a value such as `cpu=4,gres/gpu=2,license/a=1` into --cpus-per-task, --gpus-per-task and the rest."""
     options: ParsedOptions = []
-    for item in spec.split(","):
-        name, _, count = item.replace("=", ":").partition(":")
-        if name.lower() not in _OPTION_BY_TRES or not count:
-            hint = "only cpu=N and gres/gpu=N are supported"
+    gpus, others = [], []
+    for item in filter(None, spec.split(",")):
+        if not (match := _TRES_ITEM.fullmatch(item)):
+            hint = f"expected cpu=COUNT, gres/NAME[:TYPE]=COUNT or license/NAME=COUNT, found {item!r}"
             raise CommandError(f"{program}: error: Invalid --tres-per-task specification: {hint}", 255)
-        options.append((_OPTION_BY_TRES[name.lower()], count))
-    return options
+        if match["cpus"]:
+            options.append(("cpus_per_task", match["cpus"]))
+            continue
+        name, count = f"{match['kind'].lower()}/{match['name']}", match["count"] or "1"
+        if name.lower() == "gres/gpu":
+            gpus.append(f"{match['type']}:{count}" if match["type"] else count)
+        else:
+            others.append(f"{name}:{match['type']}={count}" if match["type"] else f"{name}={count}")
+    options += [("gpus_per_task", ",".join(gpus))] if gpus else []
+    return [*options, ("tres_per_task", ",".join(others) or None)]
 
 
-def _tres_bind_to_gpu_bind(spec: str, program: str) -> str:
-    """Convert a value such as `gres/gpu:closest` to `closest`."""
-    if not (match := re.fullmatch(r"gres/gpu:([^+]+)", spec)):
-        raise CommandError(f"{program}: error: --tres-bind={spec}: only gres/gpu:BINDING is supported", 255)
-    return re.sub(r"\b(map|mask):", r"\1_gpu:", match[1])
+def _split_tres_bind(spec: str, program: str) -> ParsedOptions:
+    """Split a value such as `gres/gpu:closest+gres/nic:none` into --gpu-bind and the rest."""
+    options: ParsedOptions = []
+    others = []
+    for item in spec.split("+"):
+        if match := re.fullmatch(r"gres/gpu:(.+)", item):
+            options.append(("gpu_bind", re.sub(r"\b(map|mask):", r"\1_gpu:", match[1])))
+        elif re.fullmatch(GRES_BINDING, item):
+            others.append(item)
+        else:
+            raise CommandError(f"{program}: error: --tres-bind={spec}: expected gres/NAME:BINDING", 255)
+    return [*options, ("tres_bind", "+".join(others) or None)]
 
 
 def _node_count_range(spec: str, program: str) -> str:

@@ -12,7 +12,7 @@ from itertools import combinations
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.execution import SWITCH_WAIT
-from flurm.client.options import Argument, Option, ParsedOptions, flag, is_false_value, optional_arg, with_arg
+from flurm.client.options import Argument, Option, ParsedOptions, flag, is_false_value, optional_arg, recent, with_arg
 from flurm.client.sbatch.option_aliases import NODE_COUNTS, translate_newer_options
 
 __all__ = [
@@ -44,6 +44,7 @@ _INHERITED_OPTIONS = {
 _PRESENCE_ONLY_ENV_VARS = {"SBCAST_FORCE", "SBCAST_PRESERVE"}
 """Slurm ignores the values of these variables."""
 _COMMAND_OPTIONS = (
+    recent(with_arg("container_type")),
     with_arg("export", env_var="SBATCH_EXPORT"),
     with_arg("export_file"),
     with_arg("gid"),
@@ -54,8 +55,6 @@ _COMMAND_OPTIONS = (
     optional_arg("propagate"),
     flag("quiet", "Q"),
     flag("test_only"),
-    with_arg("tres_bind", env_var="SBATCH_TRES_BIND"),
-    with_arg("tres_per_task", env_var="SBATCH_TRES_PER_TASK"),
     with_arg("uid"),
     flag("usage"),
     flag("verbose", "v", env_var="SBATCH_DEBUG"),
@@ -137,9 +136,7 @@ def resolve_options(
         options["exclusive"] = None
     if (options.get("no_kill") or "").lower() in ("off", "no"):
         del options["no_kill"]
-    if not options.get(NODE_COUNTS):
-        options.pop(NODE_COUNTS, None)
-    return options
+    return _without(options, [name for name in (NODE_COUNTS, "tres_bind", "tres_per_task") if not options.get(name)])
 
 
 def inherited_options(previous: Mapping[str, str | None], explicit: Mapping[str, str | None]) -> dict[str, str | None]:

@@ -20,6 +20,7 @@ from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.step_ids import format_step_id, make_step_id, parse_selected_step
 from protocol import messages as wire
 from protocol.constants import NO_VAL, BroadcastFlag, MessageType
+from protocol.field_constants import Compression
 from protocol.hostlist import expand
 
 __all__ = ["OPTIONS", "FileBroadcaster", "run"]
@@ -110,7 +111,7 @@ class FileBroadcaster:
             raise log.make_error(f"Slurm job {format_step_id(step.step_id)} lookup error: {error}", 255) from error
         self._nodes.names, self._credential = expand(response.node_list), response.sbcast_cred
 
-    def send(self, source: str, target: str, *, overwrite: bool, preserve_times: bool) -> None:
+    def send(self, source: str, target: str, *, overwrite: bool, preserve_times: bool, compress: bool = False) -> None:
         """Copy one file to all the nodes, preserving its mode."""
         try:
             file = Path(source).open("rb")  # noqa: SIM115 closed below
@@ -131,10 +132,12 @@ class FileBroadcaster:
                 cred=self._credential,
             )
             while not request.flags & BroadcastFlag.LAST_BLOCK:
-                request.block_no, request.block_offset = request.block_no + 1, request.block_offset + len(request.block)
+                request.block_no, request.block_offset = request.block_no + 1, request.block_offset + request.uncomp_len
                 request.block = file.read(self._block_bytes)
                 request.block_len = request.uncomp_len = len(request.block)
                 request.flags |= 0 if file.peek(1) else int(BroadcastFlag.LAST_BLOCK)
+                if compress and request.block:
+                    _compress_block(request)
                 self._send_block(request)
 
     def _send_block(self, request: wire.FileBcast) -> None:
@@ -142,3 +145,13 @@ class FileBroadcaster:
         for name, response in self._nodes.request_all(MessageType.REQUEST_FILE_BCAST, request, self._timeout_s).items():
             if isinstance(response, RpcError):
                 raise self._log.make_error(f"REQUEST_FILE_BCAST({name}): {response}", response.number & 0xFF or 1)
+
+
+def _compress_block(request: wire.FileBcast) -> None:
+    """Compress a request's block with LZ4, unless that would make it larger."""
+    import lz4.block
+
+    packed = lz4.block.compress(request.block, store_size=False)
+    request.compress = int(Compression.LZ4 if len(packed) < request.block_len else Compression.OFF)
+    if request.compress:
+        request.block, request.block_len = packed, len(packed)

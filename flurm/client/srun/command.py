@@ -20,7 +20,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
 from flurm.client.sbatch.command import run_test_only
 from flurm.client.sbatch.options import options_from_env
-from flurm.client.srun import het_components, het_layout, launch, mpi, step
+from flurm.client.srun import async_step, het_components, het_layout, launch, mpi, step
 from flurm.client.srun.het_components import StepComponent
 from flurm.client.srun.launcher import ComponentLauncher
 from flurm.client.srun.monitor import FORWARDED_SIGNALS, ComponentTasks, StepMonitor, TerminationPolicy
@@ -37,7 +37,7 @@ from flurm.client.steps.streams import start_stdin_forwarding
 from flurm.node.launch.launch_tasks import step_variables
 from flurm.util.threads import background_thread
 from protocol import messages as wire
-from protocol.constants import NO_VAL, MessageType, OpenMode
+from protocol.constants import NO_VAL, MessageType, OpenMode, StepFlag
 from protocol.hostlist import expand
 from protocol.versions import Version
 
@@ -120,12 +120,19 @@ class _Srun:
         self._mpi = (options.get("mpi") or config.mpi_default or "none").partition("_v")[0]
         if self._mpi not in mpi.PLUGINS:
             raise log.make_error(f"Invalid MPI type '{self._mpi}', --mpi=list for acceptable types")
+        async_step.check_options(components, self._mpi, log)
         for component, job in zip(components, jobs, strict=True):
+            if (component.options.get("compress") or "lz4").lower() not in ("lz4", "none"):
+                raise log.make_error("Invalid --compress specification: the only supported type is lz4")
             launch.parse_cpu_bind(component.options, log)
             checks_executable = config.test_exec and not {"multi_prog", "container"} & component.options.keys()
             if checks_executable and not launch.is_executable(component.command[0], job.work_dir or "."):
                 raise CommandError(f"srun: fatal: Can not execute {component.command[0]}")
         self._timeout_s = int_option(options, "immediate", log)
+        self._max_rpcs, self._rpc_timeout_s = (int_option(options, name, log) for name in ("threads", "msg_timeout"))
+        if self._max_rpcs == 0:
+            raise log.make_error('Invalid numeric value "0" for --threads.')
+        ignored_signals = _parse_ignored_signals(options.get("ignore_signals") or "", log)
         with_defaults = {
             "kill_on_bad_exit": str(int(config.kill_on_bad_exit)),
             "wait": str(config.wait_time),
@@ -139,6 +146,7 @@ class _Srun:
         )
         self._shepherd = Shepherd(controller)
         self._inbox = Inbox(controller)
+        self._inbox.ignore_signals(*ignored_signals)
         self._was_interrupted = False
 
     def run_in_new_job(self) -> int:
@@ -164,10 +172,25 @@ class _Srun:
         return wait_status
 
     def run_in_existing_job(self, allocs: list[wire.Allocation], job_id: int) -> int:
-        """Run the step in an existing allocation and return its wait status."""
+        """Run the step in an existing allocation and return its wait status, which is 0 with --async."""
+        if "async" in self._options:
+            self._submit_async_step(allocs[self._components[0].group])
+            return 0
         wait_status = self._run_step(allocs, job_id)
         self._shepherd.set_targets()
         return wait_status
+
+    def _submit_async_step(self, alloc: wire.Allocation) -> None:
+        """Hand the step to the controller and print its ID."""
+        component, job, log = self._components[0], self._jobs[0], self._log
+        request = step.build_request(job, alloc, component.options, log)
+        request.flags |= int(StepFlag.KILL_ON_BAD_EXIT) if self._policy.kills_on_bad_exit else 0
+        async_step.add_launch_params(request, component, job, self._task_environment(component, job, alloc), log)
+        request.launch_params.oom_kill_step = {0: 0, 1: 1}.get(job.oom_kill_step, int(self._config.oom_kill_step))
+        self._inbox.catch_signals(*allocation.TERMINATING_SIGNALS)
+        created = step.create(request, async_step.VERSION, self._controller, self._inbox, log, None)
+        if not log.is_quiet:
+            print(f"{'' if 'parsable' in self._options else 'Submitted step '}{alloc.job_id}.{created.step_id.step_id}")
 
     def _run_step(self, allocs: list[wire.Allocation], job_id: int) -> int:
         """Create and launch the step, and return its wait status.
@@ -189,7 +212,11 @@ class _Srun:
         nodes = NodeClient(
             self._controller,
             [name for component in self._components for name in expand(allocs[component.group].node_list)],
+            self._max_rpcs,
+            self._rpc_timeout_s,
         )
+        if any(item.flags & StepFlag.EXT_LAUNCHER for item in create_requests) and nodes.version < Version.V23_11:
+            raise self._log.make_error("--external-launcher needs nodes with flurmd, or with slurmd 23.11 or newer")
         if any(job.oom_kill_step == 1 for job in self._jobs) and nodes.version < Version.V24_11:
             raise self._log.make_error("--oom-kill-step needs nodes with flurmd, or with slurmd 24.11 or newer")
         requests: list[wire.LaunchTasks] = []
@@ -336,6 +363,16 @@ class _Srun:
             wait_status = step_monitor.wait(self._inbox)
         self._was_interrupted = step_monitor.was_interrupted
         return wait_status
+
+
+def _parse_ignored_signals(text: str, log: CommandLog) -> list[signal.Signals]:
+    """Parse the signal names or numbers of --ignore-signals. Raises CommandError."""
+    allowed = (*allocation.TERMINATING_SIGNALS, signal.SIGUSR1, signal.SIGUSR2)
+    by_name = {name: item for item in allowed for name in (item.name, item.name.removeprefix("SIG"), str(item.value))}
+    try:
+        return [by_name[name] for name in text.upper().split(",") if name]
+    except KeyError as error:
+        raise log.make_error(f"Signal {error.args[0]} cannot be ignored") from None
 
 
 def _apply_env_changes(environment: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:

@@ -22,12 +22,14 @@ from protocol.versions import Version
 
 __all__ = [
     "CPU_BINDS",
+    "FIELDS_FROM_JOB",
     "binding_env",
     "build_launch_request",
     "build_task_argv",
     "implied_cpu_bind",
     "is_executable",
     "parse_cpu_bind",
+    "tres_bind",
     "with_multi_prog_ntasks",
 ]
 
@@ -46,11 +48,12 @@ _MEM_BIND_NAMES = {
 }  # fmt: skip
 _FLAGS = {
     "multi_prog": LaunchFlag.MULTI_PROG,
+    "external_launcher": LaunchFlag.EXT_LAUNCHER,
     "pty": LaunchFlag.PTY,
     "label": LaunchFlag.LABEL_IO,
     "overcommit": LaunchFlag.OVERCOMMIT,
 }
-_FIELDS_FROM_JOB = (
+FIELDS_FROM_JOB = (
     "container",
     "mem_bind",
     "mem_bind_type",
@@ -160,11 +163,18 @@ def _implied_gpu_bind(options: Options) -> str | None:
     return f"gpu:single:{options['ntasks_per_gpu']}" if options.get("ntasks_per_gpu") else None
 
 
+def tres_bind(job: wire.JobDescription, options: Options, version: int) -> str | None:
+    """Return the step's explicit and implied GRES bindings, in the spelling of protocol `version`."""
+    items = job.tres_bind.split("+") if job.tres_bind else []
+    if not any(item.startswith("gpu:") for item in items) and (implied := _implied_gpu_bind(options)):
+        items.insert(0, implied)
+    return "+".join(f"gres/{item}" if version >= Version.V23_11 else item for item in items) or None
+
+
 def build_launch_request(
     step: wire.StepId, created: wire.StepCreateResponse, job: wire.JobDescription, options: Options, version: int
 ) -> wire.LaunchTasks:
     """Build the parts of a launch request for protocol `version` that the step and options determine."""
-    gpu_bind = job.tres_bind or _implied_gpu_bind(options)
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
     flags |= int(LaunchFlag.GRES_ALLOW_TASK_SHARING) if job.bitflags & JobFlag.GRES_ALLOW_TASK_SHARING else 0
     return build_launch_tasks(
@@ -172,8 +182,8 @@ def build_launch_request(
         cpus_per_task=1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task,
         flags=flags | (0 if "unbuffered" in options or "pty" in options else int(LaunchFlag.BUFFERED_IO)),
         cwd=job.work_dir, task_prolog=options.get("task_prolog"), task_epilog=options.get("task_epilog"),
-        tres_bind=f"gres/{gpu_bind}" if gpu_bind and version >= Version.V23_11 else gpu_bind,
+        tres_bind=tres_bind(job, options, version),
         cpu_bind_type=with_default_binding(0, created.def_cpu_bind_type if job.threads_per_core == NO_VAL16 else 0),
         switch_job=created.switch_step, select_jobinfo=created.select_jobinfo,
-        **{name: getattr(job, name) for name in _FIELDS_FROM_JOB},
+        **{name: getattr(job, name) for name in FIELDS_FROM_JOB},
     )  # fmt: skip

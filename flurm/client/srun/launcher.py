@@ -60,7 +60,8 @@ class ComponentLauncher:
             destination = component.options["bcast"] or ""
             target = destination if destination.startswith("/") else f"{job.work_dir}/{destination}"
             broadcaster = FileBroadcaster(wire.SelectedStep(step, NO_VAL, NO_VAL), controller, log)
-            broadcaster.send(request.argv[0] or "", target, overwrite=True, preserve_times=True)
+            compress = (component.options.get("compress", "none") or "lz4").lower() == "lz4"
+            broadcaster.send(request.argv[0] or "", target, overwrite=True, preserve_times=True, compress=compress)
             request.argv[0] = target
         spec = srun_filename_spec(step.job_id, step.step_id, user_name(os.getuid()), environment)
         appends = job.open_mode == OpenMode.APPEND or (config.job_file_append and not job.open_mode)

@@ -10,7 +10,8 @@ from flurm.client.errors import CommandError
 from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
 from flurm.client.job_fields.gpus import count_gpus, gres_gpu_entries
 from flurm.client.job_fields.task_layout import is_arbitrary
-from flurm.client.options import ParsedOptions, flag, optional_arg, with_arg
+from flurm.client.options import ParsedOptions, flag, optional_arg, recent, with_arg
+from flurm.client.sbatch.option_aliases import GRES_BINDING
 from flurm.client.sbatch.options import collect_options, inherited_options, options_from_env, resolve_options
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.job_options import build_option_table
@@ -19,8 +20,10 @@ from protocol.hostlist import HostlistError, expand
 __all__ = ["OPTIONS", "STEP_WIDE_OPTIONS", "effective_options", "inherit_cpus_per_task"]
 
 _SRUN_OPTIONS = (
+    recent(flag("async")),
     optional_arg("bcast", env_var="SLURM_BCAST"),
     with_arg("chdir", "D", env_var="SLURM_REMOTE_CWD SLURM_WORKING_DIR"),
+    recent(optional_arg("compress")),
     with_arg("container", env_var="SRUN_CONTAINER SLURM_CONTAINER"),
     with_arg("cores_per_socket", env_var="SLURM_NCORES_PER_SOCKET"),
     with_arg("cpu_bind", "", "cpu-bind", "cpu_bind", env_var="SLURM_CPU_BIND", never_empty=True),
@@ -31,8 +34,10 @@ _SRUN_OPTIONS = (
     with_arg("error", "e", env_var="SRUN_ERROR SLURM_STDERRMODE"),
     flag("exact", env_var="SLURM_EXACT"),
     with_arg("export", env_var="SRUN_EXPORT_ENV SLURM_EXPORT_ENV"),
+    recent(optional_arg("external_launcher")),
     with_arg("gres", env_var="SLURM_STEP_GRES SLURM_GRES"),
     with_arg("het_group", "", "het-group", "pack-group"),
+    recent(with_arg("ignore_signals")),
     with_arg("input", "i", env_var="SRUN_INPUT SLURM_STDINMODE"),
     flag("interactive"),
     with_arg("job_name", "J"),
@@ -40,6 +45,7 @@ _SRUN_OPTIONS = (
     optional_arg("kill_on_bad_exit", "K", env_var="SLURM_KILL_BAD_EXIT"),
     flag("label", "l", env_var="SLURM_LABELIO"),
     with_arg("mpi", env_var="SLURM_MPI_TYPE", never_empty=True),
+    recent(with_arg("msg_timeout")),
     flag("multi_prog"),
     with_arg("nodes", "N", env_var="SLURM_JOB_NUM_NODES"),
     with_arg("ntasks", "n", env_var="SLURM_NTASKS SLURM_NPROCS"),
@@ -51,17 +57,21 @@ _SRUN_OPTIONS = (
     with_arg("output", "o", env_var="SRUN_OUTPUT SLURM_STDOUTMODE"),
     with_arg("segment", env_var="SRUN_SEGMENT_SIZE"),
     optional_arg("overlap", env_var="SLURM_OVERLAP"),
+    recent(flag("parsable")),
     flag("preserve_env", "E"),
     with_arg("prolog", env_var="SLURM_PROLOG"),
     optional_arg("propagate"),
     optional_arg("pty"),
     flag("quit_on_interrupt"),
-    optional_arg("resv_ports", env_var="SLURM_RESV_PORTS"),
+    recent(optional_arg("resv_ports", env_var="SLURM_RESV_PORTS")),
     with_arg("relative", "r"),
     with_arg("sockets_per_node", env_var="SLURM_NSOCKETS_PER_NODE"),
     with_arg("task_epilog", env_var="SLURM_TASK_EPILOG"),
     with_arg("task_prolog", env_var="SLURM_TASK_PROLOG"),
     flag("test_only"),
+    recent(with_arg("threads", "T")),
+    with_arg("tres_bind"),
+    with_arg("tres_per_task"),
     flag("unbuffered", "u", env_var="SLURM_UNBUFFEREDIO"),
     with_arg("wait", "W", env_var="SLURM_WAIT"),
     flag("whole"),
@@ -69,13 +79,15 @@ _SRUN_OPTIONS = (
 OPTIONS = build_option_table(_SRUN_OPTIONS, "SLURM")
 STEP_WIDE_OPTIONS = {
     "clusters", "disable_status", "immediate", "jobid", "kill_on_bad_exit", "mpi", "quit_on_interrupt", "test_only",
-    "wait",
+    "wait", "async", "ignore_signals", "msg_timeout", "parsable", "threads",
 }  # fmt: skip
 _INHERITED_OPTIONS = {
     "epilog", "exact", "export", "label", "preserve_env", "prolog", "propagate", "task_epilog", "task_prolog",
     "unbuffered",
 }  # fmt: skip
 """Options that a component inherits from the previous one, in addition to those that sbatch's components inherit."""
+_IGNORED_BY_LAUNCHER = ("ntasks", "cpus_", "mem", "gpu", "gres", "tres_")
+"""Prefixes of the options that --external-launcher ignores. Its step has one task on each node, and all resources."""
 _TRES_ENV_PATTERNS = (
     ("cpus_per_task", "SLURM_TRES_PER_TASK", r"(?:^|,)cpu[=:](\d+)"),
     ("gpus_per_task", "SLURM_TRES_PER_TASK", r"(?:^|,)gres/gpu[=:]([^,]+)"),
@@ -98,6 +110,8 @@ def effective_options(
     env_options = _options_from_tres_env(variables) | dict(
         _drop_zero_gpus_per_task(options_from_env(variables, OPTIONS))
     )
+    if "tres_per_task" not in dict(parsed):
+        env_options |= _inherited_other_gres(variables, has_gpus="gpus_per_task" in env_options)
     if env_options.get("distribution") == "plane":
         env_options["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
     if "gpus" in dict(parsed) or gres_gpu_entries(dict(parsed)):
@@ -118,6 +132,8 @@ def effective_options(
     options = resolve_options(inherited | env_options, collect_options(parsed), "srun", OPTIONS)
     inherits_ntasks = "jobid" in options and "ntasks" not in dict(parsed)
     options = expand_hostfiles(options, "srun", variables.get(HOSTFILE_ENV_VAR), allow_fewer=inherits_ntasks)
+    if "external_launcher" in options and "jobid" in options:
+        options = {name: value for name, value in options.items() if not name.startswith(_IGNORED_BY_LAUNCHER)}
     return _inherit_arbitrary_nodelist(options, variables)
 
 
@@ -161,3 +177,14 @@ def _options_from_tres_env(variables: Mapping[str, str]) -> dict[str, str | None
     if "gpus_per_task" in env_options and (env_options.get("gpu_bind") or "").startswith("per_task:"):
         del env_options["gpu_bind"]  # It is derived from the GPU count, which the command line may override.
     return env_options
+
+
+def _inherited_other_gres(variables: Mapping[str, str], *, has_gpus: bool) -> dict[str, str | None]:
+    """Return the job's bindings and per-task counts of GRES other than GPUs, as options.
+
+    The counts are needed only if the step `has_gpus` per task. Otherwise the controller copies the job's request.
+    """
+    bindings = re.findall(rf"(?!gres/gpu:){GRES_BINDING}", variables.get("SLURM_TRES_BIND", ""))
+    counts = re.findall(r"(?:^|,)(gres/(?!gpu(?:[=:,]|$))[^,]+)", variables.get("SLURM_TRES_PER_TASK", ""))
+    options = {"tres_bind": "+".join(bindings), "tres_per_task": ",".join(counts) if has_gpus else ""}
+    return {name: value for name, value in options.items() if value}

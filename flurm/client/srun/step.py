@@ -30,6 +30,7 @@ _FLAGS = {
     "overlap": StepFlag.OVERLAP_FORCE,
     "overcommit": StepFlag.OVERCOMMIT,
     "no_kill": StepFlag.NO_KILL,
+    "external_launcher": StepFlag.EXT_LAUNCHER,
     "interactive": StepFlag.INTERACTIVE,
 }
 _FIELDS_FROM_JOB = (
@@ -154,7 +155,9 @@ def build_request(
     )
     per_node, relative = int_option(options, "ntasks_per_node", log), int_option(options, "relative", log)
     tasks = job.num_tasks
-    if tasks == NO_VAL:
+    if "external_launcher" in options:
+        tasks = nodes
+    elif tasks == NO_VAL:
         tasks = nodes * per_node if per_node else _default_task_count(alloc, nodes, options, log)
     elif options.get("gpus_per_task") and not (is_new_job or per_node or job.bitflags & JobFlag.NTASKS_SET):
         # GPUs imply a job's task count, not a step's.
@@ -179,6 +182,8 @@ def build_request(
         **{name: getattr(job, name) for name in _FIELDS_FROM_JOB},
     )
     if not is_new_job:
+        if "license/" in (options.get("tres_per_task") or ""):
+            log.info("Warning: ignoring the licenses in --tres-per-task, because only a job can request licenses")
         _apply_step_limits(request, job, alloc, options)
     if request.task_dist == TaskDistribution.UNKNOWN:
         _set_default_distribution(request, per_node)
@@ -267,7 +272,7 @@ def create(
 ) -> wire.StepCreateResponse:
     """Create the step, retrying for up to `timeout_s` while the job is busy. Raises CommandError."""
     job_id, deadline_s, has_waited = request.step_id.job_id, time.monotonic() + (timeout_s or float("inf")), False
-    request.port, request.immediate = inbox.port, int(timeout_s == 1)
+    request.port, request.immediate = 0 if request.flags & StepFlag.ASYNC else inbox.port, int(timeout_s == 1)
     outage_deadline_s, was_busy = time.monotonic() + OUTAGE_TIMEOUT_S, False
     while True:
         try:
@@ -277,7 +282,8 @@ def create(
             is_outage = error.is_transient and (
                 was_busy or (not error.may_have_executed and time.monotonic() < outage_deadline_s)
             )
-            can_retry = error.number in _BUSY_ERRORS or is_outage
+            may_run_twice = error.may_have_executed and request.flags & StepFlag.ASYNC
+            can_retry = error.number in _BUSY_ERRORS or (is_outage and not may_run_twice)
             if not can_retry or request.immediate or time.monotonic() >= deadline_s:
                 raise log.make_error(f"Unable to create step for job {job_id}: {error}") from error
             log.info(None if has_waited else f"Job {job_id} step creation temporarily disabled, retrying ({error})")

@@ -55,13 +55,20 @@ class Inbox:
         self._trusted_uids = {0, os.getuid(), uid_of(config.slurm_user), uid_of(config.slurmd_user)}
         self._events: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self.put = self._events.put
+        self._ignored_signals: set[signal.Signals] = set()
         self.connect_display: Callable[[], socket.socket] | None = None
         """Opens a connection to the X11 display to which nodes may forward."""
         self.port = listen(config, self._handle_connection, long_lived=_MAX_X11_CONNECTIONS)
 
+    def ignore_signals(self, *signals: signal.Signals) -> None:
+        """Ignore these signals from now on, even if they are later passed to `catch_signals`."""
+        self._ignored_signals.update(signals)
+        for signum in signals:
+            signal.signal(signum, signal.SIG_IGN)
+
     def catch_signals(self, *signals: signal.Signals) -> None:
         """Deliver these signals as events. SIGHUP stays ignored under nohup."""
-        for signum in signals:
+        for signum in set(signals) - self._ignored_signals:
             if signum is not signal.SIGHUP or signal.getsignal(signum) is not signal.SIG_IGN:
                 signal.signal(signum, lambda number, frame: self.put(signal.Signals(number)))
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.counts import COMMAND_KEY
-from flurm.client.options import Option, flag, optional_arg, with_arg
+from flurm.client.options import Option, flag, optional_arg, recent, with_arg
 from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps import x11
 from flurm.client.steps.diagnostics import CommandLog
@@ -21,11 +21,10 @@ __all__ = ["build_interactive_job", "build_option_table", "cap_nodes_to_tasks", 
 _BATCH_ONLY_OPTIONS = {"array", "batch", "error", "input", "kill_on_invalid_dep", "no_requeue", "output", "requeue"}
 _EMPTY_VALUE_DEFAULTS = {"immediate": "1", "kill_on_bad_exit": "1", "jobid": ""}
 _SHARED_OPTIONS = (
+    recent(with_arg("container_type")),
     optional_arg("immediate", "I", env_var="SBATCH_IMMEDIATE"),
     flag("quiet", "Q"),
     flag("verbose", "v", env_var="SBATCH_DEBUG"),
-    with_arg("tres_bind"),
-    with_arg("tres_per_task"),
     optional_arg("x11"),
 )
 

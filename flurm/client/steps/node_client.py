@@ -34,8 +34,18 @@ _CRITICAL_RPCS = (MessageType.REQUEST_LAUNCH_TASKS, MessageType.REQUEST_FILE_BCA
 class NodeClient:
     """An RPC client for a set of node daemons."""
 
-    def __init__(self, controller: ControllerClient, names: Sequence[str]) -> None:
-        """Set up a client for the named nodes, with `controller` supplying addresses and credentials."""
+    def __init__(
+        self,
+        controller: ControllerClient,
+        names: Sequence[str],
+        max_rpcs: int | None = None,
+        timeout_s: float | None = None,
+    ) -> None:
+        """Set up a client for the named nodes, with `controller` supplying addresses and credentials.
+
+        `max_rpcs` limits the concurrent requests, and `timeout_s` replaces MessageTimeout.
+        """
+        self._max_rpcs, self._timeout_s = max_rpcs or MAX_CONCURRENT_RPCS, timeout_s
         self.names = list(names)
         self._controller = controller
 
@@ -72,14 +82,15 @@ class NodeClient:
     def request(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | RpcError:
         """Send a request to one node, retrying while it is busy. Errors are returned, not raised."""
         controller = self._controller
-        connect_deadline_s = time.monotonic() + controller.timeout_s
-        deadline_s = time.monotonic() + (timeout_s := timeout_s or controller.timeout_s)
+        connect_s = self._timeout_s or controller.timeout_s
+        connect_deadline_s = time.monotonic() + connect_s
+        deadline_s = time.monotonic() + (timeout_s := timeout_s or connect_s)
         while True:
             try:
                 address = resolve_node_address(controller, name, for_bcast=msg_type == MessageType.REQUEST_FILE_BCAST)
                 body = rpc.call(
                     address, msg_type, record, version=self.version, signer=controller.signer,
-                    timeout_s=timeout_s, connect_s=controller.timeout_s, check=controller.check_server,
+                    timeout_s=timeout_s, connect_s=connect_s, check=controller.check_server,
                 ).body  # fmt: skip
             except (rpc.UnreachableError, ProtocolError, RpcError) as error:
                 may_be_restarting = isinstance(error, rpc.PortClosedError) and time.monotonic() < connect_deadline_s
@@ -94,6 +105,6 @@ class NodeClient:
 
     def request_all(self, msg_type: int, record: Record, timeout_s: float = 0) -> dict[str, Record | RpcError]:
         """Send a request to all nodes concurrently and return each node's response or error."""
-        with create_thread_pool("sends RPCs to nodes", MAX_CONCURRENT_RPCS) as executor:
+        with create_thread_pool("sends RPCs to nodes", self._max_rpcs) as executor:
             responses = executor.map(lambda name: self.request(name, msg_type, record, timeout_s), self.names)
             return dict(zip(self.names, responses, strict=True))

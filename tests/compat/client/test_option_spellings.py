@@ -26,6 +26,13 @@ REJECTED_BY_SLURM = {"sreport --immediate", "sshare -q", "sshare -t"}
 """These are in Slurm's getopt tables, but its programs reject them."""
 VALUES = {"--kill-on-invalid-dep": "yes", "--requeue": "expedite"}
 UNSUPPORTED = "lacked"
+REFUSED_JOB_OPTIONS = {
+    "sbatch": "--container-id --context --mem-update --external",
+    "salloc": "--container-id --context --mem-update",
+    "srun": "--container-id --context --mem-update --accel-bind --bcast-exclude --debugger-test --no-allocate -Z "
+    "--send-libs --slurmd-debug --treewidth --wait-for-children",
+}
+"""The options of Slurm 26.05 that need a feature that FLURM lacks."""
 
 
 def parse_args(name, *args):
@@ -73,10 +80,25 @@ def test_every_slurm_option_is_parsed_alike_or_reported_unsupported(release):
     assert [mismatch for name, table in tables.items() for mismatch in find_mismatches(name, table)] == []
 
 
+@thorough_only
+@pytest.mark.slurm
+def test_job_commands_refuse_only_known_options_of_26_05():
+    if reason := skip_reason("26.05"):
+        pytest.skip(reason)
+    with Sandbox(chroots.SID.ensure()) as sandbox:
+        sandbox.write("/etc/slurm/slurm.conf", slurm_conf())
+        tables = {name: read_option_spellings(sandbox, name) for name in REFUSED_JOB_OPTIONS}
+    for name, table in tables.items():
+        refused = {option.flag for option in table if parse_args(name, option.flag, "7") == UNSUPPORTED}
+        assert (refused, [*find_mismatches(name, table)]) == (set(REFUSED_JOB_OPTIONS[name].split()), [])
+
+
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
         ("squeue -U bob", ([("users", "bob")], [])),
+        ("sbatch --res=r --reso=a", ([("reservation", "r"), ("resources", "a")], [])),
+        ("srun --par=p", ([("partition", "p")], [])),
         ("sacct -U", "help"),
         ("sinfo --json=list", UNSUPPORTED),
         ("sbatch --requeue=expedite", ([("requeue", "expedite")], [])),

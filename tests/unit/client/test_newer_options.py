@@ -17,6 +17,7 @@ from flurm.client.scontrol.reservations import parse_reservation
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun.launch import build_launch_request
+from flurm.client.srun.options import effective_options
 from flurm.client.version_negotiation import _adapt_request, _min_version_for
 from flurm.config.option_codes import DEBUG_FLAGS
 from protocol.constants import (
@@ -67,8 +68,8 @@ def test_nodes_option_accepts_list_of_sizes(sizes, min_nodes, max_nodes):
 @pytest.mark.parametrize(
     ("arg", "message"),
     [("-N1,,2", "not a valid node count"), ("-N4-2:1", "not a valid node count"), ("-N1-4:0", "not a valid node count"),
-     ("-N0,1", "not a valid node count"), ("--tres-bind=gres/nic:closest", "only gres/gpu:BINDING"),
-     ("--tres-bind=gres/gpu:none+gres/nic:none", "only gres/gpu:BINDING")],
+     ("-N0,1", "not a valid node count"), ("--tres-bind=gres/nic:near", "expected gres/NAME:BINDING"),
+     ("--tres-bind=gres/gpu:none+nic:none", "expected gres/NAME:BINDING")],
 )  # fmt: skip
 def test_invalid_node_counts_and_unsupported_tres_bind_are_rejected(arg, message):
     with pytest.raises(CommandError, match=message):
@@ -137,6 +138,49 @@ def test_tres_per_task_is_read_from_environment(monkeypatch):
     assert (run_sbatch("--wrap=true").cpus_per_task, run_sbatch("-c2", "--wrap=true").cpus_per_task) == (3, 2)
     env_options = dict(options_from_env({"SALLOC_TRES_PER_TASK": "cpu=3", "SALLOC_TRES_BIND": "gres/gpu:none"}, SALLOC))
     assert resolve_options(env_options, {}) == {"cpus_per_task": "3", "gpu_bind": "none"}
+
+
+@pytest.mark.parametrize(
+    ("args", "fields", "version"),
+    [
+        ("--tres-per-task=cpu=2,license/a=3", {"cpus_per_task": 2, "tres_per_task": "license/a=3"}, Version.V23_11),
+        ("--tres-per-task=gres/gpu:a=1,gres:gpu:b", {"tres_per_task": "gres:gpu:a:1,gres:gpu:b:1"}, Version.V22_05),
+        ("--tres-per-task=gres/gpu=a:2", {"tres_per_task": "gres:gpu:a:2"}, Version.V22_05),
+        ("--tres-per-task=gres/gpu,gres/nic:2",
+         {"tres_per_task": "gres/gpu:1,gres/nic:2", "tres_bind": "gres/nic:per_task:2"}, Version.V23_11),
+        ("--tres-per-task=gres/nic=2 --tres-bind=gres/nic:none+gres/gpu:closest",
+         {"tres_bind": "gres/gpu:closest+gres/nic:none"}, Version.V23_11),
+        ("--resources=b:2 -La", {"licenses": "a,b:2"}, Version.V22_05),
+        ("--container=/c --container-type=oci", {"container": "/c"}, Version.V22_05),
+    ],
+)  # fmt: skip
+def test_job_options_of_26_05_are_sent(args, fields, version):
+    job = run_sbatch("-n2", *args.split(), "--wrap=true")
+    sent = _adapt_request(version, job)
+    assert ({name: getattr(sent, name) for name in fields}, _min_version_for(job)) == (fields, version)
+
+
+def test_stepmgr_is_sent_with_24_11_protocol():
+    job = run_sbatch("--stepmgr", "--wrap=true")
+    assert job.bitflags & JobFlag.STEPMGR_ENABLED and _min_version_for(job) == Version.V24_11
+
+
+def test_other_container_type_is_rejected():
+    with pytest.raises(CommandError, match="does not support --container-type=x"):
+        run_sbatch("--container-type=x", "--wrap=true")
+
+
+@pytest.mark.parametrize("text", ["cpu", "cpu=0", "cpu=2x", "gpu:1", "gres/gpu=x", "mem=2", "license/a=", "junk"])
+def test_malformed_tres_per_task_is_rejected(text):
+    with pytest.raises(CommandError, match="Invalid --tres-per-task"):
+        run_sbatch("-n1", f"--tres-per-task={text}", "--wrap=true")
+
+
+def test_step_inherits_all_gres_per_task_but_no_licenses():
+    job = run_sbatch("-n1", "--tres-per-task=gres/gpu=1,gres/nic=2,license/a", "--wrap=true")
+    options = effective_options([], dict(entry.split("=", 1) for entry in job.environment))
+    expected = {"gpus_per_task": "1", "tres_per_task": "gres/nic=2", "tres_bind": "gres/nic:per_task:2"}
+    assert options.items() >= expected.items()
 
 
 def squeue_lines(*args):
@@ -244,6 +288,7 @@ def test_sacct_shows_no_exit_code_for_step_without_reported_end():
         ("update job=7 gres=gres/gpu:a:2,shard", {"tres_per_node": "gres:gpu:a:2,gres:shard"}, Version.V22_05),
         ("update job=7 TresPerNode=gres/gpu:2", {"tres_per_node": "gres:gpu:2"}, Version.V22_05),
         ("update job=7 TresPerJob=gres/gpu:2", {"tres_per_job": "gres:gpu:2"}, Version.V22_05),
+        ("update job=7 TresPerTask=license/a=2", {"tres_per_task": "license/a:2"}, Version.V23_11),
         ("update job=7 clusters=a,b", {"clusters": "a,b"}, Version.V22_05),
         ("update partition=p MaxCPUsPerSocket=4", {"max_cpus_per_socket": 4}, Version.V23_11),
         ("update partition=p PowerDownOnIdle=yes", {"flags": PartitionFlag.PDOI}, Version.V23_11),

@@ -227,7 +227,7 @@ def test_srun_reads_options_from_environment(monkeypatch):
     [
         ("cpu=2,gres/gpu=1", "gres/gpu:per_task:1", {"cpus_per_task": "2", "gpus_per_task": "1"}),
         ("gres/gpu:a=2,license/x=1", "gres/gpu:none", {"gpus_per_task": "a:2", "gpu_bind": "none"}),
-        ("", "gres/nic:closest+gres/gpu:map_gpu:1,0", {"gpu_bind": "map_gpu:1,0"}),
+        ("", "gres/nic:closest+gres/gpu:map_gpu:1,0", {"gpu_bind": "map_gpu:1,0", "tres_bind": "gres/nic:closest"}),
     ],
 )
 def test_srun_reads_tres_variables_set_by_newer_sbatch(tres_per_task, binding, expected):

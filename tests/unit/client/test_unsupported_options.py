@@ -8,16 +8,16 @@ from flurm.client.unsupported_options import UNSUPPORTED_OPTIONS, UNSUPPORTED_SH
 
 
 @pytest.mark.parametrize(
-    ("name", "arg"), [("srun", "--threads=4"), ("sbatch", "--mem-update"), ("sbcast", "--exclude")]
+    ("name", "arg"), [("srun", "--treewidth=4"), ("sbatch", "--mem-update"), ("sbcast", "--exclude")]
 )
 def test_unsupported_long_option_is_not_treated_as_typo_or_abbreviation(name, arg):
     with pytest.raises(UsageError, match=f"'{arg.partition('=')[0]}' is not supported by FLURM's {name}"):
         parse(name, command_options(name), [arg])
 
 
-@pytest.mark.parametrize(("name", "arg"), [("srun", "-lT4"), ("srun", "-Z"), ("sbcast", "-w")])
+@pytest.mark.parametrize(("name", "arg"), [("srun", "-lZ"), ("srun", "-Z"), ("sbcast", "-w")])
 def test_unsupported_short_option_is_reported(name, arg):
-    with pytest.raises(UsageError, match=f"option '-[TZw]' is not supported by FLURM's {name}"):
+    with pytest.raises(UsageError, match=f"option '-[Zw]' is not supported by FLURM's {name}"):
         parse(name, command_options(name), [arg])
 
 
