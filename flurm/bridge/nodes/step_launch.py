@@ -91,7 +91,7 @@ def build_step_launch(
         body.step_id, layout, cred=sign_launch_credential(body, version, signer, now_s), cred_version=version,
         env=[f"{name}={value}" for name, value in variables.items()], mpi_plugin_id=NO_VAL,
         flags=sum(int(flag) for flag, is_set in flags.items() if is_set),
-        tres_bind=request.tres_bind, tres_freq=request.tres_freq,
+        tres_bind=request.tres_bind, tres_freq=request.tres_freq, oom_kill_step=params.oom_kill_step == 1,
         cpu_bind_type=with_default_binding(params.cpu_bind_type, default_cpu_bind(job, cluster, config)),
         ifname=_io_path(params.input_filename), ofname=_io_path(output),
         efname=_io_path(params.error_filename or output),

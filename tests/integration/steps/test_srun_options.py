@@ -15,10 +15,10 @@ def allocate(site):
 def test_async_steps_are_queued_and_outlive_srun(site):
     srun = f"flurm srun --jobid={(job := allocate(site))} -n4 --async"
     first = site.check_output(f"{srun} sh -c 'until [ -e go ]; do sleep 0.05; done'")
-    second = site.check_output(f"WORD=hello {srun} --parsable -l -o out.%t printenv WORD")
+    second = site.check_output(f"WORD=hello {srun} --parsable --oom-kill-step -l -o out.%t env")
     assert (first, second) == (f"Submitted step {job}.0\n", f"{job}.1\n")
     site.check_output("[ ! -e out.3 ] && touch go")
-    site.wait_until("grep -qx '3: hello' out.3")
+    site.wait_until("grep -qx '3: WORD=hello' out.3 && grep -q SLURM_OOM_KILL_STEP=1 out.3")
 
 
 def test_external_launcher_runs_once_per_node_beside_other_steps(site):
