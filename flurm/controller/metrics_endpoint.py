@@ -72,7 +72,8 @@ class MetricsEndpoint:
     def _is_authorized(self, headers: bytes) -> bool:
         env = self._env
         config = env.config
-        if not config.metrics_auth_users and (config.metrics_ignore_private_data or not config.private_data):
+        is_private = config.private_data and not config.metrics_ignore_private_data
+        if not (is_private or config.metrics_auth_users or config.owner_only):
             return True
         lines = (line.partition(":") for line in headers.decode("latin-1").split("\r\n"))
         values = {name.lower(): value.strip() for name, _, value in lines}

@@ -31,10 +31,10 @@ PartitionName=p Nodes=ALL
 """
 
 
-def controller_with(directory, *lines):
+def controller_with(directory, *lines, owner_only=False):
     path = directory / "slurm.conf"
     path.write_text(CONF.format(port=free_ports(1)[0]) + "".join(f"{line}\n" for line in lines))
-    return running_controller(directory, slurm_conf=str(path), controller_name="localhost")
+    return running_controller(directory, slurm_conf=str(path), controller_name="localhost", owner_only=owner_only)
 
 
 def get(controller, path="/metrics/jobs", token=None):
@@ -61,6 +61,11 @@ def test_private_data_limits_metrics_to_valid_tokens_of_administrators(tmp_path)
             assert get(controller, path, make_user_token(key, "root", now_s)).status == 200
             responses = [get(controller, path, token) for token in refused]
             assert {(response.status, response.text) for response in responses} == {(401, "")}
+
+
+def test_personal_cluster_serves_no_metrics_without_a_token(tmp_path):
+    with controller_with(tmp_path, owner_only=True) as controller:
+        assert get(controller).status == 401
 
 
 @pytest.mark.parametrize(("line", "status"), [("", 200), ("MetricsAuthUsers=nobody", 401)])
