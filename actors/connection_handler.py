@@ -53,6 +53,7 @@ from flurm.util.threads import hand_off_dispatcher, set_blocking_hook
 from protocol.chunked_body import ChunkedBody
 from protocol.errors import DecodeError, UnknownVersionError
 from protocol.persist import PersistTarget, detect_persist_target
+from protocol.versions import unsupported_release
 
 SPAN_BATCH_SIZE = 64
 SPAN_FLUSH_DELAY_S = 0.5
@@ -250,7 +251,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
     def _report_undecodable(self, arrival: IncomingRequest, error: DecodeError, context: HandlerContext) -> None:
         """Count and log a request that cannot be decoded."""
         context.service.count_refusal("undecodable")
-        if isinstance(error, UnknownVersionError):
+        if isinstance(error, UnknownVersionError) and unsupported_release(error.version):
             context.service.unsupported_clients.record(error.version, arrival.peer[0])
         else:
             log.warning("controller cannot decode request from a client", peer=arrival.peer[0], reason=str(error))

@@ -57,7 +57,7 @@ def unsupported_release(version: int) -> str | None:
     later, remainder = divmod(version - Version.V26_05, 256)
     if 0 < later <= 20 and not remainder:
         return f"probably Slurm {26 + later // 2}.{'11' if later % 2 else '05'}"
-    return {0x2400: "Slurm 20.11", 0x2500: "Slurm 21.08"}.get(version)
+    return {0x2200: "Slurm 19.05", 0x2300: "Slurm 20.02", 0x2400: "Slurm 20.11", 0x2500: "Slurm 21.08"}.get(version)
 
 
 def describe_unsupported(version: int) -> str:

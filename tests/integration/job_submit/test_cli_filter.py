@@ -42,7 +42,7 @@ def run_filter(tmp_path):
     return run
 
 
-@pytest.mark.keys("CliFilterParameters")
+@pytest.mark.keys("CliFilterParameters.cli_filter_lua_path")
 def test_example_in_manual_works_as_saved_on_windows(run_filter):
     script = "\ufeff" + re.search(r"```lua\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1].replace("\n", "\r\n")
     assert run_filter(script) == {"time": "30"}
@@ -96,7 +96,6 @@ def test_check_config_reports_only_a_missing_script(tmp_path):
 
 @thorough_only
 @pytest.mark.slurm
-@pytest.mark.keys("CliFilterPlugins")
 def test_all_three_commands_run_the_filter():
     script = make_script(
         'o.comment = "site"',

@@ -41,7 +41,7 @@ def test_size_factor_is_divided_by_the_time_limit():
 
 @pytest.mark.keys("PriorityFlags.MAX_TRES", "PriorityFlags.MAX_TRES_GRES")
 @pytest.mark.parametrize(("flag", "billing"), [("FAIR_TREE", 111), ("MAX_TRES", 100), ("MAX_TRES_GRES", 110)])
-def test_billing_takes_the_most_expensive_resource(flag, billing):
+def test_billing_takes_the_costliest_resource(flag, billing):
     site = GpuSite(f"PriorityFlags={flag}", "PartitionName=p Nodes=ALL TRESBillingWeights=cpu=1,node=100,gres/gpu=10")
     assert requested_tres(site.cluster, make_spec(tres_per_node="gres/gpu:1"), "p")[BILLING] == billing
 
