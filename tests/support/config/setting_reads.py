@@ -21,6 +21,7 @@ CONSUMER_MODULES = (
     "addresses",
     "auth",
     "burst_buffer",
+    "cli_filter",
     "configless",
     "drop_in",
     "membership",

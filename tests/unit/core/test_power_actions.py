@@ -33,7 +33,7 @@ def queued_commands(site, after_s=0):
     return [build_script_request(run, 0, site.cluster, site.config)["argv"] for run in site.cluster.programs.values()]
 
 
-@pytest.mark.keys("PowerAction.Program", "PowerAction.Location")
+@pytest.mark.keys("PowerAction.Program")
 @pytest.mark.parametrize(("default", "option"), [("bmc", ""), ("local", "action=BMC")])
 def test_controller_action_gets_its_arguments_and_the_nodes(default, option):
     site = CloudSite(*ACTIONS, f"RebootProgram={default}")
