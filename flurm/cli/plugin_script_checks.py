@@ -9,9 +9,9 @@ from pathlib import Path
 
 from flurm.aliases import install_aliases
 from flurm.bridge.jobs.gres_spelling import choose_spelling, mixes_spellings
+from flurm.client.cli_filter.location import cli_filter_script_path
 from flurm.config import Config
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
-from flurm.config.cli_filter import cli_filter_script_path
 from flurm.controller.job_submit.python_hook import python_literals
 from flurm.controller.scripts.lua_runtime import compile_script, source
 from flurm.controller.scripts.lua_source import string_literals, version_dependent_calls

@@ -49,7 +49,7 @@ def loaded(command: str, config: Config | None) -> Iterator[None]:
         _active.append(load_plugins(command, config))
     try:
         if config.cli_filter_plugins:
-            from flurm.config.cli_filter import cli_filter_script_path
+            from flurm.client.cli_filter.location import cli_filter_script_path
 
             if path := cli_filter_script_path(config):
                 from flurm.client.cli_filter.script import CliFilter

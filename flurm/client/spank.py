@@ -93,6 +93,8 @@ class _LoadedSpankHooks(SpankHooks):
         for dest, option in self._by_dest.items():
             if dest in given:
                 values[option.plugin][option.name] = given[dest] or "set"
+            elif not option.has_arg:
+                values[option.plugin][option.name] = "unset"
         return values
 
     def apply_options(self, given: ParsedOptions) -> None:

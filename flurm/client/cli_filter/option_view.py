@@ -23,7 +23,8 @@ _UNSET = {
     name: text
     for text, names in {
         "unset": "core-spec exclusive extra-node-info get-user-env gres-flags jobid kill-on-invalid-dep mem-bind "
-        "no-kill oom-kill-step overlap requeue resv-ports segment switches thread-spec x11",
+        "no-kill oom-kill-step overlap requeue resv-ports segment switches thread-spec x11 "
+        "async external-launcher ignore-signals mem-update no-allocate parsable stepmgr wait-for-children",
         "-2": "cores-per-socket kill-on-bad-exit nice ntasks-per-core ntasks-per-gpu ntasks-per-node "
         "ntasks-per-socket relative sockets-per-node threads-per-core",
         "0": "cpus-per-gpu cpus-per-task immediate kill-command priority quiet verbose",
@@ -32,12 +33,13 @@ _UNSET = {
     }.items()
     for name in names.split()
 }  # fmt: skip
-"""What an absent option reads as. Other flags read as "unset", and other options as nil."""
+"""Slurm's placeholders for absent options. Other flags read as "unset", and other options as nil."""
 _OF_OTHER_COMMANDS = frozenset({
     "array", "batch", "bcast", "bell", "cpu-bind", "disable-status", "epilog", "exact", "export", "export-file",
     "het-group", "ignore-pbs", "label", "mpi", "multi-prog", "no-bell", "no-requeue", "no-shell", "overlap",
     "preserve-env", "prolog", "propagate", "pty", "quit-on-interrupt", "relative", "requeue", "task-epilog",
-    "task-prolog", "test-only", "unbuffered", "wait", "wrap",
+    "task-prolog", "test-only", "unbuffered", "wait", "wrap", "bcast-exclude", "compress", "msg-timeout", "send-libs",
+    "slurmd-debug", "threads", "treewidth",
 })  # fmt: skip
 """Options that read as "invalid-context" in a command that lacks them."""
 _OPPOSITES = {

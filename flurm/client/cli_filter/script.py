@@ -134,7 +134,7 @@ class CliFilter:
 
         def to_json() -> bytes:
             """Implement slurm.json_cli_options."""
-            extra = {f"spank:{plugin}:{name}": text for plugin in spank for name, text in spank[plugin].items()}
+            extra = {f"spank:{name}": text for item in spank.values() for name, text in item.items() if text != "unset"}
             return _to_json({**view.given(), **extra, "argv": list(argv)})
 
         fields = self._to_lua({"type": self._command, "argv": dict(enumerate(argv, 1)), "spank": spank})

@@ -11,6 +11,7 @@ from flurm.client.help import command_options
 from flurm.client.options import parse
 from flurm.config import load
 from tests.support.config.config_files import run_check
+from tests.support.spank.spank_cluster import SpankCluster
 from tests.support.steps.two_node_cluster import TwoNodeCluster
 from tests.thorough import thorough_only
 
@@ -117,3 +118,14 @@ def test_all_three_commands_run_the_filter():
         for line in "sbatch -J bad --wrap true", "salloc -J bad true", "srun -J bad true":
             result = site.try_run(f"flurm {line}")
             assert (result.exit, "cli_filter plugin terminated with error" in result.stderr) == (1, True)
+
+
+@thorough_only
+@pytest.mark.slurm
+def test_script_sees_spank_options():
+    pre = 'print(o.spank.probe.colour, o.spank.probe["be-loud"], slurm.json_cli_options(o)) return 1'
+    with SpankCluster("22.05", "flurm", "flurmd") as site:
+        site.use_flurm_commands()
+        site.write("/etc/slurm/cli_filter.lua", make_script(pre=pre))
+        site.run("echo CliFilterPlugins=lua >> /etc/slurm/slurm.conf")
+        assert 'red\tunset\t{"spank:colour":"red","argv":["true"]}' in site.get_output("srun --colour=red true")
