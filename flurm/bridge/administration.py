@@ -182,7 +182,7 @@ def _check_power_action(action: PowerActionConfig, names: str, cluster: Cluster)
         return Rejected(Refusal.INVALID_POWER_ACTION, "power actions need machine version 6; upgrade all controllers")
     for name in known_nodes(cluster, names) or ():
         facts = cluster.nodes[name].facts
-        if action.runs_on_node and facts and 0 < facts.protocol_version < Version.V26_05:
+        if action.runs_on_node and facts and not facts.is_flurm and 0 < facts.protocol_version < Version.V26_05:
             return Rejected(Refusal.INVALID_POWER_ACTION, f"the daemon of {name} is too old to run power actions")
     return None
 
@@ -251,6 +251,8 @@ def create_nodes(record: wire.NodeUpdate, context: Context) -> Action:
     if any(node_config.state.upper() not in ("FUTURE", "CLOUD") for node_config in node_configs):
         return invalid_state
     nodes = tuple(_build_dynamic_node(node_config, context.now_s) for node_config in node_configs)
+    if nodes and nodes[0].suspend_time_s is not None and not capabilities.supports_node_suspend_times(context.cluster):
+        return Rejected(Refusal.INVALID_ARGUMENT, "SuspendTime needs machine version 6; upgrade all controllers")
     if isinstance(topology := resolve_node_topology(context.cluster, nodes[0].topology if nodes else None), Rejected):
         return topology
     nodes = tuple(node.with_(topology=topology, configured_topology=None) for node in nodes)

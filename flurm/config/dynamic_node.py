@@ -16,10 +16,11 @@ from flurm.config.from_slurm import parse_node_line
 from flurm.config.records import NodeConfig
 from flurm.config.slurmconf import parse_slurm_conf
 
-__all__ = ["DynamicNode", "dynamic_node_defaults", "parse_dynamic_node"]
+__all__ = ["DynamicNode", "dynamic_node_defaults", "parse_dynamic_node", "without_empty_topology"]
 
 _CPU_KEYS = frozenset({"CPUs", "Procs", "Boards", "Sockets", "SocketsPerBoard", "CoresPerSocket", "ThreadsPerCore"})
 _NODE_NAME_KEY = re.compile(r"(?i)(?:^|\s)nodename\s*=")
+_EMPTY_TOPOLOGY = re.compile(r'(?i)(?:^|\s)topology=(?:"")?\s*$')
 _FORBIDDEN_KEYS = {
     "Port": "not allowed here: a dynamic node uses the port that its daemon listens on",
     "NodeHostname": "not allowed here: a dynamic node uses the host name of its machine",
@@ -54,12 +55,18 @@ def dynamic_node_defaults(defaults: Mapping[str, str]) -> dict[str, str]:
     return {key: text for key, text in defaults.items() if key not in excluded}
 
 
+def without_empty_topology(line: str) -> str:
+    """Remove a final `Topology=` that has no value, which Slinky passes for a pod without a topology."""
+    return _EMPTY_TOPOLOGY.sub("", line)
+
+
 def parse_dynamic_node(line: str) -> DynamicNode:
     """Parse a `--conf` line such as "CPUs=8 Feature=x". Raises ConfigError if it is invalid."""
     if "\n" in line:
         raise ConfigError("expected a node definition on a single line", file="--conf", value=line)
     if _NODE_NAME_KEY.search(line):
         raise ConfigError("not allowed here: use -N to set the node name", file="--conf", key="NodeName")
+    line = without_empty_topology(line)
     parsed = parse_slurm_conf(f"NodeName=unnamed {line}", "--conf").require_valid()
     records = parsed.records["NodeName"]
     if len(records) != 1 or parsed.settings:

@@ -12,7 +12,7 @@ from flurm.bridge.nodes.run_options import gpu_usage_tres
 from flurm.bridge.nodes.topology import with_reported_topology
 from flurm.config import ConfigError
 from flurm.config.cpu_bind import format_cpu_bind_flags
-from flurm.config.dynamic_node import dynamic_node_defaults
+from flurm.config.dynamic_node import dynamic_node_defaults, without_empty_topology
 from flurm.config.from_slurm import parse_node_line
 from flurm.config.nodes import MAX_NODE_MEMORY_MIB
 from flurm.core.commands import (
@@ -245,11 +245,13 @@ def _dynamic_node(name: str, record: wire.NodeRegistration, context: Context) ->
     site_defaults = {} if created else dynamic_node_defaults(context.config.node_defaults)
     defaults = {**created, "real_memory_mib": record.real_memory}
     try:
-        configs = parse_node_line(line, context.config.slurmd_port, site_defaults, **defaults)
+        configs = parse_node_line(without_empty_topology(line), context.config.slurmd_port, site_defaults, **defaults)
     except (ConfigError, ValueError):
         # Ignore an invalid definition and use only the hardware.
         configs = parse_node_line("NodeName=unnamed", context.config.slurmd_port, site_defaults, **defaults)
     node = node_from_config(configs[0], 0, context.now_s)
+    if not capabilities.supports_node_suspend_times(context.cluster):
+        node = node.with_(suspend_time_s=None)  # A node must be able to register during a rolling upgrade.
     # An imported node already reflects its definition and any changes by administrators.
     if existing is not None and existing.declared in (UNKNOWN_DEFINITION, f"{CREATED} {UNKNOWN_DEFINITION}"):
         node = node.with_(**{field: getattr(existing, field) for field in dynamic.DECLARED_FIELDS})
@@ -278,7 +280,8 @@ def _created_node_settings(node: Node | None) -> dict[str, object]:
         return {}
     specialized = {"core_spec_count": node.system_cores.bit_count(), "mem_spec_limit_mib": node.system_memory_mib}
     binding = {"cpu_bind": format_cpu_bind_flags(node.cpu_bind) or None}
-    return {"features": node.features, "weight": node.weight, "gres": node.gres, **specialized, **binding}
+    plain = {"features": node.features, "weight": node.weight, "gres": node.gres, "suspend_time": node.suspend_time_s}
+    return {**plain, **specialized, **binding}
 
 
 def _requested_partitions(record: wire.NodeRegistration) -> tuple[str, ...]:
@@ -313,11 +316,12 @@ def _changeable_features(text: str | None, cluster: Cluster) -> tuple[str, ...]:
 def _parse_registration(name: str, record: wire.NodeRegistration, context: Context) -> NodeFacts:
     """Extract the hardware, versions and start times that node `name` reports in its registration.
 
-    The stored boot time is kept if the reported one differs by only a few seconds.
+    The stored boot time is kept if the reported one differs by only a few seconds, except after a requested reboot.
     """
     boot_s = context.now_s - record.up_time
     existing = context.cluster.nodes.get(name)
-    if existing and existing.facts and not existing.job_boot and abs(existing.facts.boot_s - boot_s) <= _BOOT_JITTER_S:
+    is_rebooting = existing and (existing.job_boot or (existing.reboot and 0 < existing.reboot.issued_s < boot_s))
+    if existing and existing.facts and not is_rebooting and abs(existing.facts.boot_s - boot_s) <= _BOOT_JITTER_S:
         boot_s = existing.facts.boot_s
     return NodeFacts(
         version=record.version or "",

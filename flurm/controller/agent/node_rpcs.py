@@ -613,8 +613,11 @@ def _reboot(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: Ba
     """Ask a daemon to reboot its node. No response is expected, and an unreachable node is retried."""
     reboot = node.job_boot or node.reboot
     assert reboot is not None
+    request = control_messages.build_reboot(node)
+    # flurmd registers in an older protocol version, which has no field for the action.
+    version = max(_protocol_version(node), Version.V26_05) if request.power_action_name else None
     try:
-        yield from _call_node(node, MessageType.REQUEST_REBOOT_NODES, control_messages.build_reboot(node), env)
+        yield from _call_node(node, MessageType.REQUEST_REBOOT_NODES, request, env, version)
     except rpc.NoResponseError:
         log.debug("sent a reboot request to the node", node=node.name)
     command = c.RebootSent(now_s=_now_s(env), name=node.name, issued_s=reboot.issued_s)

@@ -151,6 +151,11 @@ def supports_reserved_ports(cluster: Cluster) -> bool:
     return cluster.machine_version >= 6
 
 
+def supports_node_suspend_times(cluster: Cluster) -> bool:
+    """Return whether a node can have its own SuspendTime."""
+    return cluster.machine_version >= 6
+
+
 def supports_power_actions(cluster: Cluster) -> bool:
     """Return whether a reboot request can name a PowerAction."""
     return cluster.machine_version >= 6

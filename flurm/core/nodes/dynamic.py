@@ -19,7 +19,7 @@ _HARDWARE_FIELDS = (
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib",
     "system_cores", "system_memory_mib",
 )  # fmt: skip
-DECLARED_FIELDS = ("weight", "features", "active_features", "gres", "cpu_bind")
+DECLARED_FIELDS = ("weight", "features", "active_features", "gres", "cpu_bind", "suspend_time_s")
 """The fields that come from a node's definition line and that administrators may override."""
 
 

@@ -218,3 +218,9 @@ def test_config_overrides_accepts_less_hardware_than_configured(overrides, is_dr
     config = replace(CONFIG, config_overrides=overrides)
     command = dispatch("MESSAGE_NODE_REGISTRATION_STATUS", record, state=before, config=config).command
     assert bool(apply(before, command).cluster.nodes["n1"].flags & NodeFlag.INVALID_REG) is is_drained
+
+
+@pytest.mark.parametrize("empty", ["Topology=", 'topology="" '])
+def test_empty_topology_does_not_invalidate_the_definition(empty):
+    command = registration_command(f"NodeName=d1 Features=pods {empty}")
+    assert (command.dynamic_node.features, command.topology_fault) == (("pods",), None)

@@ -11,8 +11,10 @@ from flurm.config import ConfigError
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import NodeFacts
+from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.versions import Version
+from tests.support.bridge.node_requests import registration_command
 from tests.support.bridge.request_helpers import dispatch_request, make_request_context
 from tests.support.power.site import CloudSite
 
@@ -101,3 +103,12 @@ def test_suspend_time_of_a_node_enables_power_saving_on_reconfiguration():
     site.boot_node("a")
     site.configure("ResumeProgram=/up", "SuspendProgram=/down", "NodeName=a SuspendTime=10")
     assert site.advance(10) == ["/down a"]
+
+
+@pytest.mark.parametrize(("version", "expected"), [(5, None), (6, 10)])
+def test_suspend_time_of_a_dynamic_node_needs_machine_version_6(version, expected):
+    context = make_request_context(0, state=CloudSite().cluster.with_(machine_version=version))
+    line = "NodeName=d State=CLOUD SuspendTime=10"
+    created = dispatch_request(MessageType.REQUEST_CREATE_NODE, wire.NodeUpdate(extra=line), context)
+    assert (None if isinstance(created, Rejected) else created.command.nodes[0].suspend_time_s) == expected
+    assert registration_command(line, state=context.cluster).dynamic_node.suspend_time_s == expected
