@@ -21,7 +21,6 @@ CONSUMER_MODULES = (
     "addresses",
     "auth",
     "burst_buffer",
-    "cli_filter",
     "configless",
     "drop_in",
     "membership",
