@@ -95,7 +95,7 @@ def health_check_schedule(config: Config) -> HealthCheckSchedule:
 
 def is_check_due_after_boot(config: Config, node: Node | None, boot_s: int) -> bool:
     """Return whether REBOOT_ONLY is set and a node that registers with this boot time completes a reboot."""
-    reboot = node and (node.job_boot or node.reboot)
+    reboot = (node.job_boot or node.reboot) if node else None
     return reboot is not None and 0 < reboot.issued_s < boot_s and "reboot_only" in config.health_check_node_state
 
 
