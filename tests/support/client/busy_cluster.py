@@ -161,7 +161,7 @@ SCRIPT = b"#!/bin/sh\ntrue\n"
 def _shift_times(record: Any, offset_s: int) -> Any:
     """Return a copy of the record with every timestamp that is set moved by `offset_s`."""
     times = {name: getattr(record, name) for name in record.__struct_fields__ if name.endswith("_s")}
-    return record.with_(**{name: time_s + offset_s for name, time_s in times.items() if time_s > 1_000_000_000})
+    return record.with_(**{name: time_s + offset_s for name, time_s in times.items() if (time_s or 0) > 1_000_000_000})
 
 
 def _build_cluster(offset_s: int) -> Cluster:
