@@ -2,11 +2,14 @@
 
 import pytest
 
+from flurm.raft.limits import Limits
 from tests.support.faults.ha_cluster import HaCluster
-from tests.thorough import THOROUGH, thorough_only
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-KILLS = 10 if THOROUGH else 1
+KILLS, SNAPSHOT_INTERVAL = 10, 500
+COMPACTED_AT = Limits().kept_entries + 3 * SNAPSHOT_INTERVAL
+"""A log index from which a new member needs a snapshot, and so must copy the history."""
 
 
 def run_against(cluster, name, command):
@@ -32,20 +35,23 @@ def history(cluster, name, ids):
 @thorough_only
 @pytest.mark.timeout(600)
 def test_each_job_is_recorded_once_everywhere_after_failovers_and_join():
-    with HaCluster(snapshot_interval=500 if THOROUGH else 100, max_job_count=1_000_000, min_job_age=2) as cluster:
+    with HaCluster(snapshot_interval=SNAPSHOT_INTERVAL, max_job_count=1_000_000, min_job_age=2) as cluster:
         follower = min({*cluster.members} - {cluster.wait_for_leader()})
         cluster.wait_until("it serves", lambda: run_against(cluster, follower, "sacctmgr -n list tres"))
         assert "physics" in run_against(
             cluster, follower, "sacctmgr -i add account physics > /dev/null; sacctmgr list account"
         )
         cluster.command("srun true")
-        cluster.start_submitting(2, 600 if THOROUGH else 3)
+        cluster.start_submitting(2, 600)
         for _ in range(KILLS):
             leader = cluster.wait_for_leader()
             cluster.run_for(1.0)
             cluster.kill(leader)
             cluster.run_for(2.0)
             cluster.start(leader)
+        cluster.wait_until(
+            "the log is compacted", lambda: cluster.status(follower).get("commit_index", 0) > COMPACTED_AT, 300
+        )
         ids = [row.job_id for rows in cluster.stop_submitting() for row in rows if row.job_id]
         cluster.wait_for_leader()
         cluster.command(f"scancel {ids[0]}")
@@ -58,4 +64,4 @@ def test_each_job_is_recorded_once_everywhere_after_failovers_and_join():
             cluster.wait_until(f"{name} has caught up", lambda name=name: history(cluster, name, [1, *ids]) == expected)
             assert "physics" in run_against(cluster, name, "sacctmgr list transactions")
         print(f"{len(ids)} jobs")
-        assert not THOROUGH or "history copied" in cluster.sandbox.read("/mnt/cluster/c4.out.log")
+        assert "history copied" in cluster.sandbox.read("/mnt/cluster/c4.out.log")
