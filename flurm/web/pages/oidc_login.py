@@ -70,7 +70,9 @@ async def _run_step(page: PageRequest, step: Callable[[PageRequest], Response]) 
         if env.authority.jwt_key is None:
             raise NoTokenError(JWT_REQUIRED_MESSAGE)
         require_packages()
-        return await anyio.to_thread.run_sync(step, page, limiter=threads)
+        # `run_sync` yields before it joins its limiter's queue, which would let a burst of logins pass the check above.
+        async with threads:
+            return await anyio.to_thread.run_sync(step, page, limiter=anyio.CapacityLimiter(1))
     except (LoginRefusedError, CredentialError, PersistentRpcError, NoTokenError) as error:
         log.warning("OpenID Connect login refused", reason=str(error), origin=_peer(page)[0])
         return await login.show_failure(page, str(error))
