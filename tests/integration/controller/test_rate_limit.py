@@ -29,7 +29,7 @@ NEW_UIDS = count(6000)
 
 def make_limiter(parameters):
     """Return a function that makes 100 requests at a given time and counts those that may proceed."""
-    clock, cluster = SimpleNamespace(), Cluster(Settings(slurm_user_id=SLURM_USER))
+    clock, cluster = SimpleNamespace(monotonic=float), Cluster(Settings(slurm_user_id=SLURM_USER))
     config, authority = load_config(f"SlurmctldParameters={parameters}"), Authenticator(Signer(MungeKey(KEY), 0, 0))
     service = RpcService(make_controller_env({"cluster": cluster}, config=config, clock=clock, authority=authority))
 

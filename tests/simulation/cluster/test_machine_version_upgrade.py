@@ -86,6 +86,8 @@ def test_nodes_report_gpus_once_machine_version_supports_them(tmp_path):
 def test_nodes_registered_during_switch_reregister_at_next_heartbeat(tmp_path, monkeypatch):
     world, original = ClusterWorld(Plan(11, seconds=15), tmp_path), gres.parse_registered_devices
     monkeypatch.setattr(
-        gres, "parse_registered_devices", lambda *args: original(*args) if world.scheduler.now_s > 8 else None
+        gres,
+        "parse_registered_devices",
+        lambda *args, **options: original(*args, **options) if world.scheduler.now_s > 8 else None,
     )
     assert gpus_known_at(world, (7.0, 14.0)) == [{False}, {True}]
