@@ -38,7 +38,8 @@ _KEYCTL_DEFAULT = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
 _TIME_ERROR = 5
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
-_MMAP_THRESHOLD_BYTES = 4 << 20
+_MMAP_THRESHOLD_BYTES = 1100 << 10
+"""The heap reuses streamed chunks of 1 MiB. Larger buffers, such as sacct replies, return to the system when freed."""
 _DEFAULT_STACK_BYTES = 8 << 20
 _libc = ctypes.CDLL(None, use_errno=True)
 

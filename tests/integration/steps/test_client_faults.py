@@ -109,7 +109,7 @@ def test_two_thousand_sequential_steps_leak_no_resources(site):
 
     job = site.check_output("salloc -Q --no-shell; squeue -h -o %i").strip()
     steps = f"for i in $(seq {{}}); do srun --jobid={job} true || exit; done"
-    site.check_output(steps.format(200))
+    site.check_output(steps.format(200), timeout_s=120)
     site.check_output("flurm sacct -n")  # The job history is opened on first use, which takes 30 MiB.
     before = measure_daemons()
     site.check_output(steps.format(1_800), timeout_s=500)

@@ -119,3 +119,16 @@ for pool in pools:
 print(psutil.Process().memory_info().rss - before >> 20)
 """
     assert run_program(program) < 24
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc's malloc is tuned")
+def test_copies_of_a_large_reply_return_to_the_system():
+    program = """
+import psutil
+from flurm.portable.kernel import tune_malloc
+tune_malloc()
+before = psutil.Process().memory_info().rss
+len([b"x" * size for size in [3 << 20] * 5])
+print(psutil.Process().memory_info().rss - before >> 20)
+"""
+    assert run_program(program) < 3
