@@ -49,9 +49,9 @@ def _license_lines(entry: LicenseInfo) -> Iterator[str]:
 
 
 def request_topology_fields(controller: ControllerClient) -> None:
-    """Prefer a protocol version that has the Topology of nodes and partitions, if the site has a topology."""
-    path, names = controller.config.slurm_conf, ("topology.yaml", "topology.conf")
-    if path and any(Path(path).with_name(name).is_file() for name in names):
+    """Prefer a protocol version that has the Topology of nodes and partitions, if the site has topology.yaml."""
+    path = controller.config.slurm_conf
+    if path and Path(path).with_name("topology.yaml").is_file():
         controller.prefer_version(Version.V25_05)
 
 
