@@ -12,6 +12,7 @@ from __future__ import annotations
 import ast
 import hashlib
 import json
+import os
 import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -30,6 +31,7 @@ __all__ = [
     "diff_modules",
     "find_process_modules",
     "format_relup",
+    "read_new_source",
     "read_release",
     "read_relup",
 ]
@@ -38,6 +40,7 @@ PACKAGES = nesting.packages(nesting.IS_NESTED)
 """The top-level packages of the running FLURM."""
 MANIFEST, RELUP = "release.toml", "relup.toml"
 LOAD, UPDATE, ADD, REMOVE = ACTIONS = ("load", "update", "add", "remove")
+_READ_BYTES = 1 << 16
 
 
 class Release(msgspec.Struct, frozen=True):
@@ -112,11 +115,20 @@ def read_release(directory: Path) -> Release:
         raise CodeError(f"{path}: {error}") from error
     for module, digest in release.modules.items():
         source = release.path(module)
-        if not source.is_file():
-            raise CodeError(f"{path} lists module {module}, but {source.relative_to(directory)} does not exist")
-        if _file_digest(source) != digest:
+        try:
+            actual = _file_digest(source)
+        except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
+            missing = source.relative_to(directory)
+            raise CodeError(f"{path} lists module {module}, but {missing} does not exist") from None
+        if actual != digest:
             raise CodeError(f"{source} has changed since {path.name} was created; run `flurm release make` again")
     return release
+
+
+def read_new_source(release: Release, module: str, running_source: str) -> str:
+    """Return a module's source in a verified release. The file is read only if it differs from `running_source`."""
+    is_unchanged = hashlib.sha256(running_source.encode()).hexdigest() == release.modules[module]
+    return running_source if is_unchanged else release.path(module).read_text()
 
 
 def diff_modules(old: dict[str, str], new: dict[str, str], updated: Iterable[str] = ()) -> tuple[Instruction, ...]:
@@ -215,4 +227,11 @@ def _module_digests(directory: Path, packages: Iterable[str]) -> Iterator[tuple[
 
 def _file_digest(path: Path) -> str:
     """Return the hexadecimal SHA-256 of a file's content."""
-    return hashlib.sha256(path.read_bytes()).hexdigest()
+    # `Path.read_bytes` makes twice as many system calls, after each of which a busy daemon's thread waits for the GIL.
+    digest, descriptor = hashlib.sha256(), os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        while chunk := os.read(descriptor, _READ_BYTES):
+            digest.update(chunk)
+    finally:
+        os.close(descriptor)
+    return digest.hexdigest()

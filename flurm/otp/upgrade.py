@@ -34,7 +34,18 @@ from flurm.otp.errors import CallError, CallTimeout, NoProcess, ProcessDown
 from flurm.otp.gen_server import Behaviour, GenServer
 from flurm.otp.gen_statem import GenStatem
 from flurm.otp.messages import RuntimeEvent
-from flurm.otp.release import ADD, LOAD, REMOVE, UPDATE, Instruction, Release, diff_modules, read_release, read_relup
+from flurm.otp.release import (
+    ADD,
+    LOAD,
+    REMOVE,
+    UPDATE,
+    Instruction,
+    Release,
+    diff_modules,
+    read_new_source,
+    read_release,
+    read_relup,
+)
 from flurm.otp.runtime.debugging import Downgrade
 from flurm.otp.runtime.dry_run import try_in_fork
 from flurm.otp.runtime.sender import DOWN, REPLIED
@@ -177,12 +188,9 @@ class Upgrader:
         relup = read_relup(release, self.current.version)
         if relup is not None:
             return relup.instructions
-        old, new = {}, {}
-        for module in release.modules:
-            new[module] = release.path(module).read_text()
-            source = self._loader.source(module)
-            if source is not None or module in self._loader.modules():
-                old[module] = source or ""
+        old = {module: self._loader.source(module) or "" for module in self._loader.modules().keys() & release.modules}
+        new = {module: read_new_source(release, module, source) for module, source in old.items()}
+        new |= dict.fromkeys(release.modules.keys() - old.keys(), "")
         return diff_modules(old, new, self._modules_with_processes())
 
     def upgrade(self, directory: Path) -> Generation:
@@ -216,7 +224,7 @@ class Upgrader:
             sources = {
                 step.module: (path := release.path(step.module), path.read_text())
                 for step in steps
-                if step.do != REMOVE
+                if step.do not in (ADD, REMOVE)  # Added modules are loaded on first import.
             }
         except NotReplaceableError as error:
             raise RestartRequiredError(str(error)) from error
@@ -238,7 +246,7 @@ class Upgrader:
         def apply_in_fork() -> None:
             """Apply the upgrade in the forked process, where no actor threads are running."""
             try:
-                prepared = self._loader.prepare(_sources_to_load(steps, sources))
+                prepared = self._loader.prepare(sources)
                 for process, entry in suspended.items():
                     process.suspended = True
                     entry.save()
@@ -387,7 +395,7 @@ class Upgrader:
         suspended: list[_SuspendedProcess] = []
         paths = {module: list(module.__path__) for module in self._loader.modules().values() if _is_package(module)}
         try:
-            prepared = self._loader.prepare(_sources_to_load(steps, sources), rollback=downgrade)
+            prepared = self._loader.prepare(sources, rollback=downgrade)
             self._suspend_affected(steps, suspended)
             if any(step.do == ADD and step.module in self._loader.modules() for step in steps):
                 raise _StalePlanError("a module was imported while the upgrade was being prepared")
@@ -551,11 +559,6 @@ def _check_modules_remain(release: Release, loaded: dict[str, Any]) -> None:
                 f"release {release.version} removes, renames or moves the loaded module {name}: "
                 "this change needs a rolling upgrade"
             )
-
-
-def _sources_to_load(steps: Iterable[Instruction], sources: dict[str, tuple[Path, str]]) -> dict[str, tuple[Path, str]]:
-    """Return the sources that replace loaded modules. Added modules are loaded on first import."""
-    return {step.module: sources[step.module] for step in steps if step.do not in (ADD, REMOVE)}
 
 
 def _change_code_inline(entry: _SuspendedProcess, new_class: Any, vsn: Any) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from flurm.nesting import runtime_module_name
 from flurm.otp.code import Loader
-from flurm.otp.release import Release
+from flurm.otp.release import Release, read_new_source
 from flurm.upgrade import launcher
 from flurm.util.python_source import parse_source
 
@@ -20,12 +20,12 @@ def find_restart_reasons(release: Release, loader: Loader, helper_packages: Iter
     """
     prefixes = tuple(f"{runtime_module_name(package)}." for package in helper_packages)
     for module in release.modules:
-        path = release.path(module)
         if f"{module}.".startswith(prefixes):
+            path = release.path(module)
             running = base / path.relative_to(release.directory)
             if not running.is_file() or running.read_bytes() != path.read_bytes():
                 yield f"{module} has changed, and the processes that start job steps may use it"
-        if (old := loader.source(module)) is not None and old != (new := path.read_text()):
+        if (old := loader.source(module)) is not None and old != (new := read_new_source(release, module, old)):
             if module == runtime_module_name("protocol.native"):
                 yield "the C extension has changed"
             if module == launcher.__name__:

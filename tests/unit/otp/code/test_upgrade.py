@@ -98,6 +98,14 @@ def test_state_migrates_on_upgrade_and_rollback(app):
     assert app.upgrader.current.version == "1"
 
 
+def test_plan_reads_only_the_changed_modules(app):
+    release = read_release(app.release("2", counter=COUNTER_2))
+    unchanged = release.modules.keys() - {f"{app.name}.counter"}
+    for module in unchanged:
+        release.path(module).unlink()
+    assert unchanged and app.upgrader.plan(release) == (Instruction("update", f"{app.name}.counter"),)
+
+
 def test_gen_statem_migrates_like_gen_server(app):
     app.write(app.installed, door=DOOR)
     app.system.start_child("sup", Child("door", f"{app.name}.door:Door"))
