@@ -90,6 +90,7 @@ _JOB_OVERRIDES: dict[str | int, dict[str, Any]] = {
     "share": {"array_job_id": 70013, "array_task_id": NO_VAL, "array_task_str": "0x3FF", "array_max_tasks": 2},
     70027: {"job_state": _J.PENDING, "nodes": "", "start_time": -1},
     70029: {"job_state": _J.PENDING, "nodes": "", "start_time": -1},
+    70039: {"start_time": 1800},  # The recorded begin time would pass during a slow test and change the order.
     "feat": {"state_desc": "Nodes required for job are DOWN", "state_reason": 2, "priority": 0xFFFFFFF0},
 }  # fmt: skip
 """Response fields to overwrite for jobs, by name or ID. Times are in seconds relative to now."""

@@ -9,7 +9,7 @@ from flurm.core.records.jobs import Dependency
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select.placement import NODES_UNAVAILABLE
-from flurm.sched.eligibility import EligibilityChecker
+from flurm.sched.cache import equivalence_keys
 from flurm.sched.plan import Plan, plan
 from flurm.sched.policies import BUILT_IN, Backfill, Fairshare, Fifo
 from flurm.sched.queue import queue_order
@@ -295,5 +295,6 @@ def test_cached_reasons_match_full_evaluation(busy, monkeypatch):
     state = sched_pass.with_all_policies(sched_pass.build_cluster(busy))
     order = queue_order(state, 0)
     cached = plan(state, order, 0)
-    monkeypatch.setattr(EligibilityChecker, "prepare_limit_group", lambda *_: False)
+    monkeypatch.setattr(equivalence_keys, "_cache", equivalence_keys.EquivalenceKeyCache())
+    monkeypatch.setattr(equivalence_keys, "_needs_individual_check", lambda spec: True)
     assert plan(state, order, 0) == cached
