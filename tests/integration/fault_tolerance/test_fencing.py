@@ -1,6 +1,5 @@
 """Fenced jobs on real controllers and node daemons: two runs never write at the same time."""
 
-import compileall
 import json
 import signal
 
@@ -165,7 +164,6 @@ def test_hot_upgrades_and_restarts_in_place_cost_no_run(cluster, tmp_path):
     }
     copy_source(release := tmp_path / "9.0", edits)
     build_release(release, "flurm", "9.0", PACKAGES)
-    compileall.compile_dir(release, quiet=1)
     job_id = cluster.start_writers(nodes=2)
     for name, options in (("n1", "--node"), ("n2", "--node --restart"), ("c1", "--cluster")):
         argv = [

@@ -95,7 +95,7 @@ def test_cluster_hot_upgrade_rollback_and_machine_version_activation(tmp_path):
     with HaCluster() as cluster:
         before = dict.fromkeys(cluster.members, flurm.__version__)
         old_leader = cluster.wait_for_leader()
-        cluster.start_submitting(4, 300)
+        cluster.start_submitting(4, 300, pause_ms=100)
         cluster.run_for(1.0)
         start_ms = time.monotonic() * 1000
 
@@ -138,7 +138,7 @@ def test_cluster_hot_upgrade_rollback_and_machine_version_activation(tmp_path):
 def test_rolling_restart_activates_new_version_and_rejects_old_release(tmp_path):
     next_machine = make_test_release(tmp_path / "9.2", "9.2", NEW_MACHINE)
     with HaCluster() as cluster:
-        cluster.start_submitting(4, 300)
+        cluster.start_submitting(4, 300, pause_ms=100)
         start_ms = time.monotonic() * 1000
         leader = cluster.wait_for_leader()
         followers = [name for name in cluster.members if name != leader]

@@ -11,7 +11,7 @@ from tests.support.fuzz.mutate import mutations
 from tests.support.fuzz.targets import TARGETS, seed_inputs, target_name
 from tests.thorough import THOROUGH
 
-SECONDS = 60 if THOROUGH else 6
+SECONDS = 20 if THOROUGH else 6  # `make fuzz` runs for longer.
 
 
 @pytest.mark.timeout(60 + 2 * SECONDS)

@@ -9,19 +9,15 @@ from flurm.core.records.enums import JobState
 from specs import tlc
 from specs.__main__ import check_model, main
 from specs.models import MODELS, MUTANTS, Model
-from tests.thorough import THOROUGH
 
 SMOKE = ("JobLifeCycle", "requeue skips COMPLETING")
-
-
-def _is_selected(mutant: Model) -> bool:
-    return THOROUGH or (mutant.spec, mutant.name) == SMOKE
+"""The one mutant that is checked here. `make tla` checks them all."""
 
 
 @pytest.mark.tla
 @pytest.mark.timeout(600)
 @pytest.mark.usefixtures("require_tlc")
-@pytest.mark.parametrize("mutant", [pytest.param(m, id=m.title) for m in MUTANTS if _is_selected(m)])
+@pytest.mark.parametrize("mutant", [pytest.param(m, id=m.title) for m in MUTANTS if (m.spec, m.name) == SMOKE])
 def test_mutant_violates_expected_invariant(mutant: Model):
     result = check_model(mutant)
     assert result.violated == mutant.expected, result.output[-3000:]

@@ -10,18 +10,18 @@ from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
 from tests.thorough import THOROUGH, thorough_only
 
-ROUNDS, SEEDS, MINUTES = (4, 5, 5) if THOROUGH else (1, 2, 1)
+SEEDS, MINUTES = (5, 5) if THOROUGH else (2, 1)
+"""`make sim` continues with further seeds."""
 SITE_MINUTES = 1 if THOROUGH else 0.4
 
 
 @pytest.mark.timeout(3600 if THOROUGH else 300)
-@pytest.mark.parametrize("first_seed", range(1, 1 + ROUNDS * SEEDS, SEEDS))
 @pytest.mark.parametrize(
     "options", [f"--basic --minutes {MINUTES}", f"--minutes {SITE_MINUTES}"], ids=["basic", "site"]
 )
-def test_invariants_hold_under_random_faults(first_seed, options):
+def test_invariants_hold_under_random_faults(options):
     """Runs in a subprocess with fixed string hashing, so that a failing seed fails everywhere."""
-    args = ["simulate", "--seed", str(first_seed), "--seeds", str(SEEDS), *options.split()]
+    args = ["simulate", "--seed", "1", "--seeds", str(SEEDS), *options.split()]
     result = subprocess.run([sys.executable, "-m", "flurm.cli.main", *args], capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
     assert f"{SEEDS} runs, 0 failed" in result.stdout

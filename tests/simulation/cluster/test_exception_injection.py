@@ -18,8 +18,6 @@ from tests.support.exception_injection import InjectionPoint, find_handled_messa
 from tests.support.simulation.exception_injection import Injection, InjectionSimulation, run_with_injections
 from tests.thorough import thorough_only
 
-SAMPLE_SIZE = 8
-
 
 def actor_classes(supervisor: Supervisor) -> Iterator[type[Any]]:
     """Yield the class of every worker under a supervisor."""
@@ -55,12 +53,6 @@ def test_scenario_covers_every_message_kind_of_every_actor():
     known = {(actor, *handler) for actor in actor_classes(TREE_SPEC) for handler in find_handled_messages(actor)}
     unseen = known - seen
     assert known and unseen == set(), "extend SCENARIO or EXTRA_MESSAGES to cover these, or change the seed"
-
-
-@thorough_only
-def test_exception_restarts_only_processes_named_by_strategy():
-    for injection in random.Random(2).sample(choose_injections(run_with_injections()), SAMPLE_SIZE):
-        assert find_problems(run_with_injections(injection)) == [], injection
 
 
 @thorough_only

@@ -75,9 +75,9 @@ def build_release(
 
 
 def copy_source(directory: Path, *edits: dict[str, tuple[tuple[str, str], ...]]) -> None:
-    """Copy the current source to `directory` and apply `edits`."""
+    """Copy the current source and its bytecode to `directory` and apply `edits`."""
     for package in PACKAGES:
-        shutil.copytree(SOURCE_ROOT / package, directory / package, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(SOURCE_ROOT / package, directory / package)
     apply_edits(directory, *edits)
 
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-import shutil
 from pathlib import Path
 
 from flurm.core.versions import NEWEST_VERSION
 from flurm.otp.release import PACKAGES, build_release
-from tests.support.faults.hot_upgrade_helpers import SOURCE_ROOT, apply_edits
+from tests.support.faults.hot_upgrade_helpers import copy_source
 
 CHANGED_RECORD = {
     "flurm/console/fleet.py": (('    error: str = ""\n', '    error: str = ""\n    added: int = 7\n'),),
@@ -25,10 +24,8 @@ MOVED_MODULES = ("flurm.app.application", "flurm.node.zygote", "flurm.upgrade.la
 
 
 def make_release(directory: Path, version: str, *edits, moved: tuple[str, ...] = ()) -> Path:
-    """Build a release with `edits` applied and the modules in `moved` renamed. The bytecode is copied too."""
-    for package in PACKAGES:
-        shutil.copytree(SOURCE_ROOT / package, directory / package)
-    apply_edits(directory, *edits)
+    """Build a release with `edits` applied and the modules in `moved` renamed."""
+    copy_source(directory, *edits)
     for module in moved:
         rename_module(directory, module)
     build_release(directory, "flurm", version, PACKAGES)
