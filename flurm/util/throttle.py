@@ -57,6 +57,8 @@ class _Throttle(threading.local):
 
     on_progress: Callable[[], object] | None = None
     pauses: PauseTimer | None = None
+    blocks: tuple[tuple[Callable[[], object], PauseTimer | None], ...] = ()
+    """The arguments of the `throttled` blocks that have not ended, oldest first."""
     start_cpu_s = 0.0
     start_s = 0.0
 
@@ -84,13 +86,15 @@ _throttle, _pace = _Throttle(), _SharedPace()
 @contextlib.contextmanager
 def throttled(on_progress: Callable[[], object] = lambda: None, pauses: PauseTimer | None = None) -> Iterator[None]:
     """Share CPU_SHARE of a core with the other throttled threads, and call `on_progress` after each slice."""
-    outer = _throttle.on_progress, _throttle.pauses
-    _throttle.on_progress, _throttle.pauses = on_progress, pauses
+    _throttle.on_progress, _throttle.pauses = block = on_progress, pauses
+    _throttle.blocks += (block,)
     _throttle.begin_slice()
     try:
         yield
     finally:
-        _throttle.on_progress, _throttle.pauses = outer
+        # In a simulation, all actors share one thread, so their blocks can end in any order.
+        _throttle.blocks = tuple(other for other in _throttle.blocks if other is not block)
+        _throttle.on_progress, _throttle.pauses = _throttle.blocks[-1] if _throttle.blocks else (None, None)
 
 
 def yield_cpu() -> None:

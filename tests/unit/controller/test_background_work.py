@@ -1,5 +1,6 @@
 """Tests of what keeps pauses short and memory low: throttling, sorting in runs, and collector and malloc settings."""
 
+import contextlib
 import platform
 import random
 import subprocess
@@ -48,6 +49,13 @@ def test_throttled_thread_uses_its_share_in_short_slices(clock):
 def test_thread_that_mostly_waits_is_not_slowed_further(clock):
     with throttle.throttled():
         clock.work(wait_s=0.001)
+    assert clock.pauses_s == []
+
+
+def test_overlapping_blocks_of_simulated_actors_leave_the_thread_unthrottled(clock):
+    with contextlib.ExitStack() as second, throttle.throttled():
+        second.enter_context(throttle.throttled())
+    clock.work()
     assert clock.pauses_s == []
 
 
