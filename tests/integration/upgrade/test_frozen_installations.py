@@ -20,9 +20,7 @@ pytestmark = [
     pytest.mark.slurm,
     pytest.mark.skipif(accounting_skip_reason("22.05") is not None, reason=str(accounting_skip_reason("22.05"))),
     pytest.mark.parametrize("version", frozen_versions()),
-    pytest.mark.deselect(
-        when=lambda version, database=None: is_intermediate(version) and database != "sqlite" and not THOROUGH
-    ),
+    pytest.mark.deselect(when=lambda version, database=None: is_intermediate(version) and not THOROUGH),
     pytest.mark.timeout(300),
 ]
 

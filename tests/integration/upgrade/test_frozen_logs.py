@@ -25,7 +25,7 @@ def test_every_machine_version_is_frozen():
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("version", frozen_versions())
 def test_replay_gives_the_recorded_replies_and_states(version):
-    logs = load_logs(version)[:: 4 if is_intermediate(version) and not THOROUGH else 1]
+    logs = load_logs(version)[:: 8 if is_intermediate(version) and not THOROUGH else 1]
     differences = [diff for log in logs if (diff := corpus.first_difference(log, version))]
     advice = f"{len(differences)} logs replay differently. A change to `apply` needs a new machine version."
     assert not differences, "\n".join([advice, *differences[:5]])

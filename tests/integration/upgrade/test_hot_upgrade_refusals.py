@@ -19,6 +19,7 @@ from tests.support.upgrade.releases import (
     pythonpath_prefix,
     unpack_release,
 )
+from tests.thorough import thorough_only
 
 LOADED_ENUM_MODULES = "sorted({each.__module__ for each in __import__('enum').Enum.__subclasses__()})"
 
@@ -53,7 +54,11 @@ def test_rejected_upgrade_is_not_treated_as_a_timeout(cluster, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("commit", "reason"), [(SECOND_RELEASE, "is a record, message or enum"), (LAST_WITH_OLD_NAMES, "the loaded module")]
+    ("commit", "reason"),
+    [
+        (SECOND_RELEASE, "is a record, message or enum"),
+        pytest.param(LAST_WITH_OLD_NAMES, "the loaded module", marks=thorough_only),
+    ],
 )
 def test_earlier_release_refuses_to_load_the_current_code(tmp_path_factory, commit, reason):
     """Release 95a7e4d2 does not detect moved modules, so every later release must fail one of the checks that it has.
