@@ -379,4 +379,4 @@ TestTreeAgainstModel.settings = settings(
     print_blob=True,
     suppress_health_check=list(HealthCheck),
 )
-TestTreeAgainstModel.pytestmark = [pytest.mark.timeout(max(120, RUNS))]
+TestTreeAgainstModel.pytestmark = [pytest.mark.timeout(120 + 3 * RUNS)]

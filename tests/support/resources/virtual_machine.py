@@ -17,7 +17,7 @@ from pathlib import Path
 from tests.support.slurm import chroots
 
 GUEST_SCRIPTS = Path(__file__).parent / "inside"
-TIMEOUT_S = 1200
+TIMEOUT_S = 1800
 """The CPUs are emulated, so on a busy host the daemons alone take minutes to start."""
 _MODULES = "virtio virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci netfs fscache 9pnet 9pnet_virtio"
 _MODULES += " 9p overlay"
