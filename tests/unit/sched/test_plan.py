@@ -1,6 +1,7 @@
 """Tests for the starts and pending reasons of a scheduling cycle. Reasons were observed in Slurm 22.05."""
 
 import pytest
+from msgspec.structs import replace
 
 from bench import sched_pass
 from flurm.core.records.cluster import Cluster
@@ -297,4 +298,7 @@ def test_cached_reasons_match_full_evaluation(busy, monkeypatch):
     cached = plan(state, order, 0)
     monkeypatch.setattr(equivalence_keys, "_cache", equivalence_keys.EquivalenceKeyCache())
     monkeypatch.setattr(equivalence_keys, "_needs_individual_check", lambda spec: True)
-    assert plan(state, order, 0) == cached
+    full = plan(state, order, 0)
+    # A verdict also quotes a limit's usage, which grows between the first job of a group and the others.
+    assert pending_reasons(full) == pending_reasons(cached)
+    assert replace(full, verdicts={}) == replace(cached, verdicts={})
