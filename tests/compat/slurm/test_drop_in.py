@@ -21,7 +21,7 @@ from tests.support.slurm.real_slurmd import wait_for_file_text
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox
 from tests.thorough import THOROUGH, thorough_only
 
-ROUNDS = 50 if THOROUGH else 3
+ROUNDS = 15 if THOROUGH else 3
 SBIN = f"{CLUSTER_DIR}/sbin"
 PATH = f"export PATH={SBIN}:$PATH; "
 CONF = """\

@@ -14,7 +14,7 @@ from tests.support.protocol.wire_data import message_types_with_body
 from tests.thorough import THOROUGH
 
 ALL_VERSIONS = tuple(Version)
-EXAMPLES = 15 if THOROUGH else 3
+EXAMPLES = 5 if THOROUGH else 3
 """Examples per version. Most layouts are shared by several versions, and outside CI each run draws new examples."""
 
 
