@@ -115,12 +115,9 @@ def read_release(directory: Path) -> Release:
         raise CodeError(f"{path}: {error}") from error
     for module, digest in release.modules.items():
         source = release.path(module)
-        try:
-            actual = _file_digest(source)
-        except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
-            missing = source.relative_to(directory)
-            raise CodeError(f"{path} lists module {module}, but {missing} does not exist") from None
-        if actual != digest:
+        if not source.is_file():
+            raise CodeError(f"{path} lists module {module}, but {source.relative_to(directory)} does not exist")
+        if _file_digest(source) != digest:
             raise CodeError(f"{source} has changed since {path.name} was created; run `flurm release make` again")
     return release
 
@@ -228,7 +225,7 @@ def _module_digests(directory: Path, packages: Iterable[str]) -> Iterator[tuple[
 def _file_digest(path: Path) -> str:
     """Return the hexadecimal SHA-256 of a file's content."""
     # `Path.read_bytes` makes twice as many system calls, after each of which a busy daemon's thread waits for the GIL.
-    digest, descriptor = hashlib.sha256(), os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    digest, descriptor = hashlib.sha256(), os.open(path, os.O_RDONLY)
     try:
         while chunk := os.read(descriptor, _READ_BYTES):
             digest.update(chunk)

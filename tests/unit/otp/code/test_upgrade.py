@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import threading
 
 import pytest
@@ -104,6 +105,14 @@ def test_plan_reads_only_the_changed_modules(app):
     for module in unchanged:
         release.path(module).unlink()
     assert unchanged and app.upgrader.plan(release) == (Instruction("update", f"{app.name}.counter"),)
+
+
+def test_module_that_is_not_a_regular_file_is_refused_without_reading_it(app):
+    release = read_release(app.release("2", counter=COUNTER_2))
+    (path := release.path(f"{app.name}.counter")).unlink()
+    os.mkfifo(path)
+    with pytest.raises(CodeError, match=r"counter\.py does not exist"):
+        read_release(release.directory)
 
 
 def test_gen_statem_migrates_like_gen_server(app):
