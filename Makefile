@@ -85,7 +85,6 @@ $(TORCH): tests/support/faults/torch.txt | $(READY)  # PyPI has no CPU build, bu
 	$(@D)/bin/pip install -q -r $< || $(@D)/bin/pip install -q -r $< --index-url https://download.pytorch.org/whl/cpu
 	@touch $@
 
-thorough: WORKERS = 6  # Many of the slow tests mostly wait.
 thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out training,$(PART)),,$(TORCH)) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
