@@ -153,6 +153,19 @@ class BackfillState:
             if any(self.table.claims[entry].unplanned_nodes & nodes for entry in ahead):
                 raise UnplannedJobsAheadError
 
+    def planned_placement(self, allocation: Allocation) -> tuple[int, list[BackfillReservation]]:
+        """Return the mask of the nodes reserved for the current job, and the reservations of later jobs there.
+
+        Both are empty unless the job's planned start has come and `allocation` differs from the reserved one.
+        """
+        entry, due = self._entry, [each for each in self._previous.reservations if each.start_s <= self._timeline.now_s]
+        if entry is None or not due or any(each.allocation.shares == allocation.shares for each in due):
+            return 0, []
+        nodes = reduce(or_, (each.nodes for each in due))
+        later = (other for other in self.table.reserved_on(nodes) if other.key > entry.key)
+        reservations = (each for other in later for each in self.table.claims[other].reservations)
+        return nodes, [each for each in reservations if each.job_id != entry.job.id]
+
     @property
     def blocked_nodes(self) -> int:
         """The mask of the nodes of all queues that other jobs block."""

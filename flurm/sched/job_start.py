@@ -265,6 +265,7 @@ class JobStarter:
             limit_reason = None
             for variant, variant_shape in self._request_variants(job, shape, context):
                 if (allocation := self._place_now(variant_shape)) is not None:
+                    allocation = self._prefer_planned_resources(variant_shape, allocation)
                     allocation = self._prefer_other_nodes(job, variant_shape, allocation) if job.runs else allocation
                     limit_reason = self._start_within_limits(variant, task_id, variant_shape, context, allocation)
                     if limit_reason is None or not job.spec.prefer:
@@ -359,6 +360,20 @@ class JobStarter:
             allocation = shape.constraints.place(shape.demand, free, candidates, self.now_s, end_s)
         shape.failed = allocation is None and among == -1
         return allocation
+
+    def _prefer_planned_resources(self, shape: JobShape, allocation: Allocation) -> Allocation:
+        """Move the allocation of a job whose planned start has come to the resources planned for it, if they suffice.
+
+        Jobs that were backfilled meanwhile can make other cores or GPUs look best, which later jobs have reserved.
+        The job is placed again, because its request or the configuration may have changed since the reservation.
+        """
+        nodes, later_reservations = self.backfill.planned_placement(allocation)
+        if not nodes:
+            return allocation
+        self.timeline.restore(later_reservations)
+        planned = self._place_now(shape, nodes)
+        self.timeline.cancel(later_reservations)
+        return planned or allocation
 
     def _prefer_other_nodes(self, job: Job, shape: JobShape, allocation: Allocation) -> Allocation:
         """Move a retry's allocation off the nodes on which the job has failed, if enough others are free."""

@@ -15,9 +15,9 @@ FACTS = NodeFacts(cpus=8, real_memory_mib=1000, is_flurm=True)
 class GpuSite(SchedulingSite):
     """A scheduling test cluster with the GPU nodes g1 and g2 registered."""
 
-    def __init__(self, *lines, gres="Gres=gpu:a:2,gpu:b:2,shard:16,scratch:100", detected=DETECTED):
+    def __init__(self, *lines, gres="Gres=gpu:a:2,gpu:b:2,shard:16,scratch:100", detected=DETECTED, policies=()):
         nodes = f"NodeName=g[1-2] Sockets=2 CoresPerSocket=4 RealMemory=1000 {gres}"
-        super().__init__("AccountingStorageTRES=gres/gpu", nodes, *lines, nodes=1)
+        super().__init__("AccountingStorageTRES=gres/gpu", nodes, *lines, nodes=1, policies=policies)
         self.gpu = self.cluster.registry.tres["gres/gpu"].id
         for name in ("g1", "g2"):
             self.register(name, detected)

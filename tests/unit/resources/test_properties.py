@@ -5,7 +5,7 @@ The invariants are recomputed from the jobs' allocations.
 
 from collections import Counter
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from flurm.core import snapshot
@@ -13,9 +13,11 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.gres import sum_grants
 from flurm.core.select.gres_request import gres_requests_of
 from flurm.core.select.request import DISABLE_BINDING, ENFORCE_BINDING
+from flurm.sched.diagnostics.what_if import Arrival
+from flurm.sched.policies import Backfill
 from tests.support.resources.gpu_site import DETECTED, GpuSite
 from tests.support.scheduling.properties import active_jobs, arrivals, assert_node_usage, deterministic_settings
-from tests.support.scheduling.site import ALICE, BEGIN_S
+from tests.support.scheduling.site import ALICE, BEGIN_S, make_spec
 
 GRES_REQUESTS = [
     "gpu:1",
@@ -116,10 +118,27 @@ def test_gres_is_never_overallocated_and_requests_are_met(jobs, mode, depth, rng
     assert not site.cluster.active and {site.reason(item) for item in site.cluster.pending} <= {"AssocGrpGRES"}
 
 
+def arrival_at(minute, cpus, minutes, memory_per_cpu_mib, **options):
+    spec = make_spec(cpus, minutes, memory_per_cpu_mib=memory_per_cpu_mib, **options)
+    return Arrival(BEGIN_S + 60 * minute, 60 * minutes, spec)
+
+
+BACKFILL_CHANGES_THE_BEST_SOCKET = [
+    arrival_at(0, 4, 18, 250, tres_per_socket="gres/scratch:40"),
+    arrival_at(0, 1, 12, 10, min_nodes=2, tres_per_node="gres/gpu,gres/scratch"),
+    arrival_at(1, 8, 20, 10, tres_per_socket="gres/gpu:2", bit_flags=DISABLE_BINDING),
+    arrival_at(11, 2, 14, 250, tres_per_job="gres/gpu:1"),
+]
+"""Once the last job runs, the second one would prefer the socket that is reserved for the third."""
+
+
 @deterministic_settings
 @given(st.lists(gres_arrivals("debug", runs_to_limit=True), min_size=8, max_size=20))
+@example(BACKFILL_CHANGES_THE_BEST_SOCKET)
 def test_gpu_job_starts_by_its_planned_time(jobs):
-    site, planned_s = GpuSite(), {}
+    (policy := Backfill()).limit_cycle_time(lambda: 0.0)  # As in the controller, reservations then outlive a cycle.
+    site, planned_s = GpuSite(policies=[policy]), {}
     for _ in site.iter_event_times(jobs):
         planned_s = {job: reason.start_s for job, reason in site.plan.verdicts.items() if reason.start_s} | planned_s
+    assert not site.cluster.pending
     assert {job: site.job(job).start_s - s for job, s in planned_s.items() if site.job(job).start_s > s} == {}
