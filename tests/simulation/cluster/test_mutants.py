@@ -14,6 +14,20 @@ SECONDS = 90.0
 SITE_SEEDS, SITE_SECONDS, DETECTIONS = 300, 30.0, 3
 QUICK_MUTANTS = (mutants.does_not_sync, mutants.applies_differently_on_followers)
 SELECTED_MUTANTS = mutants.ALL if THOROUGH else QUICK_MUTANTS
+SEEDS_WITH_LEASES = range(1, 60, 2)
+
+
+def plan_leader_changes(seed):
+    """Cut each controller in turn off from its peers, but not from clients. Half of the plans also have slow disks."""
+    names = plan.controller_names(3)
+    slow_disks = [plan.Fault(2, "slow_disk", name, for_s=40, amount=0.4) for name in names if seed % 4 == 3]
+    cuts = [
+        plan.Fault(3 * turn, "cut", name, peer, for_s=2.5)
+        for turn, name in enumerate(3 * names, start=1)
+        for peer in names
+        if peer != name
+    ]
+    return plan.Plan(seed, seconds=35, faults=(*slow_disks, *cuts))
 
 
 @pytest.mark.timeout(3600)
@@ -21,6 +35,18 @@ SELECTED_MUTANTS = mutants.ALL if THOROUGH else QUICK_MUTANTS
 def test_simulation_detects_mutant(mutant, monkeypatch):
     mutant(monkeypatch)
     assert any(world.run(plan.generate_plan(seed, seconds=SECONDS)).failed for seed in range(SEEDS))
+
+
+@thorough_only
+@pytest.mark.parametrize("mutant", mutants.LEADER_CHANGE, ids=lambda mutant: mutant.__name__)
+def test_frequent_leader_changes_expose_mutant_but_not_the_real_code(mutant, monkeypatch):
+    monkeypatch.setattr(world.ClusterWorld, "node_poll_interval_s", 0.05)
+    with monkeypatch.context() as patch:
+        mutant(patch)
+        reports = (world.run(plan_leader_changes(seed)) for seed in SEEDS_WITH_LEASES)
+        failure = next((report for report in reports if report.failed), None)
+    assert failure and mutants.LEADER_CHANGE[mutant] in "\n".join(failure.violations)
+    assert world.run(failure.plan).violations == []
 
 
 @thorough_only

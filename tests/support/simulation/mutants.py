@@ -194,16 +194,19 @@ ALL: tuple[Mutant, ...] = (
     votes_twice,
     forgets_its_vote,
     applies_differently_on_followers,
-    skips_deduplication,
     snapshots_without_dedup_table,
     followers_store_no_scripts,
     frees_nodes_before_they_are_clean,
     skips_an_entry,
     votes_for_stale_log,
     acknowledges_before_it_is_durable,
-    reads_without_confirming_leadership,
-    trusts_its_lease_too_long,
 )
+LEADER_CHANGE: dict[Mutant, str] = {
+    skips_deduplication: "was submitted once and exists as",
+    reads_without_confirming_leadership: "stale read",
+    trusts_its_lease_too_long: "stale read",
+}
+"""The mutants that show only in a request during a change of leader, with the expected violation."""
 SITE: dict[Mutant, tuple[str | None, str]] = {
     votes_with_a_wiped_disk: ("wipe_laggard", "without acknowledged jobs|differs from the other|assigned to both"),
     skips_history_that_peers_still_hold: ("history_gap", "accounting history of .* lacks jobs"),
