@@ -85,7 +85,11 @@ def _advice_if_peers_running(members: dict[str, str], config: Config) -> str:
     """
     name = config.member_name
     if members.get(name) in (None, config.members()[name]):
-        return "If they already form a cluster without this controller, run this on one of them:"
+        return (
+            "If they were restored from a backup, reset this controller before you add it (see "
+            "docs/administration/backup-and-restore.md). If they already form a cluster without this controller, run "
+            "this on one of them:"
+        )
     return (
         f"The cluster knows this controller at {members[name]}, and editing the configuration does not change that "
         "address. Start it at that address again or, if the others have a leader, run this on one of them:\n    flurm "

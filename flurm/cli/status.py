@@ -47,21 +47,25 @@ def command(config_path: Path | None, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(status, indent=2))
     else:
-        for label, text in _status_lines(status, config):
-            click.echo(f"{label:11} {text}")
+        peer_problems: list[tuple[str, str]] = []
         if len(config.controllers) > 1 and status.get("serves"):
             from flurm.cli.host_status import list_peer_problems
 
-            for label, text in list_peer_problems(config_path):
-                click.echo(f"{label:11} {text}")
+            peer_problems = list(list_peer_problems(config_path))
+        for label, text in _status_lines(status, config, peer_problems):
+            click.echo(f"{label:11} {text}")
     if status["status"] != "healthy":
         raise click.exceptions.Exit(1)
 
 
-def _status_lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
+def _status_lines(
+    status: dict[str, Any], config: Config, peer_problems: list[tuple[str, str]]
+) -> Iterator[tuple[str, str]]:
     """Yield the (label, text) lines of `flurm status` for an `/api/status` response."""
-    role = status.get("consensus", "unknown")
-    yield "cluster", f"{status['cluster']} ({status['status']})"
+    role, health = status.get("consensus", "unknown"), status["status"]
+    if peer_problems:
+        health = f"this controller is {health}; see the problems below"
+    yield "cluster", f"{status['cluster']} ({health})"
     yield "controller", f"{status['controller']} on {status['address']}, pid {status['pid']}, {role}"
     yield "up", f"{status['uptime_s']:.0f} s, version {status['version']}"
     if native := status.get("native_core"):
@@ -83,6 +87,7 @@ def _status_lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str,
     if expiry := certificate_warning(status, renews_itself=config.host_role is not None):
         yield "certificate", expiry
     yield from list_problems(status)
+    yield from peer_problems
 
 
 def describe_web_ui(status: dict[str, Any]) -> str | None:

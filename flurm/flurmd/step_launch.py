@@ -83,7 +83,7 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
         await_prolog(spec.key, prolog, job, state)
     else:
         state.scripts.skip_prolog((spec.job_id, spec.restart_count), request.prolog, persist=spec.key.is_srun_step)
-    log.info("job launched", job=spec.job_id, uid=spec.uid, restarts=spec.restart_count)
+    log.info("job launched", job=spec.job_id, step=spec.key.step, uid=spec.uid, restarts=spec.restart_count)
     return 0
 
 

@@ -127,8 +127,16 @@ def test_start_of_first_controller_names_missing_members(tmp_path, monkeypatch):
     try:
         assert started.exit_code == 0, started.output
         assert "is waiting for a majority of the controllers: start c2, c3, too" in started.output
+        assert "restored from a backup, reset this controller before you add it" in started.output
     finally:
         invoke_flurm("stop", path)
+
+
+def test_status_does_not_call_cluster_healthy_without_one_of_its_controllers(cluster):
+    cluster.controllers["c2"].stop()
+    path = cluster.controllers["c1"].config_path
+    wait_until(lambda: "only 2 of 3 controllers answer" in invoke_flurm("status", path).output)
+    assert "(this controller is healthy; see the problems below)" in invoke_flurm("status", path).output
 
 
 def test_start_waits_for_slow_controller_and_reports_progress(tmp_path, monkeypatch, capsys):
