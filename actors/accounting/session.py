@@ -13,6 +13,7 @@ import contextlib
 import errno
 import socket
 import time
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -28,6 +29,7 @@ from flurm.net.persistent import PersistentRpcError
 from flurm.net.server.listener import IncomingRequest
 from flurm.net.server.sockets import send_all
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
+from flurm.portable.sockets import has_hung_up
 from flurm.util.keepalive import enable_keepalive
 from protocol.auth import CredentialError
 from protocol.auth.authenticator import AccessDenied
@@ -135,6 +137,7 @@ class Session(GenServer[AccountingEnvironment]):
         state.connection = state.connection.dup()
         enable_keepalive(state.connection)
         state.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        state.session.has_disconnected = partial(_has_disconnected, state.connection)
         state.session.backend.clients[state.session] = state.session.uid
         self.info(self.pid, READ)
         return Ok(state)
@@ -176,6 +179,14 @@ class Session(GenServer[AccountingEnvironment]):
     def format_status(self, state: SessionState) -> Any:
         """Return the accounting client's UID, address and cluster name."""
         return {"uid": state.session.uid, "peer": state.session.peer, "cluster": state.session.cluster}
+
+
+def _has_disconnected(connection: socket.socket) -> bool:
+    """Return whether either side has closed an accounting connection. A query's thread can outlive its session."""
+    try:
+        return has_hung_up(connection)
+    except ValueError:  # The socket is closed.
+        return True
 
 
 def _next_reply(state: SessionState) -> bytes | None:

@@ -51,6 +51,8 @@ class ClientSession:
     """Whether the client has disconnected or should be disconnected."""
     is_controller: bool = False
     """Whether the client is the registered controller of its cluster."""
+    has_disconnected: Callable[[], bool] = lambda: False
+    """Tells whether the client has closed its connection while a request is being served."""
     _base: Registry = field(default_factory=Registry)
     _changes: list[tuple[Callable[[], Any], Any]] = field(default_factory=list)
     txn: RegistryTransaction = field(init=False)
@@ -140,6 +142,7 @@ class ClientSession:
             uid_of=name_service.uid_ignoring_case,
             jobs_of=self._active_jobs_of,
             jobs_in=self._active_jobs_in_qos,
+            has_disconnected=self.has_disconnected,
         )
 
     def query(self, name: str, argument: Any = None) -> Any:

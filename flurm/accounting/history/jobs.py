@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections import defaultdict
 from collections.abc import Iterator
 from datetime import datetime
@@ -16,7 +17,6 @@ from flurm.accounting.event_types import FlurmEventType, JobAmendment
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import columns_equal
 from flurm.accounting.history.job_filter import (
-    in_numbers,
     is_job_selected,
     job_conditions,
     parse_numbers,
@@ -43,17 +43,22 @@ from protocol.errno import Errno
 
 __all__ = ["ActiveJob", "end_runaway_jobs", "find_active_jobs", "find_jobs", "modify_jobs"]
 
-FETCH_BATCH_SIZE = 500
+FETCH_BATCH_SIZE = 100
 _JOB_COLUMNS = [name for name in t.jobs.c.keys() if name in wire.DbJob.__struct_fields__]  # noqa: SIM118
 _STEP_COLUMNS = [name for name in t.steps.c.keys() if name in wire.DbStep.__struct_fields__]  # noqa: SIM118
 _STATS_FIELDS = {name.removeprefix("tres_usage_"): name for name in wire.DbStepStats.__struct_fields__}
 
 
 def find_jobs(cond: wire.DbJobCond, txn: RegistryTransaction, connection: sa.Connection) -> Iterator[wire.DbJob]:
-    """Yield the jobs that match a DBD_GET_JOBS_COND filter, holding only the keys of all matches in memory."""
+    """Yield the jobs that match a DBD_GET_JOBS_COND filter, holding only the keys of all matches in memory.
+
+    Raises `PersistentRpcError` if the client disconnects before the last batch of a long result.
+    """
     search = _JobSearch(_expand_hetjob_ids(with_default_window(cond, txn.now_s), txn, connection), txn, connection)
     keys = search.find_keys()
     for first in range(0, len(keys), FETCH_BATCH_SIZE):
+        if first and txn.has_disconnected():
+            raise PersistentRpcError(errno.ECONNABORTED, "The client disconnected during the query")
         yield from search.load_jobs(keys[first : first + FETCH_BATCH_SIZE])
 
 
@@ -118,10 +123,11 @@ class _JobSearch:
     def _load_rows(self, table: sa.Table, keys: list[tuple[int, int, str]]) -> dict[tuple[Any, ...], list[Row]]:
         """Return a table's rows for the given jobs, grouped by (job id, submit time, cluster)."""
         names, by_job = table.c.keys(), defaultdict(list)
-        for row in self._connection.execute(
-            table.select().where(in_numbers(table.c.jobid, [k[0] for k in keys]))
-        ).all():
-            by_job[row[:3]].append(dict(zip(names, row, strict=True)))
+        if keys:
+            # With a fixed number of parameters, the driver caches one statement per table instead of one per batch.
+            job_ids = [key[0] for key in keys] + [keys[-1][0]] * (FETCH_BATCH_SIZE - len(keys))
+            for row in self._connection.execute(table.select().where(table.c.jobid.in_(job_ids))).all():
+                by_job[row[:3]].append(dict(zip(names, row, strict=True)))
         return by_job
 
     def load_jobs(self, keys: list[tuple[int, int, str]]) -> Iterator[wire.DbJob]:

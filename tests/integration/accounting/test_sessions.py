@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from flurm.accounting.history import jobs
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.net.persistent import PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
@@ -76,6 +77,24 @@ def test_killed_session_closes_only_its_own_connection(controller):
             is_served(first)
     with open_session(controller) as second:
         assert is_served(second)
+
+
+def test_job_query_stops_when_its_client_disconnects(controller, monkeypatch):
+    batches = []
+
+    def disconnect_during_batch(search, keys):
+        if not batches:
+            client._socket.shutdown(socket.SHUT_RDWR)
+            wait_until(search._txn.has_disconnected)
+        batches.append(keys)
+        return []
+
+    monkeypatch.setattr(jobs._JobSearch, "find_keys", lambda _: [(1, 1, "test")] * 3 * jobs.FETCH_BATCH_SIZE)
+    monkeypatch.setattr(jobs._JobSearch, "load_jobs", disconnect_during_batch)
+    with open_session(controller) as client, pytest.raises(UnreachableError):
+        client.ask(Dbd.DBD_GET_JOBS_COND, w.DbJobCond())
+    wait_until(lambda: not controller.system.env.accounts.clients)
+    assert len(batches) == 1
 
 
 def test_replayed_handshake_is_rejected_by_every_controller(tmp_path, monkeypatch):

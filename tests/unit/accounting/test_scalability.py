@@ -168,6 +168,17 @@ def test_sacct_by_node_does_not_fully_load_other_jobs(harness):
     assert count_calls_with(10) + 15 * 30 > count_calls_with(30)
 
 
+def test_all_batches_of_sacct_share_one_statement_per_table(harness, monkeypatch):
+    """The driver caches every distinct statement, so inlined job IDs would fill the cache of each connection."""
+    monkeypatch.setattr("flurm.accounting.history.jobs.FETCH_BATCH_SIZE", 2)
+    job_ids, statements = [harness.run() for _ in range(5)], []
+    engine = harness.store.flushed_database()._engine
+    sa.event.listen(engine, "before_cursor_execute", lambda *args: statements.append(args[2]))
+    assert [job.jobid for job in harness.sacct()] == job_ids
+    step_queries = [sql for sql in statements if f"FROM {t.steps.name}" in sql]
+    assert (len(step_queries), len(set(step_queries))) == (3, 1)
+
+
 def test_jobs_of_all_reservations_are_read_in_one_query(harness):
     periods = [
         {"id": 1, "start": 100, "end": 200},
