@@ -1,7 +1,7 @@
 """Load three controllers with jobs, steps, pollers and aborted clients. Run: python -m bench.soak
 
-The report shows each daemon's resident memory, open descriptors and threads in each quarter of the run. The exit status
-is 1 if one of them still grows in the last quarter, or if a client that was not aborted failed.
+The report shows each daemon's anonymous resident memory, open descriptors and threads in each quarter of the run. The
+exit status is 1 if one of them still grows in the last quarter, or if a client that was not aborted failed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ def sample_daemons(cluster: SoakCluster, duration_s: float) -> Series:
         time.sleep(duration_s / SAMPLES)
         progress = [f"{duration_s * number / SAMPLES / 60:5.1f} min"]
         for name, process in daemons.items():
-            values = (process.memory_info().rss / 2**20, process.num_fds(), process.num_threads())
+            memory = process.memory_info()
+            # The kernel may evict the pages of mapped files at any time, which would hide a leak.
+            values = ((memory.rss - memory.shared) / 2**20, process.num_fds(), process.num_threads())
             for resource, value in zip(TOLERANCES, values, strict=True):
                 series[resource, name].append(value)
             progress.append(f"{name} {values[0]:.1f}/{values[1]}/{values[2]}")
