@@ -271,6 +271,7 @@ def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
         assert explain_missing_job(cluster).startswith("Nobody has")
 
 
+@pytest.mark.skipif(sys.executable != PYTHON, reason="the first release does not run on every build of Python")
 def test_install_fully_replaces_first_release_and_keeps_jobs(environment, distributions, git_checkout, tmp_path):
     environment.install(export_repository(tmp_path, FIRST_RELEASE))
     environment.run_script(f"{START_CLUSTER}; flurm sbatch --hold -J kept --wrap true", tmp_path / "work")
