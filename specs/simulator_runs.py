@@ -11,6 +11,7 @@ from specs import job_traces, tlc, traces
 
 RAFT_SEEDS = 100
 CLUSTER_FIRST_SEED, CLUSTER_SEEDS, CLUSTER_MINUTES = 11, 20, 1.5
+MIN_STATES_PER_RUN = 200
 
 
 def check_raft(directory: Path, seeds: int = RAFT_SEEDS) -> tuple[int, traces.TraceViolation | None, tlc.Result]:
@@ -19,7 +20,8 @@ def check_raft(directory: Path, seeds: int = RAFT_SEEDS) -> tuple[int, traces.Tr
     Return (number of runs, first violation or None, TLC's result). Raises the same errors as `traces.check`.
     """
     _simulate("flurm.simulation", "raft", "--seeds", str(seeds), "--trace", str(directory))
-    return seeds, *traces.check([traces.load(path) for path in sorted(directory.glob("*.jsonl"))])
+    runs = [traces.load(path) for path in sorted(directory.glob("*.jsonl"))]
+    return _require_enough_states(seeds, *traces.check(runs))
 
 
 def check_cluster(directory: Path, seeds: int = CLUSTER_SEEDS) -> tuple[int, traces.TraceViolation | None, tlc.Result]:
@@ -29,7 +31,17 @@ def check_cluster(directory: Path, seeds: int = CLUSTER_SEEDS) -> tuple[int, tra
     """
     options = ("--seed", str(CLUSTER_FIRST_SEED), "--seeds", str(seeds), "--minutes", str(CLUSTER_MINUTES))
     _simulate("flurm.cli.main", "simulate", *options, "--trace", str(directory))
-    return seeds, *job_traces.check([job_traces.load(path) for path in sorted(directory.glob("*.jsonl"))])
+    runs = [job_traces.load(path) for path in sorted(directory.glob("*.jsonl"))]
+    return _require_enough_states(seeds, *job_traces.check(runs))
+
+
+def _require_enough_states(
+    seeds: int, violation: traces.TraceViolation | None, result: tlc.Result
+) -> tuple[int, traces.TraceViolation | None, tlc.Result]:
+    """Return the arguments, or raise RuntimeError if TLC accepted traces that are too short to show anything."""
+    if violation is None and result.distinct <= MIN_STATES_PER_RUN * seeds:
+        raise RuntimeError(f"the traces of {seeds} simulations have only {result.distinct} states")
+    return seeds, violation, result
 
 
 def _simulate(module: str, *arguments: str) -> None:

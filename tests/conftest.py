@@ -46,7 +46,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _is_deselected(item: pytest.Item) -> bool:
     if not THOROUGH and item.get_closest_marker("thorough"):
         return True
-    return any(mark.kwargs["when"](**item.callspec.params) for mark in item.iter_markers("deselect"))
+    params = item.callspec.params if hasattr(item, "callspec") else {}
+    return any(mark.kwargs["when"](**params) for mark in item.iter_markers("deselect"))
 
 
 @pytest.hookimpl(optionalhook=True)

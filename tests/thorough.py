@@ -23,8 +23,8 @@ THOROUGH = bool(os.environ.get(ENV_VAR))
 """Whether this is a thorough run, which includes slow tests and all rounds."""
 thorough_only = pytest.mark.thorough
 """Marks a slow test, which is deselected unless this is a thorough run."""
-tla_only = pytest.mark.tla if os.environ.get("FLURM_TLA") else thorough_only
-"""Marks a slow test that runs in `make tla` as well as in a thorough run."""
+tla_only = pytest.mark.deselect(when=lambda **_: not os.environ.get("FLURM_TLA"))
+"""Marks a slow test of the TLA+ specifications themselves, which runs only in `make tla`."""
 
 TESTS = Path(__file__).parent
 TIMEOUT_S = 600

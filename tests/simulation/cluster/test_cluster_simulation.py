@@ -8,17 +8,13 @@ import pytest
 from flurm.cli import simulate
 from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
-from tests.thorough import THOROUGH, thorough_only
+from tests.thorough import thorough_only
 
-SEEDS, MINUTES = (5, 5) if THOROUGH else (2, 1)
-"""`make sim` continues with further seeds."""
-SITE_MINUTES = 1 if THOROUGH else 0.4
+SEEDS = 2
 
 
-@pytest.mark.timeout(3600 if THOROUGH else 300)
-@pytest.mark.parametrize(
-    "options", [f"--basic --minutes {MINUTES}", f"--minutes {SITE_MINUTES}"], ids=["basic", "site"]
-)
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("options", ["--basic --minutes 1", "--minutes 0.4"], ids=["basic", "site"])
 def test_invariants_hold_under_random_faults(options):
     """Runs in a subprocess with fixed string hashing, so that a failing seed fails everywhere."""
     args = ["simulate", "--seed", "1", "--seeds", str(SEEDS), *options.split()]

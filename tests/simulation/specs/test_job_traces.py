@@ -12,7 +12,7 @@ from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.simulation.tree import world
 from flurm.simulation.tree.plan import Fault, Plan
 from flurm.simulation.tree.recording import JobTraceRecorder, _summarize_job, _summarize_node
-from specs import job_traces, simulator_runs
+from specs import job_traces
 from specs.job_traces import JobState, Recording, Step
 from tests.support.core.world import EMPTY_CLUSTER, World
 from tests.thorough import thorough_only, tla_only
@@ -134,13 +134,6 @@ def test_node_released_before_job_cleanup_is_rejected(run: Recording):
     node = step.jobs[job].alloc[0]
     free = msgspec.structs.replace(step, nodes={node: job_traces.NodeState(up=True, used=())})
     assert violated_rule(with_step(run, step_index, free)) == "AllocationsAreConsistent"
-
-
-@thorough_only  # `make tla` also does this, outside pytest.
-def test_cluster_simulation_runs_are_accepted(tmp_path: Path):
-    count, violation, result = simulator_runs.check_cluster(tmp_path)
-    assert count == 20 and violation is None
-    assert result.distinct > 4_000
 
 
 @thorough_only

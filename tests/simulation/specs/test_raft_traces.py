@@ -10,7 +10,7 @@ import pytest
 from flurm.simulation import raft_world
 from flurm.simulation.__main__ import main as simulate
 from flurm.simulation.faults import generate_plan
-from specs import simulator_runs, traces
+from specs import traces
 from specs.traces import MemberState, Recording, Step
 from tests.support.raft.mutants import MAX_SEEDS, MUTANTS
 from tests.thorough import thorough_only, tla_only
@@ -104,13 +104,6 @@ def test_tampered_run_is_rejected_with_violated_rule(step_number: int, name: str
     assert violation is not None
     assert violation.rule == rule
     assert step_number <= violation.step <= step_number + 1
-
-
-@thorough_only  # `make tla` also does this, outside pytest.
-def test_a_hundred_runs_of_the_simulator_are_accepted(tmp_path: Path):
-    count, violation, result = simulator_runs.check_raft(tmp_path)
-    assert count == 100 and violation is None
-    assert result.distinct > 20_000
 
 
 def test_simulated_runs_cover_crashes_transfers_and_joint_consensus(tmp_path: Path):
