@@ -32,16 +32,12 @@ def clients(request: pytest.FixtureRequest) -> Iterator[object]:
 @pytest.mark.parametrize("name", SAMPLES)
 @pytest.mark.deselect(when=lambda clients, name: name not in scontrol_output.load_recorded(clients))
 def test_output_under_flurm_matches_slurmctld(clients, name):
-    assert scontrol_output.differences(clients.release, name, clients.under_flurm(name)) == []
-
-
-@thorough_only
-@pytest.mark.parametrize("clients", ["22.05"], indirect=True)
-@pytest.mark.parametrize("name", SAMPLES)
-def test_flurm_clients_match_slurm_clients(clients, name):
+    """A thorough run also compares FLURM's own clients with those of 22.05, while the controller is up."""
     commands = (*scontrol_output.COMMANDS, "sinfo -a -o '%R %M'")
-    outputs = clients.under_flurm(name, (*commands, *(f"{PROGRAMS}/flurm {command}" for command in commands)))
-    for command in commands:
+    own_commands = commands if THOROUGH and clients.release == "22.05" else ()
+    outputs = clients.under_flurm(name, (*commands, *(f"{PROGRAMS}/flurm {command}" for command in own_commands)))
+    assert scontrol_output.differences(clients.release, name, outputs) == []
+    for command in own_commands:
         # Unknown to 22.05.
         actual = outputs[f"{PROGRAMS}/flurm {command}"].replace("= KeepPowerSaveSettings", "= (null)")
         assert scontrol_output.normalize(actual) == scontrol_output.normalize(outputs[command])

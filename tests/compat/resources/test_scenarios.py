@@ -4,13 +4,14 @@ import pytest
 
 from tests.support.accounting.sandbox import Deployment
 from tests.support.resources.allocation_table import SCENARIO_DIR
-from tests.support.scheduling.scenario import REAL_SLURM, assert_matches_golden
+from tests.support.scheduling.scenario import REAL_SLURM, assert_matches_golden, distinct_recordings
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 ALL_CASES = sorted(
     (e.name, path.name[-5:]) for e in SCENARIO_DIR.iterdir() for path in SCENARIO_DIR.glob(f"golden/{e.name}.*")
 )
+MIXED_CASES = [(name, release) for name in ("gpus", "counted", "hetjobs", "visible") for release in ("22.05", "24.11")]
 DEFAULT_CASES = {("gpus", "24.11")}
 
 
@@ -20,7 +21,8 @@ DEFAULT_CASES = {("gpus", "24.11")}
     "PartitionName.DefCpuPerGPU", "PartitionName.DefMemPerGPU",
 )  # fmt: skip
 @pytest.mark.parametrize(
-    ("name", "release"), [pytest.param(*e, marks=[] if e in DEFAULT_CASES else thorough_only) for e in ALL_CASES]
+    ("name", "release"),
+    [pytest.param(*e, marks=[] if e in DEFAULT_CASES else thorough_only) for e in distinct_recordings(ALL_CASES)],
 )
 def test_scenario_matches_golden_on_flurmd(name, release):
     assert_matches_golden(name, release, Deployment("embedded", controller="flurm"))
@@ -28,8 +30,7 @@ def test_scenario_matches_golden_on_flurmd(name, release):
 
 @thorough_only
 class TestMixedDaemons:
-    @pytest.mark.parametrize("release", ["22.05", "24.11"])
-    @pytest.mark.parametrize("name", ["gpus", "counted", "hetjobs", "visible"])
+    @pytest.mark.parametrize(("name", "release"), distinct_recordings(MIXED_CASES))
     def test_scenario_matches_golden_with_real_slurmd_and_slurmdbd(self, name, release):
         assert_matches_golden(name, release, REAL_SLURM._replace(controller="flurm"))
 

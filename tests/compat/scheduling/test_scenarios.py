@@ -10,7 +10,10 @@ from tests.thorough import thorough_only
 pytestmark = pytest.mark.slurm
 RECORDED = sorted(tuple(each.name.split(".", 1)) for each in (scenario.SCENARIO_DIR / "golden").iterdir())
 QUICK_CASES = {"priority.22.05"}
-CASES = [pytest.param(*each, marks=[] if ".".join(each) in QUICK_CASES else [thorough_only]) for each in RECORDED]
+CASES = [
+    pytest.param(*each, marks=[] if ".".join(each) in QUICK_CASES else [thorough_only])
+    for each in scenario.distinct_recordings(RECORDED)
+]
 
 
 @pytest.mark.keys(
@@ -28,7 +31,7 @@ def test_with_flurmd(name, release):
 class TestOtherDeployments:
     @pytest.mark.parametrize(("name", "release"), [
         ("gang", "22.05"), ("suspend", "24.11"), ("qos_limits", "22.05"), ("reserved_time", "24.11"),
-        ("preempt_partitions", "22.05"), ("preempt_partitions", "24.11"),
+        ("preempt_partitions", "24.11"),
     ])  # fmt: skip
     def test_with_real_slurmd_and_slurmdbd(self, name, release):
         assert_matches_golden(name, release, scenario.REAL_SLURM._replace(controller="flurm"))

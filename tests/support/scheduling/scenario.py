@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ import pytest
 from tests.support.accounting.sandbox import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.support.accounting.scenarios import format_transcript, read_scenario_commands, read_scenario_conf
 from tests.support.slurm.slurm_conf import NODES
+from tests.support.waiting import until_loop
 
 SCENARIO_DIR = Path(__file__).parents[2] / "data/scenarios/scheduling"
 REAL_SLURM = Deployment("slurmdbd", "mariadb", "slurmctld", "slurmd")
@@ -80,7 +82,7 @@ def run_scenario(
 
     for user, line in read_scenario_commands(scenario_path(name), cluster.release):
         if line.startswith("until "):
-            cluster.check_output(f"{shell}{line}; do sleep 0.2; done", timeout_s=200)
+            cluster.check_output(shell + until_loop(line.removeprefix("until ")), timeout_s=200)
             continue
         command, since_s = line.removeprefix("see "), time.monotonic()
         output, expected_output = run(user, command), expected and expected.strip().split("\n\n")[len(transcript)]
@@ -99,6 +101,17 @@ def run_scenario(
 def golden_path(name: str, release: str) -> Path:
     """Return the path of real Slurm's recorded output for a scenario."""
     return scenario_path(name).parent / "golden" / f"{name}.{release}"
+
+
+def distinct_recordings(cases: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Return one of the (scenario, release) `cases` for each distinct recording, rotating through the releases.
+
+    If real Slurm's output is the same in two releases, FLURM would only repeat its decisions for other clients.
+    """
+    by_recording = defaultdict(list)
+    for name, release in sorted(cases):
+        by_recording[name, golden_path(name, release).read_text()].append((name, release))
+    return [equal_cases[number % len(equal_cases)] for number, equal_cases in enumerate(by_recording.values())]
 
 
 def assert_matches_golden(name, release, daemons, **options):
