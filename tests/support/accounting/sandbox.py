@@ -16,6 +16,7 @@ from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.real_slurmd import start_real_slurmd
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, PATH, CommandResult, Sandbox
 from tests.support.slurm.slurm_conf import slurm_conf
+from tests.support.waiting import until_loop
 
 REPO = Path(__file__).parents[3]
 NODES = ("n1", "n2")
@@ -189,7 +190,7 @@ class AccountingSandbox(Sandbox):
 
     def wait_until(self, condition: str, **options) -> None:
         """Repeat a shell command until it succeeds."""
-        self.check_output(f"until {condition}; do sleep 0.1; done", **options)
+        self.check_output(until_loop(condition), **options)
 
     def logs(self) -> str:
         """Return the last lines of each daemon's log."""

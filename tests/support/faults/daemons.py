@@ -17,7 +17,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable
 from itertools import takewhile
 from pathlib import Path
@@ -30,6 +29,7 @@ from protocol.messages import JobDescription, JobInfo, JobInfoRequest, ReturnCod
 from protocol.schema import Record
 from protocol.versions import Version
 from tests.support.ports import free_ports
+from tests.support.waiting import poll
 
 TIMEOUT_S = 30.0
 RELEASE_TIMEOUT_S = 4 * TIMEOUT_S
@@ -206,11 +206,8 @@ class Daemons:
 
     def wait_until(self, label: str, condition: Callable[[], Any], timeout_s: float = TIMEOUT_S) -> Any:
         """Poll `condition` until it returns a truthy value, and return that value."""
-        deadline_s = time.monotonic() + timeout_s
-        while not (result := condition()):
-            if time.monotonic() > deadline_s:
-                raise AssertionError(f"waited {timeout_s:g} s for: {label}\n{self.tail()}")
-            time.sleep(0.02)
+        if not (result := poll(condition, timeout_s, 0.02)):
+            raise AssertionError(f"waited {timeout_s:g} s for: {label}\n{self.tail()}")
         return result
 
     def wait_for_jobs(self, job_ids: set[int], timeout_s: float = TIMEOUT_S) -> dict[int, JobInfo]:

@@ -22,6 +22,7 @@ from typing import Any, ClassVar, NamedTuple
 
 from tests.support.faults.daemons import ControlConnection
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Sandbox
+from tests.support.waiting import poll
 
 BIN_DIR = Path(sys.executable).parent
 SUBMITTER_SOURCE = Path(__file__).with_name("submitter.c")
@@ -246,11 +247,8 @@ class HaCluster:
 
     def wait_until(self, label: str, condition: Callable[[], Any], timeout_s: float = TIMEOUT_S) -> Any:
         """Poll `condition` until it returns a truthy value, and return that value."""
-        deadline_s = time.monotonic() + timeout_s
-        while not (result := condition()):
-            if time.monotonic() > deadline_s:
-                raise AssertionError(f"waited {timeout_s:g} s for: {label}\n{self.logs()}")
-            time.sleep(0.05)
+        if not (result := poll(condition, timeout_s, 0.05)):
+            raise AssertionError(f"waited {timeout_s:g} s for: {label}\n{self.logs()}")
         return result
 
     def start_submitting(self, clients: int, seconds: float, pause_ms: int = 0) -> None:

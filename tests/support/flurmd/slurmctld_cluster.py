@@ -3,7 +3,6 @@
 import os
 import shutil
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from tests.support.slurm import chroots
 from tests.support.slurm.cluster import SandboxCluster
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY
 from tests.support.slurm.slurm_conf import NODES
+from tests.support.waiting import poll
 from tests.thorough import thorough_only
 
 needs_slurmctld = [
@@ -48,17 +48,15 @@ class SlurmctldWithFlurmd(SandboxCluster):
 
     def await_text(self, path: str, text: str) -> None:
         """Wait until the file at `path` in the sandbox contains `text`."""
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while text not in (output := self.client(f"cat {path}").stdout):
-            assert time.monotonic() < deadline_s, output + self.logs()
-            time.sleep(0.05)
+        self._await_output(f"cat {path}", text)
 
     def await_state(self, job_id: str, state: str) -> str:
         """Wait for a job to reach `state`, and return the output of `scontrol show job`."""
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while f"JobState={state} " not in (output := self.client(f"scontrol show job {job_id}").stdout):
-            assert time.monotonic() < deadline_s, output + self.logs()
-            time.sleep(0.05)
+        return self._await_output(f"scontrol show job {job_id}", f"JobState={state} ")
+
+    def _await_output(self, command: str, text: str) -> str:
+        output = poll(lambda: self.client(command).stdout, TIMEOUT_S, 0.05, lambda output: text in output)
+        assert text in output, output + self.logs()
         return output
 
     def submit(self, options: str) -> str:

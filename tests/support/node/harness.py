@@ -53,7 +53,7 @@ def wait_until(condition: Callable[[], object], timeout_s: float = TIMEOUT_S) ->
     deadline = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < deadline
-        os.sched_yield()
+        time.sleep(0.001)
 
 
 class LauncherHarness:

@@ -10,6 +10,7 @@ import time
 
 from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox
+from tests.support.waiting import poll
 
 NODES = tuple(f"n{number}" for number in range(1, 9))
 SBIN = f"{CLUSTER_DIR}/sbin"
@@ -105,12 +106,10 @@ class MigrationSite:
 
     def wait_for_output(self, command: str, expected: str, timeout_s: float = 30) -> str:
         """Repeat a command until its stdout contains `expected`, and return that stdout."""
-        deadline = time.monotonic() + timeout_s
-        while expected not in (output := self.sandbox.run(command).stdout):
-            if time.monotonic() > deadline:
-                logs = self.sandbox.run(f"tail -n 20 {CLUSTER_DIR}/slurmctld.log").stdout
-                raise AssertionError(f"{command} printed {output!r}, not {expected!r}\n{logs}")
-            time.sleep(0.05)
+        output = poll(lambda: self.sandbox.run(command).stdout, timeout_s, 0.05, lambda output: expected in output)
+        if expected not in output:
+            logs = self.sandbox.run(f"tail -n 20 {CLUSTER_DIR}/slurmctld.log").stdout
+            raise AssertionError(f"{command} printed {output!r}, not {expected!r}\n{logs}")
         return output
 
     def wait_for_end(self, job_id: int | str, timeout_s: float = 30) -> tuple[str, str]:

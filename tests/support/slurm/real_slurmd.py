@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import subprocess
-import time
 
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
+from tests.support.waiting import poll
 
 
 def start_real_slurmd(
@@ -33,11 +33,9 @@ def wait_for_node_state(
     sandbox: Sandbox, node: str, state: str = "idle", timeout_s: float = 30, foreign: bool = False
 ) -> None:
     """Wait until sinfo shows the node in `state`. On timeout, fail with the daemons' logs."""
-    deadline = time.monotonic() + timeout_s
-    while (current := sandbox.run(f"sinfo -h -n {node} -p debug -o %T", foreign=foreign).stdout.strip()) != state:
-        if time.monotonic() > deadline:
-            raise AssertionError(f"{node} is {current!r}, not {state!r}\n{_tail_logs(sandbox)}")
-        time.sleep(0.05)
+    command = f"sinfo -h -n {node} -p debug -o %T"
+    current = poll(lambda: sandbox.run(command, foreign=foreign).stdout.strip(), timeout_s, 0.05, state.__eq__)
+    assert current == state, f"{node} is {current!r}, not {state!r}\n{_tail_logs(sandbox)}"
 
 
 def submit(sandbox: Sandbox, options: str, command: str, user: str = "alice") -> str:
@@ -49,22 +47,18 @@ def submit(sandbox: Sandbox, options: str, command: str, user: str = "alice") ->
 
 def wait_for_job_state(sandbox: Sandbox, job: str, *states: str, timeout_s: float = 20) -> str:
     """Wait until a job is in one of `states` and return it. On timeout, fail with the daemons' logs."""
-    deadline = time.monotonic() + timeout_s
-    while (current := sandbox.run(f"squeue -h -t all -j {job} -o %T").stdout.strip()) not in states:
-        if time.monotonic() > deadline:
-            record = sandbox.run(f"scontrol show job {job}").stdout
-            raise AssertionError(f"job {job} is {current!r}, not one of {states}\n{record}\n{_tail_logs(sandbox)}")
-        time.sleep(0.05)
+    command = f"squeue -h -t all -j {job} -o %T"
+    current = poll(lambda: sandbox.run(command).stdout.strip(), timeout_s, 0.05, states.__contains__)
+    if current not in states:
+        record = sandbox.run(f"scontrol show job {job}").stdout
+        raise AssertionError(f"job {job} is {current!r}, not one of {states}\n{record}\n{_tail_logs(sandbox)}")
     return current
 
 
 def wait_for_file_text(sandbox: Sandbox, path: str, text: str, timeout_s: float = 20) -> str:
     """Wait until a sandbox file contains `text` and return its content. On timeout, fail with the logs."""
-    deadline = time.monotonic() + timeout_s
-    while text not in (content := sandbox.read(path)):
-        if time.monotonic() > deadline:
-            raise AssertionError(f"{path} holds {content!r}, not {text!r}\n{_tail_logs(sandbox)}")
-        time.sleep(0.05)
+    content = poll(lambda: sandbox.read(path), timeout_s, 0.05, lambda content: text in content)
+    assert text in content, f"{path} holds {content!r}, not {text!r}\n{_tail_logs(sandbox)}"
     return content
 
 

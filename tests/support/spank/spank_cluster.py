@@ -14,6 +14,7 @@ from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.real_slurmd import start_real_slurmd
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.support.slurm.slurm_conf import slurm_conf
+from tests.support.waiting import until_loop
 
 PROBE_SOURCE = Path(__file__).with_name("probe.c")
 PROBE_LOG = f"{CLUSTER_DIR}/notes"
@@ -109,7 +110,7 @@ class SpankCluster(Sandbox):
 
     def wait_until(self, condition: str) -> None:
         """Repeat a shell command as root until it succeeds."""
-        result = self.run(f"until {condition}; do sleep 0.1; done", foreign=self.foreign, timeout_s=TIMEOUT_S)
+        result = self.run(until_loop(condition), foreign=self.foreign, timeout_s=TIMEOUT_S)
         assert result.exit == 0, f"{condition}\n{self.run(f'tail -n 20 {CLUSTER_DIR}/*.log').stdout}"
 
     def take_probe_log(self) -> list[str]:

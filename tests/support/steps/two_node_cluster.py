@@ -11,6 +11,7 @@ from tests.support.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.support.slurm.hosts import add_bridge, add_host
 from tests.support.slurm.real_slurmd import wait_for_node_state
 from tests.support.slurm.sandbox import CLUSTER_DIR, PATH, CommandResult, Sandbox
+from tests.support.waiting import until_loop
 
 LOCAL_DIR = "/mnt/local"
 """A directory that is private to each host."""
@@ -67,7 +68,7 @@ class TwoNodeCluster(Sandbox):
 
     def wait_until(self, condition: str, user: str = "alice") -> None:
         """Repeat a shell command until it succeeds."""
-        self.check_output(f"until {condition}; do sleep 0.05; done", user, timeout_s=30)
+        self.check_output(until_loop(condition), user, timeout_s=30)
 
 
 def build_mpi_program(site, library):
