@@ -121,8 +121,8 @@ def test_internal_error_prints_one_line_and_writes_private_report(flurm, monkeyp
     monkeypatch.setattr("flurm.cli.status.control_request", lambda *_: {})
     result = flurm("status")
     (file,) = tmp_path.glob("flurm-fault-*")
-    assert result == (1, "", f"Error: internal error in FLURM ('cluster'). Please report this bug and attach {file}\n")
-    assert "KeyError: 'cluster'" in file.read_text()
+    assert result == (1, "", f"Error: internal error in FLURM ('status'). Please report this bug and attach {file}\n")
+    assert "KeyError: 'status'" in file.read_text()
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
