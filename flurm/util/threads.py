@@ -107,13 +107,15 @@ def background_thread(purpose: str, work: Callable[[], object], *, owner: str | 
 def run_in_thread(purpose: str, work: Callable[[], _T]) -> futures.Future[_T]:
     """Run `work` on a daemon thread and return its future. A hang does not block the program's exit."""
     future: futures.Future[_T] = futures.Future()
+    unfinished = [future]
 
     def run() -> None:
         """Run the work and store its result or exception in the future."""
         try:
-            future.set_result(work())
+            unfinished[0].set_result(work())
         except Exception as error:
-            future.set_exception(error)
+            unfinished[0].set_exception(error)
+        unfinished.clear()  # An exception's traceback keeps this frame, which must not lead back to the future.
 
     background_thread(purpose, run).start()
     return future

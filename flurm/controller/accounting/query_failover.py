@@ -114,7 +114,10 @@ class QueryFailover:
                 log.warning("accounting query failed; another controller answered it", reason=str(error))
                 self._env.failures.report("accounting", str(error))
             return _unpack(name, response, txn)
-        result = local.result() if local else self._backend.query_locally(name, argument, scratch)
+        try:
+            result = local.result() if local else self._backend.query_locally(name, argument, scratch)
+        finally:  # A cycle through the exception would keep the query's data if the heap was frozen meanwhile.
+            local, error = None, None
         txn.events += scratch.events
         return result
 

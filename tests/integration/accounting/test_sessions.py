@@ -1,9 +1,11 @@
 """Tests of authentication and isolation of accounting sessions on a controller's port."""
 
 import contextlib
+import gc
 import re
 import socket
 import time
+import weakref
 
 import pytest
 
@@ -95,6 +97,26 @@ def test_job_query_stops_when_its_client_disconnects(controller, monkeypatch):
         client.ask(Dbd.DBD_GET_JOBS_COND, w.DbJobCond())
     wait_until(lambda: not controller.system.env.accounts.clients)
     assert len(batches) == 1
+
+
+def test_failed_job_query_is_freed_without_the_cycle_collector(tmp_path, monkeypatch):
+    """A controller freezes its heap during long queries, so a cycle through the exception would keep their data."""
+    searches = []
+
+    def fail(search):
+        searches.append(weakref.ref(search))
+        raise PersistentRpcError(1, "too many jobs")
+
+    monkeypatch.setattr(jobs._JobSearch, "find_keys", fail)
+    with ThreeControllers(tmp_path) as cluster, contextlib.ExitStack() as stack:
+        stack.callback(gc.enable)
+        gc.disable()
+        with (
+            connect_to_accounting([(cluster.hosts["c1"], cluster.port)], "three", Signer(MungeKey(KEY), 0, 0)) as root,
+            pytest.raises(PersistentRpcError, match="too many jobs"),
+        ):
+            root.ask(Dbd.DBD_GET_JOBS_COND, w.DbJobCond())
+        wait_until(lambda: [search() for search in searches] == [None], 5)
 
 
 def test_replayed_handshake_is_rejected_by_every_controller(tmp_path, monkeypatch):
