@@ -16,6 +16,7 @@ import click
 
 from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
+from flurm.cli.daemons.startup_imports import importing_daemon_code
 from flurm.util.gc_tuning import tune_gc
 from flurm.util.os_errors import format_os_error
 from flurm.util.output_errors import run_and_flush
@@ -96,17 +97,17 @@ def main(
     reset_inherited_signals()
     early_signals.defer_signals()
     tune_gc()
-    from flurm.app.flurmd import NodeDaemon
-    from flurm.app.login_daemon import LoginDaemon
-    from flurm.cli.daemons import logs
-    from flurm.cli.daemons.daemon import detach, noop_notifier, set_safe_umask
-    from flurm.cli.daemons.serving import serve_login_host, serve_node
-    from flurm.cli.hosts.token_input import InvalidJoinTokenError, JoinError
-    from flurm.config import ConfigError, find_config_file
-    from flurm.node.daemon_startup import LOG_FILE, SpoolLockedError
-    from flurm.otp import OtpError
-    from flurm.upgrade import handover
-    from flurm.util import systemd
+    with importing_daemon_code():
+        from flurm.app.flurmd import NodeDaemon
+        from flurm.app.login_daemon import LoginDaemon
+        from flurm.cli.daemons import logs
+        from flurm.cli.daemons.daemon import detach, noop_notifier, set_safe_umask
+        from flurm.cli.daemons.serving import serve_login_host, serve_node
+        from flurm.config import ConfigError, find_config_file
+        from flurm.node.daemon_startup import LOG_FILE, SpoolLockedError
+        from flurm.otp import OtpError
+        from flurm.upgrade import handover
+        from flurm.util import systemd
 
     systemd.claim_environment()
     handover.record_invocation("flurmd", *sys.argv[1:])
@@ -142,7 +143,7 @@ def main(
     except OSError as error:
         click.echo(f"flurmd: {format_os_error(error)}", err=True)
         sys.exit(EXIT_FAILED)
-    except (ConfigError, OtpError, InvalidJoinTokenError, JoinError) as error:
+    except (ConfigError, OtpError) as error:
         click.echo(f"flurmd: {error}", err=True)
         sys.exit(EXIT_FAILED)
 
@@ -226,23 +227,27 @@ def _token_overrides(claims: JoinClaims, config: Config) -> dict[str, object]:
 def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, object]) -> JoinClaims:
     """Fetch the cluster key if it is missing, and return the join token's claims.
 
-    The paths of the key and the MUNGE socket are added to `overrides`. Raises `InvalidJoinTokenError`, `JoinError`,
-    ConfigError or OSError.
+    The paths of the key and the MUNGE socket are added to `overrides`. The process exits if the token is invalid or no
+    controller accepts it. Raises ConfigError or OSError.
     """
     from flurm.cli.hosts import token_node
-    from flurm.cli.hosts.token_input import ensure_key, hide_argument, load_token
+    from flurm.cli.hosts.token_input import InvalidJoinTokenError, JoinError, ensure_key, hide_argument, load_token
     from flurm.config import ConfigError, load
     from flurm.config.roles import ConfigRole
     from flurm.storage.errors import StorageError
     from flurm.upgrade import handover
 
-    claims, text = load_token(token)
-    handover.append_arguments("--token", text.strip())  # The token's file may be gone by the time of an upgrade.
-    hide_argument(text)
-    config = load(path, overrides=overrides, role=ConfigRole.NODE)
-    key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")
-    if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name, _print_notice):
-        _print_notice(f"joined cluster {claims.cluster}; its key is in {key}")
+    try:
+        claims, text = load_token(token)
+        handover.append_arguments("--token", text.strip())  # The token's file may be gone before an upgrade.
+        hide_argument(text)
+        config = load(path, overrides=overrides, role=ConfigRole.NODE)
+        key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")
+        if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name, _print_notice):
+            _print_notice(f"joined cluster {claims.cluster}; its key is in {key}")
+    except (InvalidJoinTokenError, JoinError) as error:
+        _print_notice(str(error))
+        sys.exit(EXIT_FAILED)
     if token_node.has_only_token(config):
         _print_notice(f"{token_node.LIMITATION}; to change that, {token_node.ADVICE}")
         settings = overrides | _token_overrides(claims, config)

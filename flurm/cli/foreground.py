@@ -14,6 +14,7 @@ import structlog
 from flurm.cli.common import CONTROLLER_LOG, STARTING_FD_VARIABLE, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import install_signal_handlers, set_safe_umask
+from flurm.cli.daemons.startup_imports import importing_daemon_code
 from flurm.cli.group import config_option
 from flurm.config import ConfigError, find_config_file, load
 from flurm.config.load import ConfigFile
@@ -53,12 +54,13 @@ def command(config_path: Path | None, log_level: str | None) -> None:
         startup_marker(Path(config.state_dir), int(inherited_fd) if inherited_fd.isdecimal() else None)
     )
     # These imports are slow. Take the startup lock first so that `flurm stop` can see the start in progress.
-    from flurm.app import client_conf
-    from flurm.app.application import Application
-    from flurm.app.embedded_node import machine_with_previous_name
-    from flurm.app.startup import StartupError
-    from flurm.otp import StartError
-    from flurm.upgrade import handover
+    with importing_daemon_code():
+        from flurm.app import client_conf
+        from flurm.app.application import Application
+        from flurm.app.embedded_node import machine_with_previous_name
+        from flurm.app.startup import StartupError
+        from flurm.otp import StartError
+        from flurm.upgrade import handover
 
     log_file = logs.StdioLogFile.from_stderr(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.start_logging(log_level or config.log_level, log_file)

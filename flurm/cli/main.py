@@ -56,6 +56,10 @@ def _dispatch(arguments: list[str]) -> int:
         return status
     if arguments[:1] == ["foreground"]:
         early_signals.defer_signals()
+        from flurm.cli.daemons.startup_imports import importing_daemon_code
+
+        with importing_daemon_code():
+            importlib.import_module("flurm.cli.foreground")
     try:
         if arguments and arguments[0] in CLIENT_COMMANDS:
             from flurm.client.main import run

@@ -21,6 +21,7 @@ from flurm.cli.daemons.options import (
     parse_int_option,
     report_usage_error,
 )
+from flurm.cli.daemons.startup_imports import importing_daemon_code
 
 __all__ = ["main"]
 
@@ -57,8 +58,9 @@ def main(argv: list[str] | None = None) -> int:
     if handle_help_and_version(parsed, USAGE):
         return 0
     early_signals.defer_signals()
-    from flurm.cli.daemons.controller import run
-    from flurm.upgrade import handover
+    with importing_daemon_code():
+        from flurm.cli.daemons.controller import run
+        from flurm.upgrade import handover
 
     handover.record_invocation("slurmctld", *(sys.argv[1:] if argv is None else argv))
     return run(options)

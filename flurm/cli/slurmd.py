@@ -20,6 +20,7 @@ from flurm.cli.daemons.options import (
     parse_int_option,
     report_usage_error,
 )
+from flurm.cli.daemons.startup_imports import importing_daemon_code
 
 __all__ = ["main"]
 
@@ -91,8 +92,9 @@ def main(argv: list[str] | None = None) -> int:
 
         return print_gres(options)
     early_signals.defer_signals()
-    from flurm.cli.daemons.node import run
-    from flurm.upgrade import handover
+    with importing_daemon_code():
+        from flurm.cli.daemons.node import run
+        from flurm.upgrade import handover
 
     handover.record_invocation("slurmd", *(sys.argv[1:] if argv is None else argv))
     return run(options)

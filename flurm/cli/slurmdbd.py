@@ -14,6 +14,7 @@ from flurm.cli.daemons.options import (
     parse_int_option,
     report_usage_error,
 )
+from flurm.cli.daemons.startup_imports import importing_daemon_code
 from flurm.util.output_errors import run_and_flush
 from flurm.util.signal_reset import reset_inherited_signals
 
@@ -54,7 +55,8 @@ def _parse_and_run(argv: list[str]) -> int:
     if handle_help_and_version(parsed, USAGE):
         return 0
     early_signals.defer_signals()
-    from flurm.cli.daemons.accounting import run
+    with importing_daemon_code():
+        from flurm.cli.daemons.accounting import run
 
     return run(SlurmdbdOptions("-D" in values, nice, parsed.count(("-v", "")), "-s" in values or "-D" not in values))
 

@@ -49,7 +49,8 @@ _CREATE_DATABASE = {
 """By dialect: a database that always exists, the query that finds another one, and the options for a new one."""
 _alembic_lock = threading.Lock()
 """Alembic keeps the running migration in module globals."""
-_revision = sa.table("flurm_revision", sa.column("version_num"))
+_revision = sa.Table("flurm_revision", sa.MetaData(), sa.Column("version_num", sa.String(32), primary_key=True))
+"""The table in which Alembic records the schema's revision."""
 
 log = structlog.get_logger(__name__)
 
@@ -129,7 +130,8 @@ class Database:
             _check_encoding(connection)
             if not _is_schema_current(connection):
                 with _schema_lock(connection), connection.begin():
-                    _migrate(connection)
+                    if not _create_sqlite_schema_if_empty(connection):
+                        _migrate(connection)
 
     def _create_missing_tables(self) -> None:
         """Create history tables that are missing, for example after loading a dump without the largest ones.
@@ -285,6 +287,20 @@ def _schema_lock(connection: sa.Connection) -> Iterator[None]:
         yield
     finally:
         connection.execute(sa.text(release_sql))
+
+
+def _create_sqlite_schema_if_empty(connection: sa.Connection) -> bool:
+    """Create the current schema in an empty SQLite database, and return whether this was such a database.
+
+    This spares a new cluster the import of Alembic, which takes a sixth of a controller's startup time.
+    """
+    if connection.dialect.name != "sqlite" or sa.inspect(connection).get_table_names():
+        return False
+    connection.exec_driver_sql("BEGIN IMMEDIATE")  # The driver would commit each CREATE statement separately.
+    schema.METADATA.create_all(connection)
+    _revision.create(connection, checkfirst=True)
+    connection.execute(_revision.insert().prefix_with("OR IGNORE").values(version_num=schema.REVISION))
+    return True
 
 
 def _migrate(connection: sa.Connection) -> None:

@@ -13,7 +13,7 @@ from alembic.migration import MigrationContext
 
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.events import full_state_events
-from flurm.accounting.history import pages, purge, rollup, schema
+from flurm.accounting.history import database, pages, purge, rollup, schema
 from flurm.accounting.history.log_ingest import resync_history
 from flurm.accounting.periods import DAY, HOUR, MONTH
 from flurm.accounting.store import AccountingStore
@@ -147,8 +147,12 @@ def test_bad_events_are_quarantined_without_blocking_others(harness):
     assert [len([*harness.store.directory.glob(item)]) for item in ("refused/*", "waiting/*.damaged")] == [1, 1]
 
 
-def test_migrations_match_schema_and_newer_database_is_rejected(harness, tmp_path):
-    with harness.store.database().reading() as connection:
+@pytest.mark.parametrize("setup", ["", "create table other (id)"], ids=["created directly", "migrated"])
+def test_new_database_matches_schema_and_newer_database_is_rejected(tmp_path, setup):
+    (tmp_path / "accounting").mkdir()
+    sqlite3.connect(tmp_path / "accounting/history.db").executescript(setup)
+    with AccountingStore(tmp_path).database().reading() as connection:
+        connection.exec_driver_sql("drop table if exists other")
         context = MigrationContext.configure(
             connection, opts={"version_table": "flurm_revision", "compare_server_default": True}
         )
@@ -156,6 +160,16 @@ def test_migrations_match_schema_and_newer_database_is_rejected(harness, tmp_pat
     sqlite3.connect(tmp_path / "accounting/history.db").executescript("update flurm_revision set version_num = '99'")
     with pytest.raises(AccountingUnavailableError, match="newer release"):
         AccountingStore(tmp_path).database()
+
+
+def test_interrupted_creation_of_sqlite_database_leaves_no_tables(tmp_path, monkeypatch):
+    def fail(*_, **__):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(database._revision, "create", fail)
+    with pytest.raises(KeyboardInterrupt):
+        AccountingStore(tmp_path).database()
+    assert sqlite3.connect(tmp_path / "accounting/history.db").execute("select * from sqlite_master").fetchall() == []
 
 
 def test_recreated_database_gets_tables_without_restart(tmp_path):
