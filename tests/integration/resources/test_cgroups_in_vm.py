@@ -1,12 +1,11 @@
 """Cgroup confinement, systemd scopes and CPU binding, tested against a real kernel in a virtual machine."""
 
-import compileall
-
 import pytest
 
 from tests.support.deploy.images import DEPLOY
 from tests.support.resources import virtual_machine
 from tests.support.resources.allocation_table import SCENARIO_DIR
+from tests.support.resources.virtual_machine import qemu_with_one_cpu, user_mode_linux
 from tests.support.slurm.chroots import SID
 from tests.support.upgrade import releases
 from tests.thorough import thorough_only
@@ -43,16 +42,16 @@ rebooted: COMPLETED in flurmd-jobs.scope flurmd-jobs.scope
 
 
 def test_jobs_get_a_scope_under_the_unit_of_slurmd():
-    output = virtual_machine.run("systemd", "/lib/systemd/system/slurmd.service -", cpus=1)
+    output = virtual_machine.run("systemd", "/lib/systemd/system/slurmd.service -", machine=user_mode_linux)
     assert output == IN_SCOPE.replace("flurmd", "slurmd")
 
 
-@pytest.mark.parametrize("systemd", ["installed", "newest"])
-def test_jobs_of_an_earlier_release_are_adopted_and_new_jobs_get_a_scope(tmp_path, systemd):
+@pytest.mark.parametrize(("systemd", "machine"), [("installed", user_mode_linux), ("newest", qemu_with_one_cpu)])
+def test_jobs_of_an_earlier_release_are_adopted_and_new_jobs_get_a_scope(tmp_path, systemd, machine):
+    """Under the newest systemd, the unit has to disable cgroup controllers, so that case needs all of them."""
     usr = SID.ensure() / "usr" if systemd == "newest" else "-"
     release = releases.unpack_release(tmp_path, releases.SECOND_RELEASE)
-    compileall.compile_dir(release, quiet=1)
-    output = virtual_machine.run("systemd", f"{UNIT} {usr} {release}", cpus=1)
+    output = virtual_machine.run("systemd", f"{UNIT} {usr} {release}", machine=machine)
     assert output == "adopted: COMPLETED in flurmd.service\n" + IN_SCOPE
 
 
