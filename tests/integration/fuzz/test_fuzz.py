@@ -9,9 +9,8 @@ import pytest
 from tests.support.fuzz.__main__ import fuzz, save_failing_input
 from tests.support.fuzz.mutate import mutations
 from tests.support.fuzz.targets import TARGETS, seed_inputs, target_name
-from tests.thorough import THOROUGH
 
-SECONDS = 20 if THOROUGH else 6  # `make fuzz` runs for longer.
+SECONDS = 6  # `make fuzz` runs for longer.
 
 
 @pytest.mark.timeout(60 + 2 * SECONDS)

@@ -108,8 +108,9 @@ def run_quick_start(machine: root_filesystems.FreshMachine, install_lines: list[
 
 @thorough_only
 @needs_roots
-@pytest.mark.parametrize("suite", ["bookworm", "trixie", "sid"])
+@pytest.mark.parametrize("suite", ["bookworm", "sid"])
 def test_quick_start_runs_job_and_serves_web_ui_on_debian(suite, checkout, system_dir):
+    """These are the oldest and the newest Debian. The container tests build and run FLURM on the one in between."""
     machine = root_filesystems.FreshMachine(root_filesystems.debian_root(suite), system_dir, checkout)
     assert "\nnative core in use\n" in run_quick_start(machine, *quick_start_commands())
 

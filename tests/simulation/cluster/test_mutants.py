@@ -17,6 +17,11 @@ SELECTED_MUTANTS = mutants.ALL if THOROUGH else QUICK_MUTANTS
 SEEDS_WITH_LEASES = range(1, 60, 2)
 
 
+def has_fault(fault_plan, kind):
+    """Return whether a plan has a fault of this kind, or of any kind if `kind` is None."""
+    return any(kind in (None, fault.kind) for fault in fault_plan.faults)
+
+
 def plan_leader_changes(seed):
     """Cut each controller in turn off from its peers, but not from clients. Half of the plans also have slow disks."""
     names = plan.controller_names(3)
@@ -34,7 +39,8 @@ def plan_leader_changes(seed):
 @pytest.mark.parametrize("mutant", SELECTED_MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_simulation_detects_mutant(mutant, monkeypatch):
     mutant(monkeypatch)
-    assert any(world.run(plan.generate_plan(seed, seconds=SECONDS)).failed for seed in range(SEEDS))
+    plans = (plan.generate_plan(seed, seconds=SECONDS) for seed in range(SEEDS))
+    assert any(world.run(each).failed for each in plans if has_fault(each, mutants.NEEDED_FAULTS.get(mutant)))
 
 
 @thorough_only
@@ -56,6 +62,6 @@ def test_site_simulation_detects_mutant_with_several_seeds(mutant, monkeypatch):
     fault_kind, symptom = mutants.SITE[mutant]
     mutant(monkeypatch)
     plans = (plan.generate_site_plan(seed, seconds=SITE_SECONDS) for seed in range(1, 1 + SITE_SEEDS))
-    reports = (world.run(p) for p in plans if any(fault_kind in (None, fault.kind) for fault in p.faults))
+    reports = (world.run(p) for p in plans if has_fault(p, fault_kind))
     seeds = (report.plan.seed for report in reports if re.search(symptom, "\n".join(report.violations)))
     assert len(list(islice(seeds, DETECTIONS))) == DETECTIONS

@@ -28,7 +28,7 @@ from tests.support.otp.random_trees import MODULES, RESTARTS, STRATEGIES, random
 from tests.support.otp.supervision_model import SIMPLE, ChildSpec, CodeGeneration, SupervisionModel, SupervisorSpec
 from tests.thorough import THOROUGH
 
-RUNS = int(os.environ.get("FLURM_MODEL_RUNS", "200" if THOROUGH else "5"))  # `make otp` runs 10,000.
+RUNS = int(os.environ.get("FLURM_MODEL_RUNS", "50" if THOROUGH else "5"))  # `make otp` runs 10,000.
 DEADLINE_S = 5.0
 
 

@@ -201,6 +201,8 @@ ALL: tuple[Mutant, ...] = (
     votes_for_stale_log,
     acknowledges_before_it_is_durable,
 )
+NEEDED_FAULTS: dict[Mutant, str] = {votes_twice: "rivals", acknowledges_before_it_is_durable: "blackout"}
+"""The mutants that seldom show without a certain fault. Their tests skip the plans that lack it."""
 LEADER_CHANGE: dict[Mutant, str] = {
     skips_deduplication: "was submitted once and exists as",
     reads_without_confirming_leadership: "stale read",

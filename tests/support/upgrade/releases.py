@@ -6,7 +6,9 @@ and is switched by a restart. The node daemon is not a child of the controller, 
 
 from __future__ import annotations
 
+import fcntl
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.faults.daemons import Daemons, is_running
+from tests.support.slurm.chroots import TRIXIE
 
 FIRST_RELEASE = "13b9d49"
 SECOND_RELEASE = "95a7e4d2"
@@ -39,19 +42,32 @@ memory = 2000
 
 
 def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
-    """Extract a release's packages into `directory`. Skip the test if git history lacks the commit."""
-    command = ["git", "-C", str(CURRENT_SOURCE), "archive", commit, *PACKAGES]
-    archive = subprocess.run(command, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"release {commit} is not in the history here: {archive.stderr.decode().strip()}")
-    subprocess.run(["tar", "x", "-C", str(directory)], input=archive.stdout, check=True)
+    """Copy a release's packages and their bytecode into `directory`. Skip the test if git history lacks the commit."""
+    for package in PACKAGES:
+        shutil.copytree(_ensure_compiled_release(commit) / package, directory / package, dirs_exist_ok=True)
     return directory
+
+
+def _ensure_compiled_release(commit: str) -> Path:
+    """Return the cached source of a release. Compiling it takes ten seconds, so that happens once for each host."""
+    release = TRIXIE.directory().parent.with_name("releases") / f"{commit}.{sys.implementation.cache_tag}"
+    release.mkdir(parents=True, exist_ok=True)
+    with (release / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (release / "ready").exists():
+            command = ["git", "-C", str(CURRENT_SOURCE), "archive", commit, *PACKAGES]
+            archive = subprocess.run(command, capture_output=True, check=False)
+            if archive.returncode:
+                pytest.skip(f"release {commit} is not in the history here: {archive.stderr.decode().strip()}")
+            subprocess.run(["tar", "x", "-C", str(release)], input=archive.stdout, check=True)
+            subprocess.run([sys.executable, "-m", "compileall", "-qf", release], check=True)
+            (release / "ready").touch()
+    return release
 
 
 def pythonpath_prefix(source_dir: Path | str) -> tuple[str, ...]:
     """Return a command prefix that runs the packages in `source_dir` instead of the installed ones."""
-    # Without cached bytecode, every daemon and command of an unpacked release would spend seconds compiling it.
-    return ("env", "PYTHONDONTWRITEBYTECODE=", "PYTHONSAFEPATH=1", f"PYTHONPATH={source_dir}")
+    return ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={source_dir}")
 
 
 class MixedCluster(Daemons):
