@@ -51,6 +51,11 @@ BATCH_SIZES = {
     "integration/training/test_torchrun.py": 1000,
     "simulation/otp/test_against_model.py": 1000,
     "integration/fault_tolerance/test_fencing.py": 1000,
+    "integration/upgrade/test_restart_under_load.py": 1000,
+    "integration/deploy/test_compose_upgrade.py": 1000,
+    "integration/api/test_pip_install.py": 1000,
+    "integration/deploy/test_compose.py": 1000,
+    "integration/bench/test_bench.py": 1000,
 }
 """The number of tests per batch for each slow file. Tests in these files must not depend on each other.
 
