@@ -350,9 +350,9 @@ class Upgrader:
 
     def _running_sources(self, modules: Iterable[str]) -> dict[str, tuple[Path, str]]:
         """Return the path and currently running source of each given module that is loaded."""
-        sources = {}
+        sources, all_loaded = {}, self._loader.modules()
         for module in modules:
-            source, loaded = self._loader.source(module), self._loader.modules().get(module)
+            source, loaded = self._loader.source(module), all_loaded.get(module)
             if source is not None and loaded is not None and loaded.__file__:
                 sources[module] = (Path(loaded.__file__), source)
         return sources
@@ -397,7 +397,7 @@ class Upgrader:
         try:
             prepared = self._loader.prepare(sources, rollback=downgrade)
             self._suspend_affected(steps, suspended)
-            if any(step.do == ADD and step.module in self._loader.modules() for step in steps):
+            if self._loader.modules().keys() & {step.module for step in steps if step.do == ADD}:
                 raise _StalePlanError("a module was imported while the upgrade was being prepared")
             switch_paths()
             self._load_and_migrate(prepared, suspended, downgrade=downgrade, migrate=self._request_code_change)

@@ -11,6 +11,7 @@ import ast
 import importlib
 import importlib.util
 import linecache
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import is_dataclass
@@ -196,12 +197,12 @@ class Loader:
     def _check_records_unchanged(self, name: str, difference: ModuleDiff) -> None:
         """Raise NotReplaceableError if a record, message or enum changes, except an actor's private state."""
         module = sys.modules[name]
-        private = self._private_names(module)
-        for symbol, kind in difference.changed.items():
-            if kind != CLASS or symbol in private or not _is_record_class(vars(module).get(symbol)):
-                continue
+        classes = (symbol for symbol, kind in difference.changed.items() if kind == CLASS)
+        records = [symbol for symbol in classes if _is_record_class(vars(module).get(symbol))]
+        private = self._private_names(module) if records else set()
+        if shared := [symbol for symbol in records if symbol not in private]:
             raise NotReplaceableError(
-                f"{name}.{symbol} is a record, message or enum that may already have instances: this change needs a "
+                f"{name}.{shared[0]} is a record, message or enum that may already have instances: this change needs a "
                 "rolling upgrade"
             )
 
@@ -265,13 +266,16 @@ class Loader:
 
     def _find_import_bindings(self, differences: Mapping[str, ModuleDiff]) -> Iterator[ImportBinding]:
         """Yield each name that a loaded module imports from a changed module."""
+        # Parsing every module would take seconds, so search for the import's text first.
+        patterns = {
+            changed: re.compile(r"\W+".join(("from", *changed.split("."), "import"))) for changed in differences
+        }
         for name in self.modules():
-            source = self.source(name)
-            if source is None or not any(_may_import(source, changed) for changed in differences):
-                continue
-            for changed in differences.keys() & imported_modules(source):
-                for source_name, local_name in imported_names(source, changed):
-                    yield ImportBinding(name, local_name, changed, source_name)
+            source = self.source(name) or ""
+            for changed, pattern in patterns.items():
+                if _may_import(source, changed) and pattern.search(source):
+                    for source_name, local_name in imported_names(source, changed):
+                        yield ImportBinding(name, local_name, changed, source_name)
 
 
 def _check_classes_remain(name: str, difference: ModuleDiff) -> None:

@@ -285,6 +285,14 @@ def test_new_code_may_import_a_module_that_its_release_adds(app):
     assert app.helper.greet() == "new"
 
 
+def test_modules_that_are_not_loaded_do_not_prolong_an_upgrade(app, monkeypatch):
+    """A daemon loads only half of a release, and its actors are suspended during one of these scans."""
+    scans, list_modules = [], app.upgrader.loader.modules
+    monkeypatch.setattr(app.upgrader.loader, "modules", lambda: scans.append(1) or list_modules())
+    app.upgrader.upgrade(app.release("2", counter=COUNTER_2, **{f"unused{number}": "" for number in range(100)}))
+    assert len(scans) < 20
+
+
 def test_single_module_is_reloaded_from_file(app):
     app.call("a")
     assert "has not changed" in app.upgrader.reload(f"{app.name}.counter")
