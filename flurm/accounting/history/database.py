@@ -36,6 +36,7 @@ _CONNECT_ARGS: dict[str, dict[str, int | str]] = {
     "mysql": {"connect_timeout": 5, "read_timeout": 900, "write_timeout": 60},
 }
 _AVAILABILITY_ERRORS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
+_CACHE_KIB = 512
 _BULK_SIZES = (100, 10)
 _SAFE_PACKET_BYTES, _STATEMENT_OVERHEAD_BYTES = 1 << 16, 1 << 11
 _SCHEMA_LOCK_SQL = {
@@ -249,8 +250,9 @@ def _inode(file: Path) -> int | None:
 
 
 def _tune_sqlite(connection: Any, record: object) -> None:
-    """Enable write-ahead logging with a size limit, and full syncing, on a new SQLite connection."""
-    for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864"):
+    """Enable write-ahead logging with a size limit, full syncing and a small cache on a new SQLite connection."""
+    # Each pooled connection has its own page cache, which it discards whenever another one has written.
+    for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864", f"cache_size=-{_CACHE_KIB}"):
         connection.execute(f"PRAGMA {pragma}")
 
 
