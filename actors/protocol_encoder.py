@@ -1,7 +1,7 @@
 """The protocol encoder actor, which owns the cache of encoded records.
 
 Calls: "status" -> dict.
-Infos: "sweep" evicts listings that are unused or whose jobs are gone, and trims the heap after a large purge.
+Infos: "sweep" evicts listings that are unused or whose jobs are gone, and trims the heap.
 "reset" replaces the cache after a hot upgrade.
 Continue: "populate" fills the acceptor pool. The encoder starts last, so the decoder and the cache exist by then.
 Effects: sets `Published.response_cache`. A job is encoded once per version and reused in later listings.
@@ -19,7 +19,8 @@ from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.portable import kernel
 
 SWEEP_INTERVAL_S = 30.0
-MIN_PURGED_JOBS_FOR_TRIM = 2000
+SMALL_JOB_COUNT = 2000
+"""With fewer jobs, trimming the heap takes about a millisecond."""
 _ENCODING_PACKAGES = ("flurm.bridge.", "flurm.core.policy.")
 
 
@@ -48,7 +49,7 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
         return Reply(self.format_status(state), state)
 
     def handle_info(self, message: Any, state: ResponseCache) -> NoReply:
-        """Replace the response cache, or prune it and release memory after a large job purge."""
+        """Replace the response cache, or prune it and release free memory."""
         if message == "reset":
             state = _publish_empty_cache(self.system.env.published)
         elif message == "sweep":
@@ -56,7 +57,7 @@ class ProtocolEncoder(GenServer[ControllerEnvironment]):
             if cluster is not None:
                 with self.system.env.failures.guard("pruning the cache of encoded job records"):
                     state.sweep(cluster)
-                    _trim_heap_after_purge(state, len(cluster.jobs))
+                    _trim_heap(state, len(cluster.jobs))
             self.send_after(SWEEP_INTERVAL_S, "sweep")
         return NoReply(state)
 
@@ -80,12 +81,12 @@ def _publish_empty_cache(published: Published) -> ResponseCache:
     return cache
 
 
-def _trim_heap_after_purge(cache: ResponseCache, job_count: int) -> None:
-    """Return freed memory to the OS once the job count has fallen far below its peak.
+def _trim_heap(cache: ResponseCache, job_count: int) -> None:
+    """Return freed memory to the OS if there are few jobs, or once their number has fallen to half of its peak.
 
-    The memory would otherwise stay resident. Trimming blocks threads that allocate, so it is not done on every sweep.
+    The memory would otherwise stay resident. Trimming blocks threads that allocate, so a large heap is seldom trimmed.
     """
     cache.peak_job_count = max(cache.peak_job_count, job_count)
-    if cache.peak_job_count - job_count >= max(job_count, MIN_PURGED_JOBS_FOR_TRIM):
+    if job_count < SMALL_JOB_COUNT or 2 * job_count <= cache.peak_job_count:
         cache.peak_job_count = job_count
         kernel.trim_heap()

@@ -36,7 +36,8 @@ _CONNECT_ARGS: dict[str, dict[str, int | str]] = {
     "mysql": {"connect_timeout": 5, "read_timeout": 900, "write_timeout": 60},
 }
 _AVAILABILITY_ERRORS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
-_CACHE_KIB = 512
+_SMALL_CACHE = "cache_size=-512"
+"""In KiB. Each SQLite connection has its own page cache, which it discards whenever another one has written."""
 _BULK_SIZES = (100, 10)
 _SAFE_PACKET_BYTES, _STATEMENT_OVERHEAD_BYTES = 1 << 16, 1 << 11
 _SCHEMA_LOCK_SQL = {
@@ -184,6 +185,7 @@ class Database:
         try:
             # A pooled connection would check the pages in its cache instead of those in the file.
             with closing(sqlite3.connect(f"{self._sqlite_file[0].as_uri()}?mode=ro", uri=True)) as connection:
+                connection.execute(f"PRAGMA {_SMALL_CACHE}")
                 (result,) = connection.execute("PRAGMA quick_check(1)").fetchone()
         except (sqlite3.Error, UnicodeDecodeError) as error:
             if isinstance(error, sqlite3.Error) and not _is_corruption(error):
@@ -251,8 +253,7 @@ def _inode(file: Path) -> int | None:
 
 def _tune_sqlite(connection: Any, record: object) -> None:
     """Enable write-ahead logging with a size limit, full syncing and a small cache on a new SQLite connection."""
-    # Each pooled connection has its own page cache, which it discards whenever another one has written.
-    for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864", f"cache_size=-{_CACHE_KIB}"):
+    for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864", _SMALL_CACHE):
         connection.execute(f"PRAGMA {pragma}")
 
 

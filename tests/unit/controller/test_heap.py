@@ -1,4 +1,4 @@
-"""Heap memory is returned to the operating system after many jobs are purged."""
+"""Heap memory is returned to the operating system while the heap is small, and after many jobs are purged."""
 
 import platform
 import resource
@@ -14,15 +14,15 @@ from flurm.controller.failure_tracker import FailureTracker
 from flurm.portable import kernel
 
 
-def test_heap_is_trimmed_when_job_count_drops_by_thousands_and_by_half(monkeypatch):
+def test_heap_is_trimmed_with_few_jobs_and_when_their_number_halves(monkeypatch):
     published, trimmed = SimpleNamespace(), []
     monkeypatch.setattr(kernel, "trim_heap", lambda: trimmed.append(len(published.known_cluster.jobs)))
     env = SimpleNamespace(published=published, failures=FailureTracker(time.monotonic))
     encoder, cache = SimpleNamespace(system=SimpleNamespace(env=env), send_after=lambda *_: None), ResponseCache()
-    for jobs in (0, 900, 0, 50_000, 30_000, 20_000, 20_000, 100, 0, 0):
+    for jobs in (0, 900, 50_000, 30_000, 20_000, 20_000, 100, 100):
         published.known_cluster = SimpleNamespace(jobs=range(jobs))
         protocol_encoder.ProtocolEncoder.handle_info(encoder, "sweep", cache)
-    assert trimmed == [20_000, 100]
+    assert trimmed == [0, 900, 20_000, 100, 100]
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
