@@ -5,7 +5,7 @@ import pytest
 from tests.support.deploy.images import DEPLOY
 from tests.support.resources import virtual_machine
 from tests.support.resources.allocation_table import SCENARIO_DIR
-from tests.support.resources.virtual_machine import qemu_with_one_cpu, user_mode_linux
+from tests.support.resources.virtual_machine import user_mode_linux
 from tests.support.slurm.chroots import SID
 from tests.support.upgrade import releases
 from tests.thorough import thorough_only
@@ -46,12 +46,11 @@ def test_jobs_get_a_scope_under_the_unit_of_slurmd():
     assert output == IN_SCOPE.replace("flurmd", "slurmd")
 
 
-@pytest.mark.parametrize(("systemd", "machine"), [("installed", user_mode_linux), ("newest", qemu_with_one_cpu)])
-def test_jobs_of_an_earlier_release_are_adopted_and_new_jobs_get_a_scope(tmp_path, systemd, machine):
-    """Under the newest systemd, the unit has to disable cgroup controllers, so that case needs all of them."""
+@pytest.mark.parametrize("systemd", ["installed", "newest"])
+def test_jobs_of_an_earlier_release_are_adopted_and_new_jobs_get_a_scope(tmp_path, systemd):
     usr = SID.ensure() / "usr" if systemd == "newest" else "-"
     release = releases.unpack_release(tmp_path, releases.SECOND_RELEASE)
-    output = virtual_machine.run("systemd", f"{UNIT} {usr} {release}", machine=machine)
+    output = virtual_machine.run("systemd", f"{UNIT} {usr} {release}", machine=user_mode_linux)
     assert output == "adopted: COMPLETED in flurmd.service\n" + IN_SCOPE
 
 

@@ -76,11 +76,6 @@ def qemu(out: str, cpus: int = 8) -> list[str]:
     return ["qemu-system-x86_64", *f"{_QEMU_OPTIONS} {files}".split(), "-append", kernel_options]
 
 
-def qemu_with_one_cpu(out: str) -> list[str]:
-    """Return the command that boots QEMU with a single CPU, which is cheaper to emulate than eight."""
-    return qemu(out, cpus=1)
-
-
 def user_mode_linux(out: str) -> list[str]:
     """Return the command that boots user-mode Linux, or QEMU with one CPU if this host cannot run it.
 
@@ -96,7 +91,7 @@ def user_mode_linux(out: str) -> list[str]:
         Path(probe, "run").write_text("echo booted\n")
         _boot(command(probe), timeout_s=60)
         has_booted = Path(probe, "out").exists() and Path(probe, "out").read_text() == "booted\n"
-    return command(out) if has_booted else qemu_with_one_cpu(out)
+    return command(out) if has_booted else qemu(out, cpus=1)
 
 
 def _boot(argv: list[str], timeout_s: int) -> subprocess.CompletedProcess[bytes]:
