@@ -53,7 +53,7 @@ PARTS = {
     ),
     "clients": SuitePart(
         "output of Slurm's and FLURM's client commands; authorization",
-        22,
+        15,
         "client bridge slurm",
     ),
     "jobs": SuitePart(
@@ -65,7 +65,7 @@ PARTS = {
     ),
     "nodes": SuitePart(
         "job execution and fault recovery on flurmd and slurmd; dynamic nodes",
-        3,
+        7,
         "node flurmd compat/slurm/test_real_slurmd.py compat/slurm/test_real_slurmd_faults.py "
         "compat/slurm/test_node_scripts.py"
         " compat/slurm/test_sackd.py compat/slurm/test_dynamic_nodes.py integration/faults/test_dynamic_nodes.py",
@@ -80,13 +80,13 @@ PARTS = {
     ),
     "steps": SuitePart(
         "srun, salloc and related commands on flurmd and slurmd; MPI; third-party workflow tools",
-        6,
+        8,
         "steps compat/flurmd/test_srun.py unit/core/test_steps.py unit/core/test_step_queue.py"
         " compat/faults/test_step_failover.py simulation/cluster/test_steps.py",
     ),
     "accounting": SuitePart(
         "accounting commands compared with slurmdbd on three databases; flurmdbd; database import",
-        5,
+        11,
         "accounting",
     ),
     "clusters": SuitePart(
@@ -102,7 +102,7 @@ PARTS = {
     ),
     "resources": SuitePart(
         "GPUs, cores and heterogeneous jobs compared with Slurm; cgroups and binding in a virtual machine",
-        7,
+        10,
         "resources",
     ),
     "api": SuitePart(
@@ -110,7 +110,7 @@ PARTS = {
     ),
     "controller": SuitePart(
         "controller startup, shutdown, admin commands and console; benchmark smoke tests",
-        4,
+        9,
         "controller console bench docs suite",
     ),
     "first": SuitePart(
@@ -134,7 +134,7 @@ PARTS = {
     "training": SuitePart("the torchrun example under power loss, partitions, reboots and stalls", 7, "training"),
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",
-        8,
+        11,
         "upgrade migrate compat/slurm/test_import.py compat/slurm/test_import_backup_controllers.py "
         "compat/slurm/test_import_busy_cluster.py"
         " integration/faults/test_hot_upgrade.py"
@@ -143,7 +143,7 @@ PARTS = {
     ),
     "simulation": SuitePart(
         "simulation of Raft and full clusters, with injected exceptions and deliberate bugs",
-        14,
+        8,
         "raft cluster simulator",
     ),
     "specs": SuitePart("TLA+ model checking and trace validation (needs Java)", 6, "specs"),
