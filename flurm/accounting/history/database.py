@@ -295,7 +295,7 @@ def _schema_lock(connection: sa.Connection) -> Iterator[None]:
 def _create_sqlite_schema_if_empty(connection: sa.Connection) -> bool:
     """Create the current schema in an empty SQLite database, and return whether this was such a database.
 
-    This spares a new cluster the import of Alembic, which takes a sixth of a controller's startup time.
+    This spares a new cluster the slow import of Alembic.
     """
     if connection.dialect.name != "sqlite" or sa.inspect(connection).get_table_names():
         return False

@@ -79,7 +79,7 @@ def qemu(out: str, cpus: int = 8) -> list[str]:
 def user_mode_linux(out: str) -> list[str]:
     """Return the command that boots user-mode Linux, or QEMU with one CPU if this host cannot run it.
 
-    Versions before 6.13 fail on processors with large register sets, such as those with AMX.
+    Older kernels may fail on processors with large register sets, such as those with AMX.
     """
     boot = _ensure_kernel("user-mode-linux")
 

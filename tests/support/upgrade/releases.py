@@ -49,7 +49,7 @@ def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
 
 
 def _ensure_compiled_release(commit: str) -> Path:
-    """Return the cached source of a release. Compiling it takes ten seconds, so that happens once for each host."""
+    """Return the cached source of a release. Compiling it is slow, so that happens once for each host."""
     release = TRIXIE.directory().parent.with_name("releases") / f"{commit}.{sys.implementation.cache_tag}"
     release.mkdir(parents=True, exist_ok=True)
     with (release / "lock").open("w") as lock:
