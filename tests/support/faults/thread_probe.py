@@ -23,7 +23,9 @@ class InjectedFailure(BaseException):
 
     def __init__(self):
         super().__init__("injected by the thread probe")
-        _pending.discard(threading.current_thread())
+        # A failed actor may keep serving while it terminates, which must not be mistaken for a recovery.
+        if not _actor_of(threading.current_thread()):
+            _pending.discard(threading.current_thread())
 
 
 def enable_probes(monkeypatch, directory):
@@ -100,7 +102,7 @@ def count_descriptors():
 
 
 def count_pending():
-    """Return the number of threads that have yet to raise their exception."""
+    """Return the number of threads that have yet to raise their exception or, for an actor, to exit."""
     return sum(thread.is_alive() for thread in _pending.copy())
 
 
