@@ -74,7 +74,8 @@ class ServedBy(StrEnum):
     """Reads that need more than the log: node load, scheduling results and configuration files, which only the leader
     has.
 
-    Also a job's queries about itself, since a stale replica might not know the job yet.
+    Also queries about an allocation or a step's layout. A replica may not know yet that the job or step has started,
+    and srun and salloc would take its answer to mean that the allocation was revoked.
     """
     LEADER = "the leader"
     """Requests that change state."""
@@ -157,17 +158,17 @@ TABLE: dict[int, RpcSpec] = {
     MessageType.REQUEST_JOB_INFO_SINGLE: RpcSpec(VIEW_JOBS, job_queries.job_info_single, ServedBy.UP_TO_DATE),
     MessageType.REQUEST_JOB_USER_INFO: RpcSpec(VIEW_JOBS, job_queries.job_user_info, ServedBy.UP_TO_DATE),
     MessageType.REQUEST_JOB_STATE: RpcSpec(VIEW_JOBS, job_queries.job_state, ServedBy.UP_TO_DATE),
-    MessageType.REQUEST_JOB_READY: RpcSpec(VIEW_JOBS, job_queries.job_ready, ServedBy.UP_TO_DATE),
-    MessageType.REQUEST_JOB_END_TIME: RpcSpec(VIEW_JOBS, job_queries.job_end_time, ServedBy.UP_TO_DATE),
+    MessageType.REQUEST_JOB_READY: RpcSpec(VIEW_JOBS, job_queries.job_ready, ServedBy.CONFIRMED_LEADER),
+    MessageType.REQUEST_JOB_END_TIME: RpcSpec(VIEW_JOBS, job_queries.job_end_time, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_JOB_ALLOCATION_INFO: RpcSpec(VIEW_JOBS, job_queries.allocation_info, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_HET_JOB_ALLOC_INFO: RpcSpec(
         VIEW_JOBS, job_queries.het_allocation_info, ServedBy.CONFIRMED_LEADER
     ),
     MessageType.REQUEST_JOB_STEP_INFO: RpcSpec(VIEW_JOBS, job_queries.step_info, ServedBy.UP_TO_DATE),
-    MessageType.REQUEST_STEP_LAYOUT: RpcSpec(VIEW_JOBS, job_queries.step_layout, ServedBy.UP_TO_DATE),
+    MessageType.REQUEST_STEP_LAYOUT: RpcSpec(VIEW_JOBS, job_queries.step_layout, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_JOB_SBCAST_CRED: RpcSpec(OWNER, sbcast.issue_credential, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_BATCH_SCRIPT: RpcSpec(OWNER, job_queries.batch_script, ServedBy.UP_TO_DATE),
-    MessageType.REQUEST_RESOURCE_LAYOUT: RpcSpec(OWNER, resource_layout.get_resource_layout, ServedBy.UP_TO_DATE),
+    MessageType.REQUEST_RESOURCE_LAYOUT: RpcSpec(OWNER, resource_layout.get_resource_layout, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_CRONTAB: RpcSpec(OWNER, crontabs.get_crontab, ServedBy.UP_TO_DATE),
     MessageType.REQUEST_JOB_WILL_RUN: RpcSpec(ANY_USER, will_run.handle_will_run, ServedBy.CONFIRMED_LEADER),
     MessageType.REQUEST_PRIORITY_FACTORS: RpcSpec(VIEW_JOBS, priorities.priority_factors, ServedBy.UP_TO_DATE),

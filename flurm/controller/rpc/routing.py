@@ -5,8 +5,8 @@ from __future__ import annotations
 from flurm.bridge.requests import ServedBy, lookup_rpc
 from flurm.core.records.cluster import Cluster
 from flurm.raft.effects import RejectReason
-from protocol.constants import MessageType
-from protocol.messages import AllocationInfoRequest, JobIdRequest
+from protocol.constants import NO_VAL, MessageType
+from protocol.messages import JobIdRequest, JobStateRequest, StepInfoRequest
 from protocol.schema import Record
 
 LEADER_CHANGE_REASONS = frozenset({RejectReason.NOT_LEADER, RejectReason.LEADERSHIP_LOST, RejectReason.TRANSFERRING})
@@ -36,7 +36,16 @@ def can_serve_on_follower(msg_type: int, route: ServedBy, cluster: Cluster) -> b
 
 def _refers_to_unknown_job(record: Record | None, cluster: Cluster) -> bool:
     """Return whether the request asks about a job or array ID that the cluster state does not have."""
-    if not isinstance(record, JobIdRequest | AllocationInfoRequest):
-        return False
-    job_id = record.job_id or record.step_id.job_id
-    return job_id not in cluster.jobs and job_id not in cluster.arrays
+    return any(job_id not in cluster.jobs and job_id not in cluster.arrays for job_id in _queried_job_ids(record))
+
+
+def _queried_job_ids(record: Record | None) -> list[int]:
+    """Return the job IDs that a query names. A query for all jobs names none."""
+    match record:
+        case JobIdRequest():
+            return [record.job_id or record.step_id.job_id]
+        case JobStateRequest():
+            return [item.job_ids_step_id_job_id for item in record.items]
+        case StepInfoRequest() if record.step_id.job_id not in (0, NO_VAL):
+            return [record.step_id.job_id]
+    return []

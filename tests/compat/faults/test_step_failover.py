@@ -1,4 +1,4 @@
-"""Leader failover during srun steps, with three controllers and real slurmd."""
+"""srun during a leader failover and on a lagging follower, with three controllers and real slurmd."""
 
 from __future__ import annotations
 
@@ -73,3 +73,18 @@ def test_running_and_waiting_sruns_survive_failover():
         output = cluster.sandbox.read("/mnt/alice/out").splitlines()
         assert "exit 3" in output and "after" in output, output
         assert (queued.wait(30), cluster.sandbox.read("/mnt/alice/outside")) == (0, "granted\ngranted\n")
+
+
+@thorough_only
+def test_srun_keeps_an_allocation_that_its_controller_has_not_applied_yet():
+    if reason := ha_skip_reason():
+        pytest.skip(reason)
+    with HaCluster() as cluster:
+        leader = cluster.wait_for_leader()
+        follower = next(name for name in cluster.members if name != leader)
+        on_leader, on_follower = (f"SLURM_CONF={cluster.write_slurm_conf(name)}" for name in (leader, follower))
+        srun = cluster.sandbox.spawn(["env", on_follower, "srun", "-Q", "--hold", "echo", "granted"], "/mnt/root/out")
+        job = cluster.wait_until("the follower has the job", lambda: cluster.command(f"{on_follower} squeue -ho %i"))
+        cluster.flurm(f"""eval --config {cluster.config_path(follower)} 'sys.suspend("flurm_state_manager")'""")
+        cluster.command(f"{on_leader} scontrol release {job}")
+        assert (srun.wait(60), cluster.sandbox.read("/mnt/root/out")) == (0, "granted\n")

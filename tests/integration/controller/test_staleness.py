@@ -11,9 +11,9 @@ from flurm.controller.ha.staleness import StalenessTracker
 from flurm.controller.published import Published
 from flurm.controller.rpc.routing import route_for
 from flurm.net import rpc
-from protocol.constants import MessageType
+from protocol import messages as wire
+from protocol.constants import NO_VAL, MessageType
 from protocol.exchange import make_request
-from protocol.messages import JobIdRequest, JobInfoRequest
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.core.world import World
 from tests.support.faults.daemons import make_job_description
@@ -70,10 +70,40 @@ def test_unknown_job_and_stale_state_route_reads_to_leader():
     def route(msg_type, record, is_stale=False):
         return route_for(msg_type, record, world.cluster, is_stale=is_stale)
 
-    assert route(MessageType.REQUEST_JOB_INFO_SINGLE, JobIdRequest(job_id=job_id)) is ServedBy.UP_TO_DATE
-    assert route(MessageType.REQUEST_JOB_INFO_SINGLE, JobIdRequest(job_id=job_id + 1)) is ServedBy.CONFIRMED_LEADER
-    assert route(MessageType.REQUEST_JOB_INFO, JobInfoRequest(), is_stale=True) is ServedBy.CONFIRMED_LEADER
+    assert route(MessageType.REQUEST_JOB_INFO_SINGLE, wire.JobIdRequest(job_id=job_id)) is ServedBy.UP_TO_DATE
+    assert route(MessageType.REQUEST_JOB_INFO_SINGLE, wire.JobIdRequest(job_id=job_id + 1)) is ServedBy.CONFIRMED_LEADER
+    assert route(MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(), is_stale=True) is ServedBy.CONFIRMED_LEADER
     assert route(MessageType.REQUEST_PING, None, is_stale=True) is ServedBy.RECEIVER
+
+
+def test_state_and_step_queries_go_to_leader_only_for_unknown_jobs():
+    world = World()
+    job_id = world.submit()
+
+    def route_states(*job_ids):
+        request = wire.JobStateRequest([wire.JobStateItem(each) for each in job_ids])
+        return route_for(MessageType.REQUEST_JOB_STATE, request, world.cluster, is_stale=False)
+
+    def route_steps(job_id):
+        request = wire.StepInfoRequest(step_id=wire.StepId(job_id=job_id))
+        return route_for(MessageType.REQUEST_JOB_STEP_INFO, request, world.cluster, is_stale=False)
+
+    assert {route_states(), route_states(job_id), route_steps(NO_VAL), route_steps(job_id)} == {ServedBy.UP_TO_DATE}
+    assert {route_states(job_id, job_id + 1), route_steps(job_id + 1)} == {ServedBy.CONFIRMED_LEADER}
+
+
+def test_follower_does_not_answer_for_an_allocation_that_may_have_started():
+    world = World()
+    job_id = world.submit()
+    queries = {
+        MessageType.REQUEST_JOB_READY: wire.JobIdRequest(job_id=job_id),
+        MessageType.REQUEST_RESOURCE_LAYOUT: wire.JobIdRequest(job_id=job_id),
+        MessageType.REQUEST_JOB_END_TIME: wire.AllocationInfoRequest(job_id=job_id),
+        MessageType.REQUEST_JOB_ALLOCATION_INFO: wire.AllocationInfoRequest(job_id=job_id),
+        MessageType.REQUEST_STEP_LAYOUT: wire.StepId(job_id=job_id),
+    }
+    routes = {kind: route_for(kind, request, world.cluster, is_stale=False) for kind, request in queries.items()}
+    assert routes == dict.fromkeys(queries, ServedBy.CONFIRMED_LEADER)
 
 
 @thorough_only
