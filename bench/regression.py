@@ -22,7 +22,6 @@ from bench.differences import RegressionReport
 from bench.load import BenchError, build_load_generator
 from bench.members import ControllerCluster
 
-WARMUP_JOBS = measures.FULL.warmup_jobs
 _SCHEDULING_PASS_SCRIPT = "from bench import measures; print(*measures.scheduling_passes(3))"
 
 
@@ -39,6 +38,8 @@ class RegressionSizes:
     listings: int = 5
     commits: int = 1_500
     many_jobs: int = 100_000
+    memory: measures.WorkloadSizes = measures.FULL
+    """Even a quick run needs the full queue to measure the memory per job."""
 
 
 FULL = RegressionSizes()
@@ -111,10 +112,11 @@ def _list_jobs(cluster: FlurmCluster, sizes: RegressionSizes) -> Iterator[Sample
 
 def memory(context: BenchContext) -> Iterator[Sample]:
     """Measure the memory per pending job, after the controller has opened its database and warmed up."""
+    sizes = context.sizes.memory
     with FlurmCluster(context.directory, context.load_program, context.checkout) as cluster:
-        measures.warm_up([cluster], WARMUP_JOBS)
-        queued = measures.fill_queues([cluster], measures.FULL.jobs, measures.FULL.repeats)[cluster.name]
-        yield Sample(f"memory per pending job, after {WARMUP_JOBS:,} jobs", "KiB", queued.kib_per_job)
+        measures.warm_up([cluster], sizes.warmup_jobs)
+        queued = measures.fill_queues([cluster], sizes.jobs, sizes.repeats)[cluster.name]
+        yield Sample(f"memory per pending job, after {sizes.warmup_jobs:,} jobs", "KiB", queued.kib_per_job)
 
 
 def scheduling_pass(context: BenchContext) -> Iterator[Sample]:

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench import __main__ as bench
-from bench import c_encoder, hyperqueue, load, measures, profile, wire
+from bench import c_encoder, hyperqueue, load, measures, profile, regression, wire
 from bench.checkout import THIS_CHECKOUT
 from bench.differences import MetricComparison, RegressionReport
 from bench.report import ABOVE_SLURM, AT_MOST_HALF_SLURM, AT_MOST_SLURM, BenchReport, ReportRow, at_least_times, at_most
@@ -178,7 +178,12 @@ def test_against_measures_only_the_selected_rows(capsys):
 @pytest.mark.skipif(bool(MISSING), reason=f"needs {', '.join(MISSING)}")
 @pytest.mark.timeout(600)
 @thorough_only
-def test_against_compares_two_checkouts(capsys):
+def test_against_compares_two_checkouts(capsys, monkeypatch):
+    sizes = regression.RegressionSizes(
+        starts=1, short_jobs=8, pings=100, single_client_jobs=10, jobs=200, commits=50, many_jobs=500,
+        memory=measures.WorkloadSizes(repeats=1, jobs=1_000, warmup_jobs=8),
+    )  # fmt: skip
+    monkeypatch.setattr(regression, "QUICK", sizes)
     assert bench.main(["--against", str(THIS_CHECKOUT.directory), "--quick", "--rounds", "1", "--json", "-"]) == 0
     data = json.loads(capsys.readouterr().out)
     assert len(data["rows"]) == 12 and not data["failures"]
