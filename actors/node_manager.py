@@ -90,6 +90,8 @@ LAUNCH_GRACE_S = 5.0
 
 Slurm's slurmd fails a job that is launched again while it starts.
 """
+ORPHAN_RECHECK_S = 2
+"""How often a restored node is asked whether its orphan jobs have ended."""
 REGISTRATION_HOLD_S = 2.0
 STEP_DEBOUNCE_S, MAX_DEBOUNCE_CHECKS = 0.1, 10
 """More waiting sruns are woken once the job's steps have been unchanged for this long, or after this many checks."""
@@ -387,6 +389,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._accept_registration(registration, None, state)
             case liveness_effects.ReplyToHeld(reply):
                 self.reply(state.held.pop(name).reply_to, reply)
+            case liveness_effects.TerminateOrphans(job_ids):
+                log.info("terminating jobs that started after the restored backup", node=name, jobs=job_ids)
+                terminations = (TerminateJob(job_id, (name,)) for job_id in job_ids)
+                self._execute_effects((*terminations, RequestRegistrationLater(name, ORPHAN_RECHECK_S)), state)
 
     def _handle_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
         """Accept a node registration, unless it has to be verified first."""
@@ -399,12 +405,17 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self._accept_registration(command, reply_to, state)
 
     def _accept_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
-        """Propose a node registration, even if the checks before and after it keep failing."""
+        """Propose a node registration, even if the checks around it keep failing, unless orphan jobs must end first."""
         name = command.name
         node = self._cluster().nodes.get(name)
         with self._failures.guard("processing node registrations"):
             context, held = self._context(), state.held.get(name)
-            self._feed(name, events.RegistrationAccepted(command, held.command if held else None), context, state)
+            event = events.RegistrationAccepted(command, held.command if held else None)
+            effects = self._feed(name, event, context, state)
+            if any(isinstance(effect, liveness_effects.TerminateOrphans) for effect in effects):
+                if reply_to is not None:
+                    self.reply(reply_to, Done())
+                return
             if name in context.cluster.nodes:
                 self._check_select_plugin(command)
                 command = backdate_for_recent_launches(command, state.accepted_launches, context.cluster)

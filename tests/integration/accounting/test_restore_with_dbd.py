@@ -92,16 +92,20 @@ def test_changes_undone_by_restore_are_ended_in_history(backend, release, is_dbd
 
 
 @thorough_only
-@pytest.mark.parametrize("backend", ["flurmdbd", "embedded"])
-def test_job_restarted_right_after_restore_has_both_runs(backend):
+@pytest.mark.parametrize(("backend", "nodes"), [("flurmdbd", "slurmd"), ("embedded", "flurmd")])
+def test_job_restarted_right_after_restore_has_both_runs(backend, nodes):
+    """The first run ignores SIGTERM, so it ends only after its node has contacted the restored controller."""
     if reason := accounting_skip_reason("22.05"):
         pytest.skip(reason)
-    with AccountingSandbox(Deployment(backend, "sqlite", "flurm")) as sandbox:
-        sandbox.check_output(f"{SUBMIT} twice --begin=now+10; flurm backup create {CONFIG} /mnt/root/backup", host=True)
-        sandbox.wait_until(f"{LIST_JOBS} | grep -q RUNNING")
+    with AccountingSandbox(Deployment(backend, "sqlite", "flurm", nodes)) as sandbox:
+        submit = SUBMIT.replace("sleep", 'trap "" TERM; echo run >> /mnt/root/runs; sleep')
+        sandbox.check_output(f"{submit} twice -w n1 --begin=now+10")
+        sandbox.check_output(f"flurm backup create {CONFIG} /mnt/root/backup", host=True)
+        sandbox.wait_until(f"{LIST_JOBS} | grep -q RUNNING && test -s /mnt/root/runs")
         stop_controller(sandbox)
         sandbox.check_output(f"flurm backup restore --force {CONFIG} /mnt/root/backup", host=True)
         start_controller(sandbox)
+        sandbox.wait_until("[ $(wc -l < /mnt/root/runs) = 2 ]")
         assert_eventually_prints(sandbox, LIST_JOBS, "twice|CANCELLED|00:10:00", "twice|RUNNING|00:10:00")
 
 

@@ -15,6 +15,7 @@ from flurm.core.nodes.heartbeats.effects import (
     ReplyToHeld,
     ReportProblem,
     SendPing,
+    TerminateOrphans,
 )
 from flurm.core.nodes.heartbeats.liveness import HEALTHY, Contact, Launches, Liveness, Registration
 from flurm.core.nodes.reachability import ReachabilitySurvey
@@ -247,3 +248,25 @@ def test_quarantine_expires():
 def test_only_new_daemon_or_administrator_ends_quarantine_early(event, effects, state):
     machine = Machine(QUARANTINED)
     assert (machine.feed(event), machine.state) == (effects, state)
+
+
+def test_restored_node_registers_only_after_its_orphan_jobs_have_ended():
+    machine = Machine(state=NodeState.UNKNOWN, jobs=(5,))
+    assert machine.feed(events.RegistrationAccepted(registration(jobs=(5, 7)))) == [TerminateOrphans((7,))]
+    assert machine.feed(HEARTBEAT) == [SendPing(register=True)]
+    assert (machine.feed(events.RegistrationAccepted(registration(jobs=(5,)))), machine.state) == ([], HEALTHY)
+
+
+def test_unkillable_orphan_job_delays_a_restored_node_for_a_limited_time():
+    machine, event = Machine(state=NodeState.UNKNOWN), events.RegistrationAccepted(registration(jobs=(7,)))
+    cluster, state, effects = machine.world.cluster, HEALTHY, []
+    timeout_s = cluster.settings.kill_wait_s + liveness.ORPHAN_TIMEOUT_S
+    for elapsed_s in (0, timeout_s - 1, timeout_s):
+        state, new_effects = liveness.step("n1", state, event, liveness.Context(cluster, NOW_S + elapsed_s, LIMIT))
+        effects.append(new_effects)
+    assert (effects, state) == ([[TerminateOrphans((7,))], [TerminateOrphans((7,))], []], HEALTHY)
+
+
+@pytest.mark.parametrize(("state", "reached_at"), [(NodeState.IDLE, None), (NodeState.UNKNOWN, ("192.0.2.9", "n1"))])
+def test_orphan_jobs_do_not_delay_a_node_that_is_in_service_or_has_moved(state, reached_at):
+    assert Machine(state=state).feed(events.RegistrationAccepted(registration(jobs=(7,), reached_at=reached_at))) == []

@@ -60,6 +60,12 @@ class ReplyToHeld(msgspec.Struct, frozen=True):
     reply: Done | Rejected
 
 
+class TerminateOrphans(msgspec.Struct, frozen=True):
+    """Terminate these jobs on the node and ask it to register again, instead of proposing its registration."""
+
+    job_ids: tuple[int, ...]
+
+
 Effect = (
     SendPing
     | Propose
@@ -69,4 +75,5 @@ Effect = (
     | DeferRegistration
     | AcceptRegistration
     | ReplyToHeld
+    | TerminateOrphans
 )

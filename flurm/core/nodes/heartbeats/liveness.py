@@ -37,6 +37,7 @@ controller merely slow. The same request verifies a registration that may come f
     any         PingMissed, and the host is gone                    the same, and the ping does not count as missed
     any         HeartbeatDue, but no flurmd is awake    CURRENT
     any         RegistrationAccepted                    CURRENT     reply to the deferred registration
+    any         RegistrationAccepted with orphan jobs   REQUESTED   after a restore: terminate them instead of proposing
 
 Launches: do large messages arrive? A launch that gets no answer while pings do is retried for as long as a silent node
 would be given, and then expires. Only another launch can show that the node has recovered, so it is quarantined for a
@@ -74,6 +75,7 @@ from flurm.core.nodes.heartbeats.effects import (
     ReplyToHeld,
     ReportProblem,
     SendPing,
+    TerminateOrphans,
 )
 from flurm.core.nodes.reachability import ReachabilitySurvey
 from flurm.core.nodes.updates import update
@@ -85,6 +87,8 @@ from flurm.core.select.node_names import known_nodes
 
 REGISTRATION_TIMEOUT_BEATS = 3
 QUARANTINE_BEATS = 60
+ORPHAN_TIMEOUT_S = 60
+"""How long after KillWait a restored node stays out of service for jobs that do not end."""
 _POWER_OFF_FLAGS = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN
 _LOST_LAUNCH_HINT = (
     "the network may be dropping large packets (check the MTU), or user lookups on the node may be hanging"
@@ -132,6 +136,8 @@ class Liveness(msgspec.Struct, frozen=True):
     """The number of heartbeats since the registration was requested."""
     unverified: RegisterNode | None = None
     """The latest deferred registration."""
+    orphan_deadline_s: int = 0
+    """When a restored node returns to service even if it still has orphan jobs, or 0 if it has none."""
 
     launches: Launches = Launches.ALLOWED
     quarantine_beats: int = 0
@@ -367,7 +373,32 @@ def _on_registration_accepted(
         effects.append(ReportProblem(problem))
     if daemon_identity.is_flurmd_startup(command) or daemon_identity.is_new_daemon(command, node):
         state = _end_quarantine(state)
-    return replace(state, registration=Registration.CURRENT, registration_beats=0, unverified=None), effects
+    state = replace(state, registration=Registration.CURRENT, registration_beats=0, unverified=None)
+    state, terminations = _terminate_orphans_after_restore(state, command, node, context)
+    return state, effects + terminations
+
+
+def _terminate_orphans_after_restore(
+    state: Liveness, command: RegisterNode, node: Node, context: Context
+) -> Transition:
+    """Keep a node out of service until the jobs that it started after the restored backup have ended.
+
+    Such a job is pending again. If it restarted on this node at once, the exit of its old run would end the new one.
+    """
+    # A node that has moved cannot be reached until its registration is applied.
+    orphans = set(command.jobs) - set(node.jobs) if node.is_restored and not _has_moved(command, node) else set()
+    deadline_s = state.orphan_deadline_s or context.now_s + context.cluster.settings.kill_wait_s + ORPHAN_TIMEOUT_S
+    if not orphans or context.now_s >= deadline_s:
+        return replace(state, orphan_deadline_s=0), []
+    state = replace(_request_registration(state), orphan_deadline_s=deadline_s)
+    return state, [TerminateOrphans(tuple(sorted(orphans)))]
+
+
+def _has_moved(command: RegisterNode, node: Node) -> bool:
+    """Return whether a registration gives the node another address or port."""
+    joining = command.dynamic_node or node
+    address = command.reached_at[0] if command.reached_at else joining.address
+    return (address, joining.port) != (node.address, node.port)
 
 
 def _request_registration(state: Liveness) -> Liveness:
