@@ -35,8 +35,8 @@ TIMEOUT_S = 600
 class SuitePart:
     """A group of tests that covers one area.
 
-    `minutes` is its run time on two processors. `paths` lists, separated by spaces, its subjects (`web` stands for
-    `tests/*/web`) and single files of other subjects.
+    `minutes` estimates its run time on two slow cores. `paths` lists, separated by spaces, its subjects (`web` stands
+    for `tests/*/web`) and single files of other subjects.
     """
 
     description: str
@@ -146,11 +146,11 @@ PARTS = {
         8,
         "raft cluster simulator",
     ),
-    "specs": SuitePart("TLA+ model checking and trace validation (needs Java)", 6, "specs"),
+    "specs": SuitePart("TLA+ model checking and trace validation (needs Java)", 1, "specs"),
     "deploy": SuitePart(
         "systemd units, containers, alerts, dashboards, logs and traces (the first image build adds 5 min)", 6, "deploy"
     ),
-    "otp": SuitePart("the actor runtime, checked against OTP's test cases and a supervision model", 6, "otp"),
+    "otp": SuitePart("the actor runtime, checked against OTP's test cases and a supervision model", 2, "otp"),
 }
 _PART_BY_PATH = {path: name for name, part in PARTS.items() for path in part.paths.split()}
 

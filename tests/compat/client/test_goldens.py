@@ -1,6 +1,6 @@
 """The Slurm scenarios, run with FLURM's commands against a real slurmctld and compared with the golden files.
 
-The default run includes a few scenarios; `make thorough` runs all of them, which takes ten minutes.
+The default run includes a few scenarios; `make thorough` runs all of them.
 """
 
 from __future__ import annotations
