@@ -61,7 +61,10 @@ class ReplyToHeld(msgspec.Struct, frozen=True):
 
 
 class TerminateOrphans(msgspec.Struct, frozen=True):
-    """Terminate these jobs on the node and ask it to register again, instead of proposing its registration."""
+    """Terminate these jobs on the node and ask it to register again, instead of proposing its registration.
+
+    An orphan job is one that a node daemon reports although the cluster state does not allocate that node to it.
+    """
 
     job_ids: tuple[int, ...]
 
