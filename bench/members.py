@@ -32,7 +32,7 @@ from bench.clusters import SLURM_CONF_PATH, STARTUP_TIMEOUT_S, BenchCluster
 from bench.load import BenchError, LoadResult
 from bench.measures import disk_syncs_per_second
 from flurm.config import Config
-from flurm.core import commands
+from flurm.core import commands, versions
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec, Script
@@ -259,8 +259,8 @@ def with_jobs(config: Config, count: int) -> Cluster:
 
     `_STORE_JOBS_SCRIPT` imports this function by name in other checkouts, so the name must not change.
     """
-    now_s = int(time.time())
-    cluster = apply(Cluster(), configure.build_configure_command(config, now_s=now_s, keep_changes=True)).cluster
+    now_s, empty = int(time.time()), Cluster(machine_version=versions.supported_range()[1])
+    cluster = apply(empty, configure.build_configure_command(config, now_s=now_s, keep_changes=True)).cluster
     for number in range(count):
         spec = JobSpec(
             user_id=1000 + number % 100, group_id=100, time_limit_min=60, partitions=("debug",), submit_host="login"

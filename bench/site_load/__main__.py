@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -15,19 +16,18 @@ from bench.site_load.runner import plan_phases
 
 
 def measure(options: Options) -> list[RunResults]:
-    """Run the sides alternately, each time in a new directory runN/SIDE, and return their results."""
+    """Run the sides alternately, each time in a new directory runN/SIDE-STAGE, and return their results."""
     sides = [options.only] if options.only else SIDES
     if missing := missing_requirements(sides):
         sys.exit(f"site_load: needs {', '.join(missing)}; `make slurm` installs the programs")
     with tempfile.TemporaryDirectory(dir="/var/tmp", prefix="site-load.") as scratch:
         Path(scratch).chmod(0o755)  # The site's users run their batch scripts from the spool directory.
         output = options.output or Path(scratch)
-        for number in range(1, options.runs + 1):
-            for side in sides:
-                (directory := output / f"run{number}" / side).mkdir(parents=True)
-                unfinished = dict.fromkeys(plan_phases(side, options), "not finished")
-                RunResults(side, options.describe(), unfinished).save(directory)
-                run_isolated(side, directory, options)
+        for number, stage, side in itertools.product(range(1, options.runs + 1), options.stages, sides):
+            (directory := output / f"run{number}" / f"{side}-{stage}").mkdir(parents=True)
+            unfinished = dict.fromkeys(plan_phases(side, stage, options), "not finished")
+            RunResults(side, options.describe(), unfinished, stage=stage).save(directory)
+            run_isolated(side, directory, options)
         return load_results([output])
 
 

@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import random
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 
-import psutil
-
 from bench.site_load.nodes import EmulatedNodes
-from bench.site_load.processes import Outcome, as_user, run, total_pss_mib
+from bench.site_load.processes import Outcome, SiteError, as_user, run, threads_cpu_s
 from bench.site_load.queries import QUERIES
 from bench.site_load.report import format_cell
 from bench.site_load.results import Measurement, RunResults, percentiles
@@ -23,6 +22,7 @@ from bench.site_load.site import CORES
 from bench.site_load.workload import Job, generate_batches
 
 _IDLE_CPU_SHARE = 0.06
+_WAIT_TIMEOUT_S = 120
 
 
 class Driver:
@@ -38,7 +38,7 @@ class Driver:
         self.resource_requests: set[tuple[object, ...]] = set()
         self.srun_job_id = 0
         self.full_partition_jobs = 0  # Those that are pending or running.
-        self.children_peak_mib = 0.0
+        self.expected_launches = 0  # Those that have filled the nodes.
         self.phase = ""
         self.request_timeout_s = self.options.scale_timeout(30)
         self._start, self._probe_numbers = time.monotonic(), itertools.count()
@@ -63,29 +63,39 @@ class Driver:
         self.record(label, time.monotonic() - start, "s")
         self.record(f"{label}, controller CPU", self.side.controller_cpu_s() - cpu_s, "s")
 
-    async def wait_until(self, condition: Callable[[], bool], timeout_s: float, interval_s: float = 0.1) -> bool:
-        """Poll a condition, and return whether it became true in time."""
-        deadline = time.monotonic() + timeout_s
-        while not condition() and time.monotonic() < deadline:
+    async def wait_until(self, condition: Callable[[], bool], awaited: str, interval_s: float = 0.1) -> None:
+        """Poll a condition. Raise SiteError, with the description `awaited`, if it does not become true in time."""
+        deadline = time.monotonic() + (timeout_s := self.options.scale_timeout(_WAIT_TIMEOUT_S))
+        while not condition():
+            self.nodes.raise_failure()
+            if time.monotonic() > deadline:
+                raise SiteError(f"waited {timeout_s:g} s for {awaited}")
             await asyncio.sleep(interval_s)
-        return condition()
 
-    async def wait_until_idle(self, timeout_s: float, window_s: float = 0.3) -> None:
-        """Wait until the controller uses almost no CPU time for `window_s`, or until the timeout."""
-        deadline = time.monotonic() + timeout_s * self.options.timeout_factor
-        while time.monotonic() < deadline:
-            cpu_s = self.side.controller_cpu_s()
-            await asyncio.sleep(window_s)
-            if self.side.controller_cpu_s() - cpu_s < _IDLE_CPU_SHARE * window_s:
-                return
+    async def wait_until_idle(self, window_s: float = 0.3) -> None:
+        """Wait until the controller's processes use almost no CPU time for `window_s`, or raise SiteError."""
+        last_s = -math.inf
 
-    async def sample_children_memory(self) -> None:
-        """Update `children_peak_mib` until cancelled. The children may exit before a phase could read their peak."""
-        while True:
-            with contextlib.suppress(psutil.NoSuchProcess):  # The phase `restart` kills the controller.
-                mib = await asyncio.to_thread(lambda: total_pss_mib(psutil.Process(self.side.pid).children(True)))
-                self.children_peak_mib = max(self.children_peak_mib, mib)
-            await asyncio.sleep(0.5)
+        def is_idle() -> bool:
+            nonlocal last_s
+            before_s, last_s = last_s, self.side.controller_cpu_s()
+            return last_s - before_s < _IDLE_CPU_SHARE * window_s
+
+        await self.wait_until(is_idle, "the controller to become idle", window_s)
+
+    def require_no_further_starts(self) -> None:
+        """Raise SiteError if a job has started since the nodes were filled, because the sides' work would differ."""
+        if extra := self.nodes.launches - self.expected_launches:
+            raise SiteError(f"{extra} jobs started although all nodes were full")
+
+    def cpu_by_part_s(self, scheduler_threads: list[int]) -> dict[str, float]:
+        """Return the CPU time of the controller as a whole, of its parts, and of the other processes."""
+        return {
+            "controller": self.side.controller_cpu_s(),
+            "controller's scheduler threads": threads_cpu_s(self.side.pid, scheduler_threads),
+            **self.side.helpers_cpu_s(),
+            "driver": time.process_time(),
+        }
 
     def probe_job(self, partition: str, nodes: int = 1, tasks: int = 1, minutes: int = 60) -> Job:
         """Return a uniquely named job of the least active user."""

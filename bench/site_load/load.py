@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 
 from bench.site_load.driver import Driver
-from bench.site_load.processes import Outcome, SiteError, as_user, run, threads_cpu_s
+from bench.site_load.processes import Outcome, SiteError, as_user, run
 from bench.site_load.queries import QUERIES
 
 FULL_PARTITION_JOBS = 100
@@ -42,6 +42,10 @@ class SteadyLoad:
         self._outcomes: defaultdict[str, list[Outcome]] = defaultdict(list)
         self._utilization: list[float] = []
         self._jobs_with_step: set[int] = set()
+        # By name, so that both sides end the same jobs whatever else their schedulers have started.
+        running = self._nodes.running
+        self._jobs_to_end = sorted(self._nodes.jobs_on(driver.site.workload_nodes), key=lambda job: running[job].name)
+        random.Random(1).shuffle(self._jobs_to_end)
 
     async def run(self) -> None:
         """Apply the load, wait for its last operations, and record the results."""
@@ -49,13 +53,13 @@ class SteadyLoad:
         await self._reset_probe_partitions()
         threads = await driver.side.scheduler_threads()
         gc.freeze()  # Keep the driver's garbage collections short.
-        before, launches, start = self._cpu_s(threads), self._nodes.launches, time.monotonic()
+        before, launches, start = driver.cpu_by_part_s(threads), self._nodes.launches, time.monotonic()
         async with asyncio.TaskGroup() as group:
             for name, (interval_s, operation) in self._operations().items():
                 for offset_s in start_times(name, interval_s, self._duration_s):
                     group.create_task(self._run_at(start + offset_s, name, operation))
             await asyncio.sleep(self._duration_s)
-            after, launches = await asyncio.to_thread(self._cpu_s, threads), self._nodes.launches - launches
+            after, launches = await asyncio.to_thread(driver.cpu_by_part_s, threads), self._nodes.launches - launches
         for label in before:
             driver.record(f"CPU, {label}", (after[label] - before[label]) / self._duration_s * 100, "%")
         driver.record("jobs started", launches)
@@ -87,16 +91,6 @@ class SteadyLoad:
             self._nodes.end_job(job_id)
         needed = math.ceil(self._duration_s / driver.options.probe_interval) + len(driver.site.full_nodes)
         await driver.submit_to_full_partition(max(needed, FULL_PARTITION_JOBS) - driver.full_partition_jobs)
-        await driver.wait_until_idle(2)
-
-    def _cpu_s(self, scheduler_threads: list[int]) -> dict[str, float]:
-        side = self._driver.side
-        return {
-            "controller": side.controller_cpu_s(),
-            "controller's scheduler threads": threads_cpu_s(side.pid, scheduler_threads),
-            **side.helpers_cpu_s(),
-            "driver": time.process_time(),
-        }
 
     async def _run_at(self, due: float, name: str, operation: Operation) -> None:
         await asyncio.sleep(due - time.monotonic())
@@ -109,9 +103,14 @@ class SteadyLoad:
         if outcome:
             self._outcomes[name].append(outcome)
 
-    def _pick_running_job(self) -> int | None:
-        jobs = [job for job in self._nodes.jobs_on(self._driver.site.workload_nodes) if job not in self._jobs_with_step]
-        return self._driver.rng.choice(jobs) if jobs else None
+    def _next_job(self, *, to_end: bool) -> int:
+        """Return the next job to end, or for a step the job that would end last."""
+        running = self._nodes.jobs_on(self._driver.site.workload_nodes)  # For a load that outlasts the first jobs.
+        order = [*self._jobs_to_end, *running] if to_end else [*reversed(self._jobs_to_end), *running]
+        for job_id in order:
+            if job_id in self._nodes.running and job_id not in self._jobs_with_step:
+                return job_id
+        raise SiteError("no job is running")
 
     async def _sbatch(self) -> Outcome:
         job = next(self._driver.arrivals)
@@ -120,14 +119,13 @@ class SteadyLoad:
 
     async def _end_job(self) -> None:
         self._utilization.append(self._nodes.utilization_percent())
-        if job_id := self._pick_running_job():
-            self._nodes.end_job(job_id)
+        self._nodes.end_job(self._next_job(to_end=True))
 
-    async def _probe_job_end(self) -> Outcome | None:
+    async def _probe_job_end(self) -> Outcome:
         """End a job in the partition `full`, and time until its node receives the next one."""
-        jobs = self._nodes.jobs_on(self._driver.site.full_nodes)
-        if not jobs:
-            return None  # Earlier probes are still waiting on every node.
+        find_jobs = functools.partial(self._nodes.jobs_on, self._driver.site.full_nodes)
+        await self._driver.wait_until(lambda: bool(find_jobs()), "a node on which no earlier probe is waiting")
+        jobs = find_jobs()
         start, launch = time.monotonic(), self._nodes.expect_launch(self._nodes.running[jobs[0]].node)
         self._nodes.end_job(jobs[0])
         self._driver.full_partition_jobs -= 1
@@ -143,9 +141,8 @@ class SteadyLoad:
         command = f"srun --jobid={self._driver.srun_job_id} --overlap -n 1 true"
         return await run(as_user(0, command), self._driver.request_timeout_s)
 
-    async def _emulate_step(self) -> Outcome | None:
-        if not (job_id := self._pick_running_job()):
-            return None
+    async def _emulate_step(self) -> Outcome:
+        job_id = self._next_job(to_end=False)
         start, uid = time.monotonic(), self._nodes.running[job_id].uid
         self._jobs_with_step.add(job_id)  # Ending the job now would fail the step.
         try:

@@ -9,19 +9,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import socket
 import time
 from collections import defaultdict
-from collections.abc import Container, Coroutine
+from collections.abc import Callable, Container, Coroutine
 from typing import Any, NamedTuple
 
-from bench.site_load.rpc import VERSION, RpcClient, read_frame
+from bench.site_load.processes import SiteError
+from bench.site_load.rpc import VERSION, RpcClient, receive
 from bench.site_load.site import CORES, GPUS, MEMORY_MIB, NODE_PORT, Site, has_gpus
 from protocol import messages as wire
 from protocol.auth import Signer
 from protocol.codec import decode_body, pack
 from protocol.constants import BATCH_STEP, NO_VAL, GresFlag, MessageType
 from protocol.exchange import make_reply
-from protocol.frame import RetItem
+from protocol.frame import RetItem, decode_frame
 from protocol.hostlist import expand
 from protocol.messages.gres import GresFound, GresFoundList, plugin_id
 from protocol.schema import Record
@@ -35,6 +37,7 @@ class RunningJob(NamedTuple):
     node: str
     uid: int
     cpus: int
+    name: str
 
 
 class EmulatedNodes:
@@ -42,23 +45,32 @@ class EmulatedNodes:
 
     def __init__(self, site: Site, rpc: RpcClient) -> None:
         self.running: dict[int, RunningJob] = {}
-        self.launches = self.terminations = 0
+        self.launches = self.terminations = self.completions = 0
         self._site, self._rpc, self._start_s = site, rpc, int(time.time())
         self._node_at = {address: name for name, address in site.addresses.items()}
         self._jobs_by_node: defaultdict[str, set[int]] = defaultdict(set)
+        self._unterminated: set[int] = set()
         self._expected_launches: dict[str, asyncio.Future[float]] = {}
         self._report_slots = asyncio.Semaphore(MAX_CONCURRENT_REPORTS)
         self._tasks: set[asyncio.Task[None]] = set()
+        self._failure: BaseException | None = None
+        self._on_completion: Callable[[], None] | None = None
 
     async def listen(self) -> None:
         """Start answering the controller's requests."""
-        self._server = await asyncio.start_server(self._serve, "0.0.0.0", NODE_PORT, backlog=4096)
+        listener = socket.create_server(("0.0.0.0", NODE_PORT), backlog=4096)
+        listener.setblocking(False)
+        asyncio.get_running_loop().add_reader(listener, lambda: self._in_background(self._serve(listener.accept()[0])))
 
-    def resume(self, running: dict[int, RunningJob], start_s: int) -> None:
-        """Continue with the jobs of an earlier run, whose node daemons started at `start_s`."""
-        self.running, self._start_s = running, start_s
-        for job_id, job in running.items():
-            self._jobs_by_node[job.node].add(job_id)
+    def end_jobs_at_launch(self, on_completion: Callable[[], None]) -> None:
+        """End all further jobs at once. `on_completion` is called when the controller has a job's epilog report."""
+        self._on_completion = on_completion
+
+    def raise_failure(self) -> None:
+        """Raise SiteError if the nodes have failed to serve a request or to send a report since the last call."""
+        failure, self._failure = self._failure, None
+        if failure:
+            raise SiteError(f"an emulated node failed: {failure!r}") from failure
 
     @property
     def is_reporting(self) -> bool:
@@ -105,23 +117,37 @@ class EmulatedNodes:
 
     def _in_background(self, coroutine: Coroutine[None, None, None]) -> None:
         self._tasks.add(task := asyncio.create_task(coroutine))
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._reap)
+
+    def _reap(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        self._failure = self._failure or task.exception()
 
     async def _report(self, msg_type: MessageType, body: Record) -> None:
         async with self._report_slots:
             await self._rpc.call(msg_type, body)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _report_epilog(self, job_id: int, node: str, is_first: bool) -> None:
+        await self._report(MessageType.MESSAGE_EPILOG_COMPLETE, wire.EpilogComplete(job_id=job_id, node_name=node))
+        if is_first and self._on_completion:
+            self.completions += 1
+            self._on_completion()
+
+    async def _serve(self, connection: socket.socket) -> None:
         """Answer one request, also on behalf of the nodes that it should be forwarded to."""
-        with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError, OSError):
-            if (frame := await read_frame(reader)).version < VERSION:
+        with connection, contextlib.suppress(OSError):
+            connection.setblocking(False)
+            if not (data := await receive(connection)):
+                return
+            if (frame := decode_frame(data)).version < VERSION:
                 return  # slurmctld uses its oldest protocol version until a node has registered.
             body = decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
-            nodes = [self._node_at[writer.get_extra_info("sockname")[0]]]
+            nodes = [self._node_at[connection.getsockname()[0]]]
             nodes += expand(frame.forward.nodes) if frame.forward else []
             own, *others = (self._handle(node, frame.msg_type, body) for node in nodes)
             signer = Signer(self._rpc.key, 0, 0)
-            writer.write(make_reply(frame, own.msg_type, own.body, signer=signer, now_s=time.time(), ret_list=others))
+            reply = make_reply(frame, own.msg_type, own.body, signer=signer, now_s=time.time(), ret_list=others)
+            await asyncio.get_running_loop().sock_sendall(connection, reply)
 
     def _handle(self, node: str, msg_type: int, body: object) -> RetItem:
         if msg_type == MessageType.REQUEST_PING:
@@ -133,10 +159,10 @@ class EmulatedNodes:
         elif msg_type == MessageType.REQUEST_BATCH_JOB_LAUNCH:
             self._launch(node, body)
         elif isinstance(body, wire.KillJob):
-            self._remove_job(body.step_id.job_id)
+            self._remove_job(job_id := body.step_id.job_id)
             self.terminations += 1
-            epilog = wire.EpilogComplete(job_id=body.step_id.job_id, node_name=node)
-            self._in_background(self._report(MessageType.MESSAGE_EPILOG_COMPLETE, epilog))
+            self._in_background(self._report_epilog(job_id, node, is_first=job_id in self._unterminated))
+            self._unterminated.discard(job_id)
         return RetItem(node, MessageType.RESPONSE_SLURM_RC, 0, wire.ReturnCode())
 
     def _launch(self, node: str, request: Any) -> None:
@@ -147,9 +173,12 @@ class EmulatedNodes:
         cpus = sum(
             count * repeats for count, repeats in zip(request.cpus_per_node, request.cpu_count_reps, strict=True)
         )
-        self.running[request.job_id] = RunningJob(node, request.uid, cpus)
+        self.running[request.job_id] = RunningJob(node, request.uid, cpus, job_name)
         self._jobs_by_node[node].add(request.job_id)
+        self._unterminated.add(request.job_id)
         self.launches += 1
+        if self._on_completion:
+            self.end_job(request.job_id)
 
     def _remove_job(self, job_id: int) -> RunningJob | None:
         if job := self.running.pop(job_id, None):

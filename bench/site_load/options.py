@@ -7,15 +7,23 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from bench.site_load.queries import QUERIES
 
 SIDES = ("slurmctld", "flurm")
-PHASES = (
-    "clients", "wide", "node", "fill", "idle", "requests", "churn", "busy", "account", "reconfigure", "restart",
-    "cancel",
-)  # fmt: skip
-PRESETS = {"all": PHASES, "headline": ("clients", "wide", "fill", "requests", "busy", "restart", "cancel")}
+STAGES = {
+    "throughput": ("clients", "empty", "short"),
+    "site": ("wide", "node", "fill", "idle", "requests", "rest", "burst", "churn", "busy", "account", "reconfigure",
+             "restart"),
+}  # fmt: skip
+"""The phases that share a controller. Each stage starts with an empty state directory and its own slurm.conf."""
+PHASES = tuple(phase for phases in STAGES.values() for phase in phases)
+PRESETS = {"all": PHASES, "headline": ("clients", "empty", "short", "fill", "requests", "burst", "busy")}
+NEED_FILL = {"requests", "rest", "burst", "churn", "busy"}
+LARGE_SITE: dict[str, Any] = {
+    "nodes": 5000, "jobs": 200_000, "copies": 10, "listing_factor": 10.0, "only": "flurm", "phases": ("fill", "busy"),
+}  # fmt: skip
 MIN_NODES, MAX_NODES = 40, 50_000  # The largest GPU job needs four GPU nodes, and all nodes must fit in 127.1.0.0/16.
 
 
@@ -25,17 +33,22 @@ class Options:
 
     nodes: int = 1000
     jobs: int = 20_000
+    copies: int = 1
     users: int = 500
     associations: int = 1500
     mix: str = "site"
     rate: float = 3.0
     seconds: float = 36.0
+    short_seconds: float = 60.0
     probe_interval: float = 0.9
     listing_factor: float = 1.0
     without: Sequence[str] = ()
     controllers: int = 1
     sched_min_interval: Sequence[int] = (2_000_000,)
     scheduler: str = "bf_continue,bf_window=2880,bf_resolution=300,default_queue_depth=1000"
+    throughput_scheduler: str = (
+        "defer,batch_sched_delay=1,sched_min_interval=1000000,default_queue_depth=10000,bf_interval=300"
+    )
     conf: Sequence[str] = ()
     toml: Sequence[str] = ()
     flurm: Path = Path(sys.executable).parent / "flurm"
@@ -43,13 +56,16 @@ class Options:
     phases: Sequence[str] = PHASES
     runs: int = 1
     timeout_factor: float = 1.0
-    backlog_timeout: float | None = None
     output: Path | None = None
-    resume: Path | None = None
     report: Sequence[Path] = ()
     py_spy: Path | None = None
     py_spy_rate: int = 10
     then: str | None = None
+
+    @property
+    def stages(self) -> list[str]:
+        """The stages that have a selected phase."""
+        return [stage for stage, phases in STAGES.items() if set(phases) & set(self.phases)]
 
     def scale_timeout(self, timeout_s: float) -> float:
         """Scale a timeout that suits the default site to the size of this one."""
@@ -64,31 +80,30 @@ class Options:
             f"{self.controllers} FLURM controller{'s' * (self.controllers > 1)}",
             f"`sched_min_interval={self.sched_min_interval[0]}`",
         ]
-        others = "associations mix rate seconds probe_interval listing_factor without scheduler conf toml flurm py_spy"
+        others = """copies associations mix rate seconds short_seconds probe_interval listing_factor without scheduler
+            throughput_scheduler conf toml flurm py_spy"""
         for name in others.split():
             if (value := getattr(self, name)) and value != getattr(Options, name):
                 text = ", ".join(value) if isinstance(value, list | tuple) else value
                 parts.append(f"`--{name.replace('_', '-')} {text}`")
-        return ", ".join(parts + ["resumed"] * bool(self.resume))
+        return ", ".join(parts)
 
 
 def parse_options(argv: Sequence[str]) -> Options:
     """Parse the command line, or exit with a usage message."""
     parser = _build_parser()
-    options = Options(**vars(parser.parse_args(argv)))
+    given = vars(parser.parse_args(argv))
+    options = Options(**(LARGE_SITE if given.pop("large", False) else {}) | given)
     if not MIN_NODES <= options.nodes <= MAX_NODES:
         parser.error(f"--nodes must be between {MIN_NODES} and {MAX_NODES}")
-    for name in ("jobs", "users", "rate", "seconds", "probe_interval", "listing_factor", "runs", "timeout_factor"):
+    positive = "jobs copies users rate seconds short_seconds probe_interval listing_factor runs timeout_factor"
+    for name in positive.split():
         if getattr(options, name) <= 0:
             parser.error(f"--{name.replace('_', '-')} must be positive")
-    if "fill" not in options.phases and {"requests", "churn", "busy", "cancel"} & set(options.phases):
-        parser.error("the phases requests, churn, busy and cancel need the phase fill")
     if options.sched_min_interval[1:] and options.phases[-1] != "busy":
-        parser.error("with several values of --sched-min-interval, the last phase must be busy: use --phases fill,busy")
-    if options.resume and (options.only, options.controllers, options.phases[0]) != ("flurm", 1, "fill"):
-        parser.error("--resume needs --only flurm, one controller, and --phases that begin with fill")
-    if options.resume and not (options.resume / "raft").is_dir():
-        parser.error(f"--resume: {options.resume} is not a controller's state directory")
+        parser.error("with several values of --sched-min-interval, the last phase must be busy: use --phases busy")
+    if options.copies > 1 and (options.only, options.controllers) != ("flurm", 1):
+        parser.error("--copies needs --only flurm and one controller")
     if options.py_spy and not options.output:
         parser.error("--py-spy needs --output")
     if options.output and options.output.exists():
@@ -100,7 +115,7 @@ def _phase_list(text: str) -> list[str]:
     names = PRESETS.get(text) or text.split(",")
     if unknown := set(names) - set(PHASES):
         raise argparse.ArgumentTypeError(f"unknown phase: {', '.join(sorted(unknown))}")
-    return [phase for phase in PHASES if phase in names]
+    return [phase for phase in PHASES if phase in names or (phase == "fill" and NEED_FILL & set(names))]
 
 
 def _integer_list(text: str) -> list[int]:
@@ -120,11 +135,14 @@ def _build_parser() -> argparse.ArgumentParser:
     add = parser.add_argument_group("workload").add_argument
     add("--nodes", type=int, help=f"64-core nodes, a tenth of them with GPUs (default: {Options.nodes})")
     add("--jobs", type=int, help=f"jobs in the backlog; an array counts once (default: {Options.jobs})")
+    add("--copies", type=int, metavar="N", help="submit 1/N of the backlog, and copy the rest in FLURM's stored state")
+    add("--large", action="store_true", help="FLURM alone with 5,000 nodes and 200,000 jobs, in the phase busy")
     add("--users", type=int, help=f"number of users (default: {Options.users})")
     add("--associations", type=int, help=f"number of user associations (default: {Options.associations})")
     add("--mix", choices=("site", "round", "uniform"), help="variety of the jobs, from most (default) to none")
     add("--rate", type=float, help=f"submissions, job ends and emulated steps per second (default: {Options.rate})")
     add("--seconds", type=float, help=f"duration of the phase busy; churn takes half (default: {Options.seconds})")
+    add("--short-seconds", type=float, help=f"duration of the phase short (default: {Options.short_seconds})")
     add("--probe-interval", type=float, help=f"seconds between latency samples (default: {Options.probe_interval})")
     add("--listing-factor", type=float, help="multiply the intervals of the queries that list the whole queue")
     add("--without", action="append", choices=QUERIES, metavar="QUERY", help="omit a query: %(choices)s")
@@ -139,6 +157,10 @@ def _build_parser() -> argparse.ArgumentParser:
         help=f"slurmctld repeats the phase busy for each further value (default: {Options.sched_min_interval[0]})",
     )
     add("--scheduler", help=f"the other SchedulerParameters (default: {Options.scheduler})")
+    add(
+        "--throughput-scheduler",
+        help=f"all SchedulerParameters of {','.join(STAGES['throughput'])} (default: {Options.throughput_scheduler})",
+    )
     add("--conf", action="append", metavar="LINE", help="add a line to slurm.conf")
     add("--toml", action="append", metavar="LINE", help="add a line to flurm.toml")
     add("--flurm", type=_absolute_path, metavar="PATH", help="the flurm program (default: that of this Python)")
@@ -147,9 +169,7 @@ def _build_parser() -> argparse.ArgumentParser:
     add("--phases", type=_phase_list, help=f"all (default), headline, or some of {','.join(PHASES)}")
     add("--runs", type=int, help="repeat the benchmark and report medians")
     add("--timeout-factor", type=float, help="multiply all timeouts, which already grow with the site")
-    add("--backlog-timeout", type=float, metavar="SECONDS", help="stop submitting the backlog after this time")
     add("--output", type=_absolute_path, metavar="DIR", help="keep everything in a new directory that all can reach")
-    add("--resume", type=_absolute_path, metavar="DIR", help="fill from OUTPUT/run1/flurm/ctl1 of a run of this size")
     add("--report", type=Path, nargs="+", metavar="DIR", help="only report on the results saved in these directories")
     add("--py-spy", type=_absolute_path, metavar="PATH", help="profile each phase of FLURM with this py-spy")
     add("--py-spy-rate", type=int, metavar="HZ", help=f"samples per second (default: {Options.py_spy_rate})")

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from bench.site_load.copies import copy_backlog
 from bench.site_load.driver import Driver
 from bench.site_load.isolation import without_delayed_acks
 from bench.site_load.load import FULL_PARTITION_JOBS, SteadyLoad
 from bench.site_load.processes import SiteError, as_user, memory_mib, run, threads_cpu_s, total_cpu_s, total_pss_mib
-from bench.site_load.site import CORES, MAX_MINUTES
-from bench.site_load.workload import Job, generate_batches
+from bench.site_load.queries import REST_QUERY
+from bench.site_load.site import CORES
+from bench.site_load.workload import Job, generate_batches, running_jobs
 
-BACKLOG_CLIENTS, BURST_CLIENTS = 32, 8
-CLIENT_SAMPLES = 9
+FILL_CLIENTS = 32
+CLIENT_SAMPLES = 21
+MEMORY_INTERVAL_S = 0.5
 IDLE_S = 30  # One round of backfill and of heartbeats.
 SBATCH_SLEEP = "sbatch --parsable -p real -t 999 -o /dev/null --wrap 'exec sleep 99999'"
 
@@ -42,19 +44,18 @@ async def setup(driver: Driver) -> None:
     await side.retry("""sh -c 'scontrol show node real | grep -q "OS=Linux [0-9]"'""")
     # A node that was pinged before it registered counts as not responding.
     await asyncio.gather(*map(driver.nodes.register, await driver.unresponsive_nodes()))
-    driver.record("memory", memory_mib(side.pid), "MiB")
+    driver.record("memory", side.controller_memory_mib(), "MiB")
 
 
 async def clients(driver: Driver) -> None:
-    """Time each side's own squeue and sbatch on an empty queue."""
-    await driver.wait_until_idle(2)
+    """Time each side's own squeue and sbatch on an empty queue. No shell or other program runs before them."""
+    directory = await driver.side.install_clients()
+    await driver.wait_until_idle()
     for name, arguments in (("squeue", ""), ("sbatch", "-H -J held --wrap true")):
-        command, before = f"{driver.side.program_prefix} {name} {arguments}", os.times()
-        outcomes = [await run(command, driver.request_timeout_s) for _ in range(CLIENT_SAMPLES)]
-        after = os.times()
-        cpu_s = after.children_user + after.children_system - before.children_user - before.children_system
-        driver.record_percentiles(name, outcomes)
-        driver.record(f"{name}, client CPU", cpu_s * 1000 / CLIENT_SAMPLES, "ms")
+        command = f"{directory / name} {arguments}"
+        first, *others = [await run(command, driver.request_timeout_s) for _ in range(1 + CLIENT_SAMPLES)]
+        driver.record(f"{name}, first", first.seconds * 1000, "ms", first.error)
+        driver.record_percentiles(name, others)
     await driver.side.retry("scancel -n held")
 
 
@@ -67,9 +68,8 @@ async def wide(driver: Driver) -> None:
             raise SiteError("the job on all nodes did not start")
     with driver.timed("job end"):
         nodes.end_job(*nodes.running)
-        if not await driver.wait_until(lambda: nodes.terminations >= count, driver.request_timeout_s, 0.01):
-            raise SiteError(f"only {nodes.terminations} of {count} nodes were told to terminate the job")
-        await driver.wait_until(lambda: not nodes.is_reporting, driver.request_timeout_s, 0.01)
+        await driver.wait_until(lambda: nodes.terminations >= count, "all nodes to be told to end the job", 0.01)
+        await driver.wait_until(lambda: not nodes.is_reporting, "the epilog reports to be accepted", 0.01)
         await driver.side.retry("""sh -c 'jobs=$(squeue -h -p wide) && [ -z "$jobs" ]'""", interval_s=0.02)
 
 
@@ -85,57 +85,54 @@ async def node(driver: Driver) -> None:
 
 
 async def fill(driver: Driver) -> None:
-    """Fill the nodes, queue the backlog, and time a burst of submissions into the full queue."""
+    """Start the same jobs on the same nodes until no core is free, and queue the backlog behind them."""
     side, nodes, options = driver.side, driver.nodes, driver.options
-    settle_s = 45 * options.timeout_factor * options.nodes / 1000  # slurmctld may need a backfill cycle.
     driver.srun_job_id = int(await side.retry(as_user(0, SBATCH_SLEEP)))
+    jobs = running_jobs(driver.site)
+    driver.expected_launches = nodes.launches + len(driver.site.full_nodes) + len(jobs)
+    with driver.timed("filling the nodes"):
+        await _submit_concurrently(driver, ([job] for job in jobs))
+        await driver.wait_until(lambda: nodes.utilization_percent() == 100, "the jobs that fill the nodes to start")
     await driver.submit_to_full_partition(FULL_PARTITION_JOBS)
-
-    # The first jobs fit and are submitted in order, so that both sides begin with nearly the same running jobs.
-    batches, free_cpus = generate_batches(driver.site, seed=1), 0.8 * CORES * len(driver.site.cpu_nodes)
-    with driver.timed("first jobs"):
-        while free_cpus > 0:
-            await driver.submit(batch := next(batches))
-            free_cpus -= sum(job.cpus for job in batch if not (job.gpus or job.is_chained))
-        await driver.wait_until(lambda: nodes.utilization_percent() > 60, settle_s)
+    await driver.wait_until(lambda: nodes.launches >= driver.expected_launches, "the partition `full` to fill")
     await side.retry(f"sh -c 'squeue -h -t R -j {driver.srun_job_id} | grep -q .'")
-
-    # A low MaxTime keeps the schedulers away from the growing backlog, which saves both sides minutes.
-    for partition in MAX_MINUTES:
-        await side.retry(f"scontrol update PartitionName={partition} MaxTime=1")
-    timeout_s = options.backlog_timeout or options.scale_timeout(180)
-    count = await _submit_concurrently(driver, "backlog", batches, options.jobs, BACKLOG_CLIENTS, timeout_s)
-    error = f"cut short at {count:,} of {options.jobs:,} jobs after {timeout_s:g} s" if count < options.jobs else ""
-    driver.record("backlog", count, "jobs", error)
-    for partition, minutes in MAX_MINUTES.items():
-        await side.retry(f"scontrol update PartitionName={partition} MaxTime={minutes}")
-
-    await _submit_concurrently(driver, "burst", batches, max(options.jobs // 40, 1), BURST_CLIENTS, 5)
-    driver.record("distinct resource requests", len(driver.resource_requests))
-    await driver.wait_until(lambda: nodes.utilization_percent() > 85, settle_s)
-    await driver.wait_until_idle(4, window_s=1)
     driver.record("running jobs", len(nodes.running))
-    driver.record("utilization", nodes.utilization_percent(), "%")
-    driver.record("memory", memory_mib(side.pid), "MiB")
+
+    driver.job_ids.clear()
+    with driver.timed("submitting the backlog"):
+        await _submit_concurrently(driver, _take(generate_batches(driver.site, seed=1), options.jobs // options.copies))
+    if options.copies > 1:
+        await _multiply_backlog(driver)
+    driver.record("backlog", len(driver.job_ids), "jobs")
+    driver.record("distinct resource requests", len(driver.resource_requests))
+    driver.require_no_further_starts()
+    driver.record("memory", side.controller_memory_mib(), "MiB")
 
 
-async def _submit_concurrently(
-    driver: Driver, label: str, batches: Iterator[list[Job]], count: int, client_count: int, duration_s: float
-) -> int:
-    """Submit whole batches until `count` jobs or `duration_s` is reached, and return the number of jobs."""
-    start, cpu_s, submitted = time.monotonic(), driver.side.controller_cpu_s(), 0
+def _take(batches: Iterator[list[Job]], count: int) -> Iterator[list[Job]]:
+    """Yield batches with `count` jobs in all."""
+    while count > 0:
+        yield (batch := next(batches)[:count])
+        count -= len(batch)
 
+
+async def _submit_concurrently(driver: Driver, batches: Iterator[Sequence[Job]]) -> None:
     async def run_client() -> None:
-        nonlocal submitted
-        while submitted < count and time.monotonic() < start + duration_s:
-            submitted += len(batch := next(batches))
+        for batch in batches:
             await driver.submit(batch)
 
-    await asyncio.gather(*(run_client() for _ in range(client_count)))
-    driver.record(f"{label}, rate", submitted / (time.monotonic() - start), "/s")
-    cpu_ms = (driver.side.controller_cpu_s() - cpu_s) * 1000
-    driver.record(f"{label}, controller CPU per job", cpu_ms / max(submitted, 1), "ms")
-    return submitted
+    await asyncio.gather(*(run_client() for _ in range(FILL_CLIENTS)))
+
+
+async def _multiply_backlog(driver: Driver) -> None:
+    """Restart FLURM with copies of the backlog, and wait until it has evaluated the whole queue once."""
+    side, start = driver.side, time.monotonic()
+    side.kill_controllers()
+    driver.job_ids += copy_backlog(driver.site, side.directory / "ctl1", driver.job_ids)
+    driver.record("copying the backlog", time.monotonic() - start, "s")
+    await side.start_controllers()
+    with driver.timed("first backfill cycle"):
+        await side.retry("""sh -c 'sdiag | grep -q "Last cycle when: .*[0-9]"'""", interval_s=2)
 
 
 async def idle(driver: Driver) -> None:
@@ -149,26 +146,30 @@ async def idle(driver: Driver) -> None:
 
 
 async def requests(driver: Driver) -> None:
-    """Measure the CPU time of each query alone: the first time, and the cheapest of up to three repetitions."""
-    side, threads = driver.side, await driver.side.scheduler_threads()
-    await driver.wait_until_idle(20, window_s=1)  # Work that the backlog has caused must not count for a query.
+    """Measure the CPU time of each query alone: the first time, and the cheapest of three repetitions."""
+    threads = await driver.side.scheduler_threads()
+    with driver.timed("settling"):  # Work that the backlog has caused must not count for a query.
+        await driver.wait_until_idle(window_s=1)
     for name in driver.query_names():
-        start, helpers_s = time.monotonic(), side.helpers_cpu_s()
-        cpu_ms, error = await _query_cpu_ms(driver, name, threads)
-        driver.record(f"{name}, first, controller CPU", cpu_ms, "ms", error)
-        if name == "REST jobs":
-            for label, cpu_s in side.helpers_cpu_s().items():
-                driver.record(f"{name}, first, {label} CPU", (cpu_s - helpers_s[label]) * 1000, "ms", error)
-            continue  # It takes many seconds, and the phase `busy` repeats it.
-        repeats = [await _query_cpu_ms(driver, name, threads)]
-        while len(repeats) < 3 and time.monotonic() < start + 2:
-            repeats.append(await _query_cpu_ms(driver, name, threads))
-        costs_ms, errors = zip(*repeats, strict=True)
-        driver.record(f"{name}, repeated, controller CPU", min(costs_ms), "ms", next(filter(None, errors), ""))
+        if name != REST_QUERY:
+            costs_ms, errors = zip(*[await _query_cpu_ms(driver, name, threads) for _ in range(4)], strict=True)
+            driver.record(f"{name}, first, controller CPU", costs_ms[0], "ms", errors[0])
+            driver.record(f"{name}, repeated, controller CPU", min(costs_ms[1:]), "ms", max(errors[1:]))
+
+
+async def rest(driver: Driver) -> None:
+    """Measure the CPU time of the first listing of all jobs through REST, which takes slurmrestd half a minute."""
+    side, threads = driver.side, await driver.side.scheduler_threads()
+    await driver.wait_until_idle(window_s=1)
+    helpers_s = side.helpers_cpu_s()
+    cpu_ms, error = await _query_cpu_ms(driver, REST_QUERY, threads)
+    driver.record("CPU, controller", cpu_ms, "ms", error)
+    for label, cpu_s in side.helpers_cpu_s().items():
+        driver.record(f"CPU, {label}", (cpu_s - helpers_s[label]) * 1000, "ms", error)
 
 
 async def _query_cpu_ms(driver: Driver, name: str, scheduler_threads: list[int]) -> tuple[float, str]:
-    """Return the controller's CPU time during a query, without that of scheduling, and the query's error."""
+    """Return the CPU time of the controller's processes during a query, without scheduling, and the query's error."""
 
     def read_cpu_s() -> float:
         # The kernel updates a running thread's time at each tick. A tick between two readings would distort the result.
@@ -181,7 +182,7 @@ async def _query_cpu_ms(driver: Driver, name: str, scheduler_threads: list[int])
     await asyncio.sleep(0.1)
     cpu_s = read_cpu_s()
     if error := (await driver.query(name)).error:
-        await driver.wait_until_idle(10)  # The controller may still be working on it.
+        await driver.wait_until_idle()  # The controller may still be working on it.
     return max(read_cpu_s() - cpu_s, 0) * 1000, error
 
 
@@ -192,23 +193,26 @@ async def churn(driver: Driver) -> None:
 
 async def busy(driver: Driver) -> None:
     """Submit and end jobs at a steady rate while steps run and users poll."""
-    side = driver.side
-    await SteadyLoad(driver, driver.options.seconds, is_busy=True).run()
+    side, memory_samples_mib = driver.side, list[float]()
+    load = asyncio.create_task(SteadyLoad(driver, driver.options.seconds, is_busy=True).run())
+    while not load.done():  # A child may exit before its peak could be read.
+        memory_samples_mib.append(await asyncio.to_thread(side.controller_memory_mib))
+        await asyncio.wait([load], timeout=MEMORY_INTERVAL_S)
+    await load
     # The default load lasts longer than bf_interval, so each side has backfilled the full queue by now.
     starts = (await side.retry("squeue -h -t PD -o %S")).split()
     driver.record("pending jobs", len(starts))
     driver.record("jobs with an expected start", sum(start[0].isdigit() for start in starts))
     driver.record("nodes not responding", len(await driver.unresponsive_nodes()))
-    driver.record("memory", memory_mib(side.pid), "MiB")
-    driver.record("peak memory, controller", memory_mib(side.pid, "VmHWM"), "MiB")
-    driver.record("peak memory, controller's children", driver.children_peak_mib, "MiB")
+    driver.record("peak memory, controller", max(memory_samples_mib), "MiB")
+    driver.record("peak resident memory, main process", memory_mib(side.pid, "VmHWM"), "MiB")
     if slurmrestd := side.daemons.get("slurmrestd"):
         driver.record("peak memory, slurmrestd", memory_mib(slurmrestd.pid, "VmHWM"), "MiB")
 
 
 async def account(driver: Driver) -> None:
     """Time an accounting change that affects no job, and the job listing after it."""
-    await driver.wait_until_idle(3)
+    await driver.wait_until_idle()
     with driver.timed("new account, then squeue"):
         await driver.side.retry("sacctmgr -i add account new")
         await driver.side.retry(as_user(0, "squeue"))
@@ -216,11 +220,11 @@ async def account(driver: Driver) -> None:
 
 async def reconfigure(driver: Driver) -> None:
     """Time `scontrol reconfigure` and the first job start after it."""
-    await driver.wait_until_idle(3)
+    await driver.wait_until_idle()
     start, cpu_s = time.monotonic(), driver.side.controller_cpu_s()
     reply = await run("scontrol reconfigure", driver.request_timeout_s)
     launch = await driver.time_start(driver.probe_job("debug"), since=start)
-    await driver.wait_until_idle(5)
+    await driver.wait_until_idle()
     driver.record("reply", reply.seconds, "s", reply.error)
     driver.record("first job start", launch.seconds, "s", launch.error)
     driver.record("controller CPU", driver.side.controller_cpu_s() - cpu_s, "s")
@@ -237,25 +241,12 @@ async def restart(driver: Driver) -> None:
     driver.record("controller CPU", driver.side.controller_cpu_s(), "s")
 
 
-async def cancel(driver: Driver) -> None:
-    """Cancel pending jobs for up to 15 seconds. Slurm 22.05's scancel sends one RPC per job."""
-    side, list_pending = driver.side, "squeue -h -t PD -o %i"
-    pending, cpu_s = (await side.retry(list_pending)).count("\n"), side.controller_cpu_s()
-    outcome = await run("scancel -t PD", duration_s := 15 * driver.options.timeout_factor)
-    cpu_s = side.controller_cpu_s() - cpu_s
-    cancelled = pending - (await side.retry(list_pending)).count("\n")
-    if cancelled <= 0:
-        raise SiteError(f"no job was cancelled: {outcome.error}")
-    driver.record("jobs", cancelled)
-    driver.record("rate", cancelled / outcome.seconds, "/s", outcome.error if outcome.seconds < duration_s else "")
-    driver.record("controller CPU per job", cpu_s * 1000 / cancelled, "ms")
-
-
 async def repeat_busy(driver: Driver, sched_min_interval: int) -> None:
     """Reconfigure the controller with another `sched_min_interval`, and repeat the phase `busy`."""
     driver.side.write_slurm_config(sched_min_interval)
     await driver.side.retry("scontrol reconfigure")
     await driver.side.retry(f"sh -c 'scontrol show config | grep -qw sched_min_interval={sched_min_interval}'")
-    await driver.time_start(driver.probe_job("debug"))
-    await driver.wait_until(lambda: not driver.nodes.is_reporting, driver.request_timeout_s)
+    if (await driver.time_start(driver.probe_job("debug"))).error:
+        raise SiteError("no job started after the reconfiguration")
+    await driver.wait_until(lambda: not driver.nodes.is_reporting, "the nodes' registrations to be accepted")
     await busy(driver)

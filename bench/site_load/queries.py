@@ -13,6 +13,7 @@ class Query(NamedTuple):
     lists_all_jobs: bool = False
 
 
+REST_QUERY = "REST jobs"
 QUERIES = {
     "squeue": Query(5, "squeue", lists_all_jobs=True),
     "squeue -u": Query(0.5, "squeue -u {user}"),
@@ -23,6 +24,6 @@ QUERIES = {
     "sshare": Query(15, "sshare"),
     "sacct": Query(5, "sacct"),
     "sbatch --test-only": Query(30, "sbatch --test-only -N 4 --exclusive -t 60 --wrap true"),
-    "REST jobs": Query(60, lists_all_jobs=True),
+    REST_QUERY: Query(60, lists_all_jobs=True),
     "metrics": Query(15),
 }

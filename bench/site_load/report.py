@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import statistics
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from bench.site_load.options import SIDES
-from bench.site_load.results import BACKLOG_ROW, Measurement, RunResults
+from bench.site_load.options import LARGE_SITE, SIDES, Options
+from bench.site_load.results import Measurement, RunResults
 
 
 class Target(NamedTuple):
@@ -22,34 +23,36 @@ class Target(NamedTuple):
         return f"{'≥' if self.is_minimum else '≤'} {self.limit:g}{'%' * self.is_percentage}"
 
 
-def _latency_targets(label: str) -> list[Target]:
-    return [Target(f"busy: {label}, p50", 0.1), Target(f"busy: {label}, p99", 0.3)]
-
-
+LATENCIES = {"job end to next start": "Job end to next start", "submission to start": "Submission to start"}
+LARGE_SITE_LIMIT = 3
+"""The limit on the large site's median start latency, as a multiple of FLURM's on the default site."""
 HEADLINE = {
-    "Job end to next start, p50 / p99": _latency_targets("job end to next start"),
-    "Submission to start on an idle node, p50 / p99": _latency_targets("submission to start"),
-    "Pending jobs with an expected start": [Target("busy: jobs with an expected start", 1, is_minimum=True)],
-    "Submissions into the full queue": [Target("fill: burst, rate", 1, is_minimum=True)],
-    "`sbatch`, p99": [Target("busy: sbatch, p99", 0.1)],
-    "First `squeue`, controller CPU": [Target("requests: squeue, first, controller CPU", 2)],
-    "`squeue -u` / `sinfo` / `sprio` / `sshare`, controller CPU": [
-        Target(f"requests: {query}, repeated, controller CPU", 2) for query in ("squeue -u", "sinfo", "sprio", "sshare")
+    "Submissions into the full queue, 8 clients": [Target("burst: submissions, rate", 1.2, is_minimum=True)],
+    "Submissions into an empty queue, 8 clients": [Target("empty: submissions, rate", 0.9, is_minimum=True)],
+    "Cancellations, 8 clients": [Target("burst: cancellations, rate", 1, is_minimum=True)],
+    "Short jobs completed": [Target("short: jobs, rate", 1, is_minimum=True)],
+    "First `squeue` / `sprio` / `sinfo`, controller CPU": [
+        Target(f"requests: {query}, first, controller CPU", 1) for query in ("squeue", "sprio", "sinfo")
     ],
-    "First REST `/jobs`, controller CPU": [Target("requests: REST jobs, first, controller CPU", 2)],
-    "End of a job on all nodes": [Target("wide: job end", 1)],
-    "`kill -9` to first job start": [Target("restart: first job start", 1)],
-    "Cancellations": [Target("cancel: rate", 1, is_minimum=True)],
-    "Peak memory of the controller": [Target("busy: peak memory, controller", 1.5)],
-    "Own `squeue` / `sbatch`, whole command": [Target(f"clients: {name}, p50", 6) for name in ("squeue", "sbatch")],
+    "`sshare`, controller CPU": [Target("requests: sshare, repeated, controller CPU", 3)],
+    "Own `squeue` / `sbatch`, whole command": [Target("clients: squeue, p50", 1.5), Target("clients: sbatch, p50", 2)],
+    **{
+        f"{label}, p50 / p99": [Target(f"busy: {name}, p50", 0.02), Target(f"busy: {name}, p99", 0.3)]
+        for name, label in LATENCIES.items()
+    },
+    "Peak memory of the controller's processes": [Target("busy: peak memory, controller", 2.5)],
+    "Pending jobs with an expected start": [Target("busy: jobs with an expected start", 1, is_minimum=True)],
+    "`sbatch` under load, p99": [Target("busy: sbatch, p99", 0.1)],
     "Utilization": [Target("busy: utilization", 95, is_minimum=True, is_percentage=True)],
 }
+OTHER_PHASES = {
+    "End of a job on all nodes": [Target("wide: job end", 1)],
+    "`kill -9` to first job start": [Target("restart: first job start", 1)],
+}
+"""Targets that are shown only if their phase has run."""
 WITHOUT_TARGET = {
+    "Controller CPU per short job": ["short: jobs, CPU per job, controller"],
     "`srun true` in a running job, p50 / p99": ["busy: srun, p50", "busy: srun, p99"],
-    "First REST `/jobs`, CPU of `slurmrestd`": ["requests: REST jobs, first, slurmrestd CPU"],
-    "First REST `/jobs`, CPU of the controller's children": ["requests: REST jobs, first, controller's children CPU"],
-    "Peak memory of `slurmrestd`": ["busy: peak memory, slurmrestd"],
-    "Peak memory of the controller's children": ["busy: peak memory, controller's children"],
 }
 
 
@@ -69,11 +72,14 @@ def ratio_of(runs: Sequence[RunResults], row: str) -> float | None:
     return flurm.value / slurm.value if slurm and flurm and slurm.value else None
 
 
+def _has_failed(runs: Sequence[RunResults], row: str) -> bool:
+    # The phases after a failed `setup` or `fill` are unfinished too.
+    return any({row, row.partition(":")[0]} & run.errors().keys() for run in runs)
+
+
 def verdict(runs: Sequence[RunResults], target: Target) -> str:
     """Return "yes" or "no", "failed" if any run had an error that affects the row, or "-" if a figure is missing."""
-    phase = target.row.partition(":")[0]
-    causes = {target.row, phase} | (set() if phase in ("clients", "wide") else {"fill", BACKLOG_ROW})
-    if any(causes & run.errors().keys() for run in runs):
+    if _has_failed(runs, target.row):
         return "failed"
     slurm, flurm = (median_of(runs, side, target.row) for side in SIDES)
     reference = Measurement(1) if target.is_percentage else slurm
@@ -103,30 +109,53 @@ def format_cell(measurements: Sequence[Measurement | None]) -> str:
 
 def headline_table(runs: Sequence[RunResults]) -> str:
     """Return the headline figures with their ratios, targets and verdicts."""
-    lines = []
-    for label, targets in HEADLINE.items():
+    lines, measured = [], {row for run in runs for row in run.rows}
+    others = {label: targets for label, targets in OTHER_PHASES.items() if targets[0].row in measured}
+    for label, targets in (HEADLINE | others).items():
         figures = _compare(runs, [target.row for target in targets])
         lines.append([label, *figures, _join(map(str, targets)), _join(verdict(runs, target) for target in targets)])
     lines += [[label, *_compare(runs, rows), "", ""] for label, rows in WITHOUT_TARGET.items()]
     return _table(["Measurement", "slurmctld", "FLURM", "Ratio", "Target", "Met"], lines)
 
 
+def large_site_table(default: Sequence[RunResults], large: Sequence[RunResults]) -> str:
+    """Compare FLURM's start latency on the large site with that on the default site, and tell if squeue answered."""
+    lines = []
+    for name, label in LATENCIES.items():
+        row = f"busy: {name}, p50"
+        before, after = median_of(default, "flurm", row), median_of(large, "flurm", row)
+        ratio = after.value / before.value if before and after else None
+        met = "-" if ratio is None else "yes" if ratio <= LARGE_SITE_LIMIT else "no"
+        met = "failed" if _has_failed([*(run for run in default if run.side == "flurm"), *large], row) else met
+        figures = format_cell([before]), format_cell([after]), format_number(ratio)
+        lines.append([f"{label}, p50", *figures, f"≤ {LARGE_SITE_LIMIT}", met])
+    before, after = (median_of(runs, "flurm", "busy: squeue, p99") for runs in (default, large))
+    met = "yes" if after and not after.error else "no"
+    lines.append(["Slowest `squeue`", format_cell([before]), format_cell([after]), "", "answers", met])
+    return _table(["Measurement", "Default site", "Large site", "Ratio", "Target", "Met"], lines)
+
+
 def format_report(runs: Sequence[RunResults]) -> str:
     """Return the tables and errors for each group of runs that have the same settings."""
-    sections = []
+    sections, large_settings = [], Options(**LARGE_SITE).describe()
+    default = [run for run in runs if run.settings == Options().describe()]
     for settings in dict.fromkeys(run.settings for run in runs):
         group = [run for run in runs if run.settings == settings]
         rows = dict.fromkeys(row for run in group for row in run.rows)
-        counts = " and ".join(f"{sum(run.side == side for run in group)} of {side}" for side in SIDES)
+        counts = " and ".join(f"{_count_runs(group, side)} of {side}" for side in SIDES)
         elections = [item.value for run in group for row, item in run.rows.items() if row.endswith(": elections")]
         sections += [
             _table(["Measurement", "slurmctld", "FLURM", "Ratio"], [[row, *_compare(group, [row])] for row in rows]),
             f"Site: {settings}.\nRuns: {counts}. Figures are medians over runs, and n counts the samples of all runs.",
-            headline_table(group),
+            large_site_table(default, group) if settings == large_settings else headline_table(group),
             f"Unplanned elections in all runs: {sum(elections):.0f}" if elections else "",
             "\n".join(f"- Failed: {run.side}, {key}: {error}" for run in group for key, error in run.errors().items()),
         ]
     return "\n\n".join(filter(None, sections))
+
+
+def _count_runs(runs: Sequence[RunResults], side: str) -> int:
+    return max(Counter(run.stage for run in runs if run.side == side).values(), default=0)
 
 
 def _compare(runs: Sequence[RunResults], rows: Sequence[str]) -> list[str]:

@@ -12,7 +12,6 @@ import msgspec
 from bench.site_load.processes import Outcome
 
 FILE_NAME = "results.json"
-BACKLOG_ROW = "fill: backlog"
 
 
 class Measurement(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -25,7 +24,7 @@ class Measurement(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class RunResults(msgspec.Struct):
-    """The results of one side in one run.
+    """The results of one side in one stage of one run.
 
     The keys of `rows` have the form "phase: label". `unfinished` gives the reason for each phase that has not
     completed. It starts with all phases, so that the file is also correct if the driver is killed.
@@ -35,6 +34,7 @@ class RunResults(msgspec.Struct):
     settings: str
     unfinished: dict[str, str] = {}
     rows: dict[str, Measurement] = {}
+    stage: str = "site"
 
     def errors(self) -> dict[str, str]:
         """Return the errors by phase or row."""

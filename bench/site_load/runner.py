@@ -10,10 +10,10 @@ import signal
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from bench.site_load import phases, resume
+from bench.site_load import phases, throughput
 from bench.site_load.driver import Driver
 from bench.site_load.isolation import set_up_namespaces
-from bench.site_load.options import Options
+from bench.site_load.options import STAGES, Options
 from bench.site_load.results import load_results
 from bench.site_load.sides import Flurm, Slurm
 from bench.site_load.site import Site
@@ -21,17 +21,14 @@ from bench.site_load.site import Site
 Phase = Callable[[Driver], Awaitable[None]]
 
 
-def plan_phases(side: str, options: Options) -> dict[str, Phase]:
-    """Return the phases that a side runs, in order."""
-    plan: dict[str, Phase] = {}
-    for name in ("setup", *options.phases):
-        plan[name] = getattr(phases, name)
+def plan_phases(side: str, stage: str, options: Options) -> dict[str, Phase]:
+    """Return the phases that a side runs in a stage, in order."""
+    plan: dict[str, Phase] = {"setup": phases.setup}
+    for name in filter(STAGES[stage].__contains__, options.phases):
+        plan[name] = getattr(phases, name, None) or getattr(throughput, name)
         if (name, side) == ("busy", "slurmctld"):
             for value in options.sched_min_interval[1:]:
                 plan[f"busy@{value}"] = functools.partial(phases.repeat_busy, sched_min_interval=value)
-    if options.resume:
-        del plan["setup"]
-        plan["fill"] = resume.settle
     return plan
 
 
@@ -68,7 +65,7 @@ async def _profiling(driver: Driver) -> AsyncIterator[None]:
     if not options.py_spy or not isinstance(side, Flurm) or driver.phase == "restart":
         yield
         return
-    arguments = f"--gil --nonblocking -r {options.py_spy_rate} -f raw -o {driver.phase}.stacks -p {side.pid}"
+    arguments = f"--gil --nonblocking --threads -r {options.py_spy_rate} -f raw -o {driver.phase}.stacks -p {side.pid}"
     profiler = side.spawn("py-spy", f"{options.py_spy} record {arguments}")
     try:
         yield
@@ -80,19 +77,18 @@ async def _profiling(driver: Driver) -> AsyncIterator[None]:
 async def run_side(driver: Driver) -> None:
     """Start the daemons and run all phases. A failed phase ends the run only if the others depend on it."""
     side, options, results = driver.side, driver.options, driver.results
-    timeout_s = options.scale_timeout(300) + options.seconds + (options.backlog_timeout or 0)
+    timeout_s = options.scale_timeout(300) + options.seconds + options.short_seconds
     await driver.nodes.listen()
     side.write_slurm_config(options.sched_min_interval[0])
     await side.prepare()
-    if options.resume:
-        resume.load_saved_site(driver, options.resume)
     await asyncio.wait_for(side.start_controllers(), timeout_s)
-    sampler, elections = asyncio.create_task(driver.sample_children_memory()), ElectionCounter(driver)
-    for name, phase in plan_phases(results.side, options).items():
+    elections = ElectionCounter(driver)
+    for name, phase in plan_phases(results.side, results.stage, options).items():
         driver.phase = name
         try:
             async with elections.counting(), _profiling(driver), asyncio.timeout(timeout_s):
                 await phase(driver)
+            driver.nodes.raise_failure()
             del results.unfinished[name]
         except Exception as error:
             traceback.print_exc()
@@ -100,7 +96,6 @@ async def run_side(driver: Driver) -> None:
         results.save(side.directory)
         if name in ("setup", "fill") and name in results.unfinished:
             break
-    sampler.cancel()
     if options.then:
         env = os.environ | {"CONTROLLER_PID": str(side.pid)}
         await (await asyncio.create_subprocess_shell(options.then, env=env)).wait()
@@ -109,8 +104,9 @@ async def run_side(driver: Driver) -> None:
 def main() -> None:
     """Run the side that `run_isolated` asked for."""
     name, directory, options = set_up_namespaces()
-    side = (Flurm if name == "flurm" else Slurm)(Site(options), directory)
-    asyncio.new_event_loop().run_until_complete(run_side(Driver(side, load_results([directory])[0])))
+    results = load_results([directory])[0]
+    side = (Flurm if name == "flurm" else Slurm)(Site(options, results.stage), directory)
+    asyncio.new_event_loop().run_until_complete(run_side(Driver(side, results)))
     os._exit(0)  # Do not wait for the RPCs and commands that are still in progress.
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import psutil
 
-from bench.site_load.processes import SiteError, as_user, cpu_s, descendants_cpu_s, run, total_cpu_s
+from bench.site_load.processes import SiteError, as_user, cpu_s, descendants_cpu_s, run, total_cpu_s, total_pss_mib
 from bench.site_load.site import CONTROLLER_PORT, DBD_PORT, HTTP_PORT, Site
 
 _CURL = "curl -sSf -o /dev/null"
@@ -47,6 +47,10 @@ class Side(ABC):
     @abstractmethod
     async def scheduler_threads(self) -> list[int]:
         """Return the IDs of the controller threads that schedule jobs."""
+
+    @abstractmethod
+    async def install_clients(self) -> Path:
+        """Return the directory with this side's own squeue and sbatch."""
 
     @property
     def pid(self) -> int:
@@ -93,14 +97,23 @@ class Side(ABC):
         raise SiteError(f"the controller exited: {(self.directory / 'ctl1.log').read_text()[-300:]}")
 
     def kill_controllers(self) -> None:
-        """Kill all controllers with SIGKILL."""
+        """Kill all controllers and their children with SIGKILL."""
         for name in self.controller_commands():
+            children = psutil.Process(self.daemons[name].pid).children(recursive=True)
             self.daemons[name].kill()
             self.daemons[name].wait()
+            for child in children:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    child.kill()
 
     def controller_cpu_s(self) -> float:
-        """Return the CPU time of the controller process."""
-        return cpu_s(self.pid)
+        """Return the CPU time of the controller and all its descendants."""
+        return descendants_cpu_s(self.pid) + cpu_s(self.pid)
+
+    def controller_memory_mib(self) -> float:
+        """Return the proportional set size of the controller and all its descendants."""
+        controller = psutil.Process(self.pid)
+        return total_pss_mib([controller, *controller.children(recursive=True)])
 
     def helpers_cpu_s(self) -> dict[str, float]:
         """Return the CPU time of the processes that work for the controller, by label."""
@@ -142,6 +155,9 @@ class Slurm(Side):
     def controller_commands(self) -> dict[str, str]:
         return {"ctl1": "slurmctld -D"}
 
+    async def install_clients(self) -> Path:
+        return Path("/usr/bin")
+
     def http_queries(self) -> dict[str, str]:
         return {"REST jobs": as_user(0, f"{_CURL} --unix-socket {self._REST_SOCKET} http://ctl1/slurm/v0.0.38/jobs")}
 
@@ -166,6 +182,7 @@ class Flurm(Side):
         super().__init__(site, directory)
         self.program_prefix = shlex.quote(str(self.options.flurm))
         self._hosts = [f"ctl{n}" for n in range(1, self.options.controllers + 1)]
+        self._scheduler_threads: tuple[int, list[int]] = 0, []
 
     async def prepare(self) -> None:
         certificates = self.directory / "tls"
@@ -186,6 +203,10 @@ class Flurm(Side):
     def controller_commands(self) -> dict[str, str]:
         return {host: self._command("foreground", host) for host in self._hosts}
 
+    async def install_clients(self) -> Path:
+        await self.retry(f"{self.program_prefix} install-links --clients {self.directory}/bin")
+        return self.directory / "bin"
+
     def http_queries(self) -> dict[str, str]:
         return {
             "REST jobs": f"{_CURL} --unix-socket {self.directory}/ctl1/rest.sock http://localhost/slurm/v0.0.44/jobs",
@@ -193,6 +214,11 @@ class Flurm(Side):
         }
 
     async def scheduler_threads(self) -> list[int]:
+        if self._scheduler_threads[0] != self.pid:  # Asking takes half a second.
+            self._scheduler_threads = self.pid, await self._ask_for_scheduler_threads()
+        return self._scheduler_threads[1]
+
+    async def _ask_for_scheduler_threads(self) -> list[int]:
         threads, prefixes = "__import__('threading').enumerate()", ("flurm_sched", "flurm_queue")
         expression = f"[thread.native_id for thread in {threads} if thread.name.startswith({prefixes})]"
         output = await self.retry(f"{self._command('eval --timeout 60')} {shlex.quote(expression)}")

@@ -13,6 +13,7 @@ CORES, MEMORY_MIB, GPUS, NODES_PER_SWITCH = 64, 256_000, 8, 32
 FIRST_UID, USERS_GID, USERS_PER_GROUP = 20_000, 20_000, 50
 MAX_MINUTES = {"cpu": 2880, "short": 240, "gpu": 2880}
 """MaxTime of the partitions that the workload uses."""
+_HIGH_THROUGHPUT_KEYS = "MinJobAge=10 SlurmctldDebug=error"
 
 
 class Site:
@@ -22,8 +23,8 @@ class Site:
     and `debug` always has free cores. All these nodes are emulated. One more node, `real`, has a real daemon.
     """
 
-    def __init__(self, options: Options) -> None:
-        self.options = options
+    def __init__(self, options: Options, stage: str = "site") -> None:
+        self.options, self._stage = options, stage
         self.gpu_nodes = [f"g{n:04}" for n in range(options.nodes // 10)]
         self.cpu_nodes = [f"c{n:04}" for n in range(options.nodes - len(self.gpu_nodes))]
         self.full_nodes = [f"f{n:02}" for n in range(12)]
@@ -40,6 +41,10 @@ class Site:
     def slurm_conf(self, directory: Path, controllers: int, accounting_port: int, sched_min_interval: int) -> str:
         """Return the contents of slurm.conf."""
         lines = [f"SlurmctldHost=ctl{n}(127.0.0.{n})" for n in range(1, controllers + 1)]
+        scheduler = f"{self.options.scheduler},sched_min_interval={sched_min_interval}"
+        if self._stage == "throughput":
+            scheduler = self.options.throughput_scheduler
+            lines += _HIGH_THROUGHPUT_KEYS.split()
         lines += f"""
             ClusterName=site SlurmUser=root SlurmctldPort={CONTROLLER_PORT} SlurmdPort={NODE_PORT}
             StateSaveLocation={directory}/state SlurmdSpoolDir={directory}/spool MailProg=/bin/true MpiDefault=none
@@ -47,7 +52,7 @@ class Site:
             SlurmdParameters=config_overrides ReturnToService=2 MaxJobCount={max(500_000, 2 * self.options.jobs)}
             SelectType=select/cons_tres SelectTypeParameters=CR_Core_Memory DefMemPerCPU=2000 GresTypes=gpu
             TopologyPlugin=topology/tree SchedulerType=sched/backfill
-            SchedulerParameters={self.options.scheduler},sched_min_interval={sched_min_interval}
+            SchedulerParameters={scheduler}
             PriorityType=priority/multifactor PriorityWeightFairShare=100000 PriorityWeightAge=10000
             PriorityWeightJobSize=10000 AccountingStorageType=accounting_storage/slurmdbd
             AccountingStorageHost=127.0.0.1 AccountingStoragePort={accounting_port} AccountingStorageTRES=gres/gpu

@@ -15,9 +15,14 @@ import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from bench.site_load.site import CORES, FIRST_UID, GPUS, USERS_GID, Site
+from bench.site_load.site import CORES, FIRST_UID, GPUS, MEMORY_MIB, USERS_GID, Site
 from protocol import messages as wire
-from protocol.constants import NO_VAL16, SELECT_CONS_TRES, JobFlag
+from protocol.constants import NO_VAL, NO_VAL16, SELECT_CONS_TRES, JobFlag
+from protocol.hostlist import fold
+
+MIN_RUNNING_MINUTES = 60
+"""The shortest time limit of the jobs that fill the nodes, so that none expires during a run."""
+_PADDING_MIB = 64
 
 
 @dataclass(frozen=True)
@@ -38,6 +43,8 @@ class Job:
     array: int = 0
     is_exclusive: bool = False
     is_chained: bool = False  # The job depends on the previous job of its batch.
+    is_held: bool = False
+    required_nodes: str | None = None
 
     @property
     def cpus(self) -> int:
@@ -76,7 +83,8 @@ class Job:
             time_limit=self.minutes, tres_per_node=f"gres:gpu:{self.gpus}" if self.gpus else None,
             features=self.constraint, array_inx=f"1-{self.array}" if self.array else None,
             shared=0 if self.is_exclusive else NO_VAL16, dependency=f"afterok:{after}" if after else None,
-            script=self.script(), environment=[*self.environment()],
+            script=self.script(), environment=[*self.environment()], req_nodes=self.required_nodes,
+            priority=0 if self.is_held else NO_VAL,
             work_dir=f"/scratch/u{self.user}", std_in="/dev/null", std_out=f"{self.name}.%j.out", alloc_node="ctl1",
             argv=[f"{self.name}.sh"], submit_line=f"sbatch {self.name}.sh", alloc_sid=1,
             select_jobinfo=SELECT_CONS_TRES, bitflags=int(JobFlag.NTASKS_SET | JobFlag.CPUS_SET),
@@ -107,6 +115,45 @@ def generate_batches(site: Site, seed: int) -> Iterator[list[Job]]:
                 job = replace(job, memory_mib=int(job.memory_mib * share), minutes=int(job.minutes * share))
             batch.append(job)
         yield batch
+
+
+def short_jobs(site: Site) -> list[Job]:
+    """Return a one-core job for each user."""
+    users = range(site.options.users)
+    return [Job(user, site.accounts_of(user)[0], f"short-{user}", memory_mib=1000, minutes=10) for user in users]
+
+
+def running_jobs(site: Site) -> list[Job]:
+    """Return jobs that take every core of the workload's nodes, each with the nodes that it must run on.
+
+    Left to themselves, two schedulers would place the jobs differently, and then start different jobs in the gaps.
+    """
+    jobs = [*_pack(site, site.cpu_nodes, has_gpus=False), *_pack(site, site.gpu_nodes, has_gpus=True)]
+    return [replace(job, name=f"running-{number}") for number, job in enumerate(jobs)]
+
+
+def _pack(site: Site, nodes: list[str], *, has_gpus: bool) -> Iterator[Job]:
+    """Place the site's kinds of jobs on nodes, one shared node at a time. A last job takes each node's spare cores."""
+    jobs = (
+        replace(job, minutes=max(job.minutes, MIN_RUNNING_MINUTES), constraint=None, array=0, is_chained=False)
+        for batch in generate_batches(site, seed=4)
+        for job in batch
+    )
+    jobs = (job for job in jobs if bool(job.gpus) == has_gpus or site.options.mix == "uniform")
+    empty, job = list(nodes), next(jobs)
+    while empty:
+        if job.nodes > 1:
+            names, empty = empty[: job.nodes], empty[job.nodes :]
+            yield replace(job, nodes=len(names), is_exclusive=True, required_nodes=fold(names))
+            job = next(jobs)
+            continue
+        name, cores, memory_mib, gpus = empty.pop(0), CORES, MEMORY_MIB - _PADDING_MIB, GPUS
+        while job.nodes == 1 and job.cpus <= cores and job.memory_mib <= memory_mib and job.gpus <= gpus:
+            cores, memory_mib, gpus = cores - job.cpus, memory_mib - job.memory_mib, gpus - job.gpus
+            yield (last := replace(job, required_nodes=name, partition="gpu" if has_gpus else job.partition))
+            job = next(jobs)
+        if cores:
+            yield replace(last, tasks=1, cpus_per_task=cores, memory_mib=_PADDING_MIB, gpus=0)
 
 
 def _draw_request(job: Job, kind: str, site: Site, rng: random.Random) -> Job:

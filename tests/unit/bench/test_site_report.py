@@ -3,9 +3,10 @@
 import pytest
 
 from bench.site_load.__main__ import main
+from bench.site_load.options import LARGE_SITE, Options
 from bench.site_load.processes import Outcome
 from bench.site_load.report import Target, format_report, verdict
-from bench.site_load.results import BACKLOG_ROW, Measurement, RunResults, percentiles
+from bench.site_load.results import Measurement, RunResults, percentiles
 
 ROW = "busy: sbatch, p99"
 
@@ -51,7 +52,6 @@ def test_ratio_has_no_verdict_without_both_sides():
         run_of("flurm", 1, "timed out"),
         run_of("slurmctld", 100, "timed out"),
         RunResults("flurm", "a site", unfinished={"busy": "not finished"}),
-        RunResults("flurm", "a site", rows={BACKLOG_ROW: Measurement(5, error="cut short")}),
     ],
 )
 def test_failure_in_one_run_never_counts_as_met(bad_run):
@@ -70,7 +70,26 @@ def test_report_on_saved_directories_shows_medians(tmp_path, capsys):
             (directory := tmp_path / name / "run1" / run.side).mkdir(parents=True)
             run.save(directory)
     assert main(["--report", *map(str, tmp_path.iterdir())]) == 0
-    assert "| `sbatch`, p99 | 2,000 ms (n=300) | 20 ms (n=300) | 0.01 | ≤ 0.1 | yes |" in capsys.readouterr().out
+    assert (
+        "| `sbatch` under load, p99 | 2,000 ms (n=300) | 20 ms (n=300) | 0.01 | ≤ 0.1 | yes |"
+        in capsys.readouterr().out
+    )
+
+
+@pytest.mark.parametrize(("latency_ms", "error", "expected"), [(30, "", "yes"), (31, "timed out", "no")])
+def test_large_site_is_compared_with_the_default_site(latency_ms, error, expected):
+    def busy_run(options, value, error=""):
+        rows = {"submission to start, p50": Measurement(value, "ms"), "squeue, p99": Measurement(9, "ms", error=error)}
+        return RunResults("flurm", options.describe(), rows={f"busy: {label}": row for label, row in rows.items()})
+
+    report = format_report([busy_run(Options(), 10), busy_run(Options(**LARGE_SITE), latency_ms, error)])
+    assert f"| Submission to start, p50 | 10 ms | {latency_ms} ms | {latency_ms / 10:g} | ≤ 3 | {expected} |" in report
+    assert f"| answers | {expected} |" in report
+
+
+def test_stages_of_one_run_count_as_one_run():
+    runs = [RunResults("flurm", "a site", stage=stage) for stage in ("throughput", "site")]
+    assert "Runs: 0 of slurmctld and 1 of flurm." in format_report(runs)
 
 
 def test_failure_is_listed_and_sets_the_exit_status(tmp_path, capsys):

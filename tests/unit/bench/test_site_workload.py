@@ -1,6 +1,7 @@
 """The jobs, configuration and options of the site benchmark."""
 
 import hashlib
+from collections import Counter
 from dataclasses import astuple
 from ipaddress import ip_address
 from itertools import chain, islice
@@ -11,8 +12,8 @@ import pytest
 from bench.site_load.load import start_times
 from bench.site_load.options import MAX_NODES, MIN_NODES, Options, parse_options
 from bench.site_load.runner import plan_phases
-from bench.site_load.site import CORES, MAX_MINUTES, MEMORY_MIB, Site
-from bench.site_load.workload import generate_batches
+from bench.site_load.site import CORES, GPUS, MAX_MINUTES, MEMORY_MIB, Site
+from bench.site_load.workload import generate_batches, running_jobs
 from protocol.hostlist import expand
 
 
@@ -21,13 +22,26 @@ def first_jobs(**options):
 
 
 def test_workload_is_the_one_behind_the_published_figures():
-    text = repr([astuple(job) for job in first_jobs()])
+    text = repr([astuple(job)[:-2] for job in first_jobs()])
     assert hashlib.sha256(text.encode()).hexdigest().startswith("51f1664a45846b17")
 
 
 def test_mixes_differ_in_the_number_of_distinct_requests():
     counts = [len({job.resource_request for job in first_jobs(mix=mix)}) for mix in ("site", "round", "uniform")]
     assert counts[0] > counts[1] > counts[2] == 1
+
+
+@pytest.mark.parametrize(("nodes", "mix"), [(MIN_NODES, "site"), (1000, "site"), (MIN_NODES, "uniform")])
+def test_running_jobs_take_every_core_and_fit_their_nodes(nodes, mix):
+    site, cores, memory_mib, gpus = Site(Options(nodes=nodes, mix=mix)), Counter(), Counter(), Counter()
+    for job in running_jobs(site):
+        for node in expand(job.required_nodes):
+            assert (job.partition == "gpu") == (node in site.gpu_nodes)
+            cores[node] += CORES if job.is_exclusive else job.tasks * job.cpus_per_task
+            memory_mib[node] += job.memory_mib
+            gpus[node] += job.gpus
+    assert cores == dict.fromkeys(site.workload_nodes, CORES)
+    assert max(memory_mib.values()) <= MEMORY_MIB and max(gpus.values()) <= GPUS
 
 
 def test_every_job_fits_the_smallest_site():
@@ -62,8 +76,20 @@ def test_timeouts_grow_with_the_site_but_do_not_shrink():
 
 def test_only_slurmctld_repeats_busy_for_further_intervals():
     options = parse_options(["--phases", "fill,busy", "--sched-min-interval", "1,2"])
-    assert list(plan_phases("slurmctld", options)) == ["setup", "fill", "busy", "busy@2"]
-    assert list(plan_phases("flurm", options)) == ["setup", "fill", "busy"]
+    assert list(plan_phases("slurmctld", "site", options)) == ["setup", "fill", "busy", "busy@2"]
+    assert list(plan_phases("flurm", "site", options)) == ["setup", "fill", "busy"]
+
+
+def test_selected_phases_run_only_the_stages_and_phases_that_they_need():
+    assert parse_options(["--phases", "short"]).stages == ["throughput"]
+    options = parse_options(["--phases", "burst,empty"])
+    plans = [list(plan_phases("flurm", stage, options)) for stage in options.stages]
+    assert plans == [["setup", "empty"], ["setup", "fill", "burst"]]
+
+
+def test_options_override_those_of_the_large_site():
+    options = parse_options(["--jobs", "50000", "--large"])
+    assert (options.nodes, options.jobs, options.only) == (5000, 50_000, "flurm")
 
 
 def test_description_states_the_interval_and_changed_settings():
@@ -75,7 +101,7 @@ def test_description_states_the_interval_and_changed_settings():
     ("arguments", "message"),
     [
         ("--phases lunch", "unknown phase: lunch"),
-        ("--phases busy", "need the phase fill"),
+        ("--copies 2", "needs --only flurm"),
         ("--nodes 3", "must be between"),
         ("--rate 0", "must be positive"),
         ("--py-spy py-spy", "needs --output"),
