@@ -58,6 +58,8 @@ _ELIGIBILITY_INPUTS = attrgetter(
     "buffers", "license_deficits", "priority_state.fair_shares", "daemons_version",
 )  # fmt: skip
 """The parts of the state whose change can let any job start."""
+_RULES = attrgetter("partitions", "settings", "scheduling", "accounting", "registry", "reservations")
+"""Those of them with which an administrator holds jobs back."""
 _USAGE = attrgetter("usage", "qos_usage")
 
 
@@ -129,6 +131,9 @@ class _PlannerState:
             self._sweep.request()
         if cluster.avoided_nodes is not before.avoided_nodes:
             changes = changes._replace(nodes=self.cache.free.usable | changes.nodes)
+        if _RULES(before) != _RULES(cluster):
+            self._list_released_groups(before)
+            changes = changes._replace(nodes=self.cache.free.usable | changes.nodes)
         self._add_quick_work(before, changes, queue)
         # The last cycle may have stopped at its limit of preemptions.
         if is_renumbered or self._last_plan.preemptions or _ELIGIBILITY_INPUTS(before) != _ELIGIBILITY_INPUTS(cluster):
@@ -149,6 +154,16 @@ class _PlannerState:
             ids = with_other_components(cluster, (*job_ids, *(order.excluded ^ previous.excluded)))
             return self._index.follow_standard_order(cluster, now_s, sorted(ids), order.excluded)
         return self._index.follow_order(cluster, now_s, sorted(with_other_components(cluster, job_ids)), order)
+
+    def _list_released_groups(self, before: Cluster) -> None:
+        """List the groups that a change of the rules may have released.
+
+        They have no reservations. If they waited for the sweep, jobs of lower rank would take their resources first.
+        """
+        partitions, groups = self.cache.cluster.partitions, self._index.groups.values()
+        changed = {name for name, partition in partitions.items() if partition != before.partitions.get(name)}
+        self._list(group for group in groups if not changed.isdisjoint(group.partitions))
+        self._list(self._waiting.not_waiting_for_nodes(groups))
 
     def _add_quick_work(self, before: Cluster, changes: Changes, queue: QueueChanges) -> None:
         """List the groups that have changed or been helped, and start scans of the changed nodes' partitions."""

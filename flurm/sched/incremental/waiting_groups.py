@@ -27,6 +27,8 @@ from flurm.sched.plan import SchedulingCycle
 
 MAX_GROUPS_PER_RESOURCE = 100
 """When a counted resource is released, this many of the groups that wait for it are evaluated at once."""
+MAX_GROUPS_PER_RULE_CHANGE = 500
+"""Without this bound, a stream of sacctmgr commands could keep the quick pass from reaching the jobs that can start."""
 SORT_RATIO = 20
 """If more than one group in this many has moved, sorting all is faster than moving each."""
 MAX_NODES_INSPECTED = 64
@@ -96,6 +98,11 @@ class WaitingGroups:
             del requests[requests.index(request, bisect_left(requests, request.key, key=RANK))]
             request.key = request.group.members[0].key
             insort(requests, request, key=RANK)
+
+    def not_waiting_for_nodes(self, groups: Iterable[JobGroup]) -> list[JobGroup]:
+        """Return the best-ranked groups that a limit or another rule holds back, which no scan of nodes would find."""
+        held = (group for group in groups if group not in self._request_of or group in self._resources_of)
+        return nsmallest(MAX_GROUPS_PER_RULE_CHANGE, held, key=lambda group: group.members[0].key)
 
     def helped_by(self, cluster: Cluster, jobs: Iterable[Job]) -> Iterator[JobGroup]:
         """Yield the best-ranked groups that wait for a counted resource that these jobs held."""

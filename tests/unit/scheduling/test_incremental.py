@@ -143,6 +143,40 @@ def test_new_jobs_are_protected_before_the_next_sweep():
     assert (site.states(long), site.job(second).start_s) == ("PENDING", site.now_s + 300)
 
 
+def partition_time_limit(site, is_in_force):
+    site.execute(c.UpdatePartition(0, "debug", changes={"max_time_min": 1 if is_in_force else 600}, now_s=site.now_s))
+
+
+def account_job_limit(site, is_in_force):
+    row = site.cluster.registry.association("here", "physics", "").with_(limits={"max_jobs": 0 if is_in_force else 9})
+    site.execute(c.ChangeRegistry(site.cluster.registry.version, (row,), now_s=site.now_s))
+
+
+def reservation_of_all_nodes(site, is_in_force):
+    if is_in_force:
+        site.reserve(minutes=600, nodes="n[1-2]", lists={"users": ("root",)}, uids={"root": 0})
+    else:
+        site.execute(c.DeleteReservation(0, "r", now_s=site.now_s))
+
+
+@pytest.mark.parametrize("is_sweeping", [False, True])
+@pytest.mark.parametrize("restrict", [partition_time_limit, account_job_limit, reservation_of_all_nodes])
+def test_new_job_does_not_pass_the_jobs_that_a_lifted_restriction_has_held_back(restrict, is_sweeping):
+    site = SchedulingSite("AccountingStorageEnforce=limits")
+    restrict(site, True)
+    waiting = [site.submit(1, minutes) for minutes in range(10, 60)]
+    driver = IncrementalDriver(site)
+    driver.settle()
+    if is_sweeping:
+        site.set_limits("arts", max_jobs=9)  # Any change of the rules starts a sweep.
+        driver.clock_s += 1
+        assert driver.apply(driver.plan()).progress.is_sweeping
+    restrict(site, False)
+    site.submit(1, 60, user=BOB)
+    driver.settle()
+    assert sorted(site.cluster.active) == waiting[:4]
+
+
 def test_first_blocked_job_moves_forward_when_a_job_ends_early():
     site = SchedulingSite(nodes=3)
     *_, early = (site.run(2, minutes, required_nodes=f"n{n}") for n, minutes in enumerate((5, 500, 900), 1))
