@@ -21,7 +21,15 @@ import structlog
 from flurm.accounting.events import events_for_change
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
-from flurm.controller.names import CONSENSUS, FEDERATION_MANAGER, JOB_MANAGER, NODE_MANAGER, SCHEDULER
+from flurm.controller.names import (
+    COMPLETION_RECORDER,
+    CONFIG_PROPOSER,
+    CONSENSUS,
+    FEDERATION_MANAGER,
+    HOOK_RUNNER,
+    NODE_MANAGER,
+    SCHEDULER,
+)
 from flurm.controller.node_log import log_service_changes
 from flurm.controller.published import PublishedState
 from flurm.controller.rpc.routing import LEADER_CHANGE_REASONS
@@ -259,7 +267,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self.system.env.published.is_active_leader = True
         log.info("this controller is now the active leader", term=state.term, index=state.index)
         self._run_primary_hooks(state)
-        for owner in (NODE_MANAGER, JOB_MANAGER, SCHEDULER):
+        for owner in (CONFIG_PROPOSER, NODE_MANAGER, SCHEDULER):
             self.cast(owner, m.BecameActiveLeader())
         if state.cluster.federation is not None:
             self.cast(FEDERATION_MANAGER, m.StateChanged())
@@ -381,6 +389,8 @@ class StateManager(GenServer[ControllerEnvironment]):
         previous, state.cluster = state.cluster, cluster
         state.replay_s += self.monotonic_s() - started_s
         self._publish(state)
+        if state.is_active_leader and cluster.machine_version != previous.machine_version:
+            self.cast(CONFIG_PROPOSER, m.MachineVersionChanged())
         for sender, reply in replies:
             self.reply(sender, reply)
         self._dispatch_effects(effects)
@@ -415,16 +425,18 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _dispatch_effects(self, effects: list[Effect]) -> None:
         """Route each effect to the actor that executes it."""
-        for_nodes, for_jobs = [], []
-        schedule = for_siblings = False
+        for_nodes, ended = [], []
+        schedule = for_siblings = for_hooks = False
         for effect in effects:
             match effect:
                 case ScheduleSoon():
                     schedule = True
                 case SiblingsChanged():
                     for_siblings = True
-                case JobEnded() | ProgramsChanged():
-                    for_jobs.append(effect)
+                case JobEnded():
+                    ended.append(effect)
+                case ProgramsChanged():
+                    for_hooks = True
                 case RuleFailed(command, traceback):
                     log.error(
                         "unexpected error while applying a command to the cluster state",
@@ -439,8 +451,10 @@ class StateManager(GenServer[ControllerEnvironment]):
             self.cast(SCHEDULER, m.StateChanged())
         if for_siblings:
             self.cast(FEDERATION_MANAGER, m.StateChanged())
-        if for_jobs:
-            self.cast(JOB_MANAGER, m.ExecuteEffects(tuple(for_jobs)))
+        if ended:
+            self.cast(COMPLETION_RECORDER, m.JobsEnded(tuple(ended)))
+        if for_hooks:
+            self.cast(HOOK_RUNNER, ProgramsChanged())
 
     def _maybe_snapshot(self, state: State) -> None:
         """Start a snapshot if the entries since the last one are numerous or slow to replay."""

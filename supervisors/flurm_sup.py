@@ -9,6 +9,7 @@ SPEC = Supervisor(
     children=(
         Child("flurm_protocol_sup", "supervisors.flurm_protocol_sup:SPEC"),
         Child("flurm_core_sup", "supervisors.flurm_core_sup:SPEC"),
+        Child("flurm_job_sup", "supervisors.flurm_job_sup:SPEC"),
         Child("flurm_scheduler_sup", "supervisors.flurm_scheduler_sup:SPEC"),
         Child("flurm_metrics_sup", "supervisors.flurm_metrics_sup:SPEC"),
         Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),

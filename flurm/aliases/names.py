@@ -9,10 +9,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "texts_of": "job_text_events",
     },
     "flurm.actors.job_manager": {
-        "CLOCK_S": "TICK_INTERVAL_S",
-        "COLLECT_EVERY_S": "BLOB_GC_INTERVAL_S",
         "PASS_ON_AGAIN_S": "FORWARD_RETRY_DELAY_S",
-        "State.away": "unreachable_backups",
     },
     "flurm.actors.tracer": {
         "Recent": "GetRecentSpans",
@@ -997,6 +994,14 @@ KEYWORDS: dict[str, dict[str, dict[str, str]]] = {
 
 # Names that another module defines now. That module is imported on first use.
 RELOCATED: dict[str, dict[str, str]] = {
+    "flurm.actors.job_manager": {
+        "BACKUP_LEADS": "actors.jobs.trigger_monitor:BACKUP_LEADS",
+        "BLOB_GC_INTERVAL_S": "actors.jobs.blob_collector:BLOB_GC_INTERVAL_S",
+        "CLOCK_S": "actors.jobs.timers:TICK_INTERVAL_S",
+        "COLLECT_EVERY_S": "actors.jobs.blob_collector:BLOB_GC_INTERVAL_S",
+        "PRIMARY_LEADS": "actors.jobs.trigger_monitor:PRIMARY_LEADS",
+        "TICK_INTERVAL_S": "actors.jobs.timers:TICK_INTERVAL_S",
+    },
     "flurm.cli.main": {
         "COMMANDS": "flurm.cli.group:COMMANDS",
         "COMMAND_GROUPS": "flurm.cli.group:COMMAND_GROUPS",

@@ -74,10 +74,7 @@ class ControllerEnvironment(BaseEnvironment):
     script_runner_factory: Callable[..., ScriptdClient] = ScriptdClient
     """Starts the process that runs the controller's hook programs."""
     programs: ProgramRunner | None = None
-    """The running hook programs.
-
-    They survive a hot upgrade of the job manager, and a restarted job manager stops them.
-    """
+    """The running hook programs, which a restarted hook runner stops."""
     primary_programs: PrimaryPrograms | None = None
     """Runs SlurmctldPrimaryOnProg and SlurmctldPrimaryOffProg. None in a simulation."""
     seed: int | None = None

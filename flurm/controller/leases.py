@@ -1,4 +1,4 @@
-"""The job manager's service for the leases of fenced runs (`flurm.core.fencing`)."""
+"""The lease manager's service for the leases of fenced runs (`flurm.core.fencing`)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from protocol.leases import LeaseGrant, LeaseReply
 
 
 class LeaseService:
-    """The leader's grant table, which starts afresh in each Raft term and after a restart of the job manager."""
+    """The leader's grant table, which starts afresh in each Raft term and after a restart of its actor."""
 
     def __init__(self) -> None:
         """Start without a table."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Never, NoReturn
 
 import msgspec
 
-from flurm.core.commands import AnyCommand, encode
-from flurm.core.effects import Effect
+from flurm.core.commands import Any, Never, encode
+from flurm.core.effects import Effect, JobEnded
 from flurm.core.records.cluster import Cluster
 from flurm.otp import Sender
 from flurm.raft.effects import RejectReason
@@ -20,6 +20,15 @@ from flurm.raft.records import Configuration, Entry
 from flurm.sched.queue import PackedOrder
 from flurm.storage.errors import BlobsLostError
 from protocol.leases import LeaseRequest
+
+
+class UnknownMessageError(NotImplementedError):
+    """An actor received a message that it does not handle, such as a broadcast to all pykka actors."""
+
+
+def reject_unknown(message: Never) -> NoReturn:
+    """Raise UnknownMessageError. Type checkers verify that the caller handles every member of its message union."""
+    raise UnknownMessageError(repr(message))
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -78,6 +87,13 @@ class RenewLeases(msgspec.Struct, frozen=True):
     request: LeaseRequest
     read_index: int
     """The commit index at which leadership was confirmed after the request had arrived."""
+
+
+class LeaseRenewal(msgspec.Struct, frozen=True):
+    """A lease request that the job manager forwards to the lease manager, with the caller to reply to."""
+
+    call: RenewLeases
+    reply_to: Sender
 
 
 class ConfirmLeadership(msgspec.Struct, frozen=True):
@@ -142,6 +158,24 @@ class Reload(msgspec.Struct, frozen=True):
 
 class BecameActiveLeader(msgspec.Struct, frozen=True):
     """A cast from the state manager: this controller now leads and has applied all earlier entries."""
+
+
+class MachineVersionChanged(msgspec.Struct, frozen=True):
+    """A cast from the active leader's state manager: a newer state machine version is now active."""
+
+
+class ConfigProposed(msgspec.Struct, frozen=True):
+    """A cast that wakes the job manager, because `Published.is_configured_leader` may have changed."""
+
+
+class Tick(msgspec.Struct, frozen=True):
+    """The periodic timer message of a `Worker`."""
+
+
+class JobsEnded(msgspec.Struct, frozen=True):
+    """A cast from the state manager with the jobs that committed commands have ended."""
+
+    jobs: tuple[JobEnded, ...]
 
 
 class Reconfigured(msgspec.Struct, frozen=True):

@@ -1,15 +1,18 @@
 """The registered names of the controller's actors, for use as message targets."""
 
-from flurm.bridge.handler_results import JOB_MANAGER
+from flurm.bridge import handler_results
 
-__all__ = [
-    "CONSENSUS", "FEDERATION_MANAGER", "JOB_MANAGER", "NODE_MANAGER", "PLUGIN_SUP", "QUEUE_MANAGER", "SCHEDULER",
-    "STATE_MANAGER",
-]  # fmt: skip
-
+JOB_MANAGER = handler_results.JOB_MANAGER
 CONSENSUS = "flurm_consensus"
 STATE_MANAGER = "flurm_state_manager"
 NODE_MANAGER = "flurm_node_manager"
+CALENDAR = "flurm_calendar"
+COMPLETION_RECORDER = "flurm_completion_recorder"
+CONFIG_PROPOSER = "flurm_config_proposer"
+HOOK_RUNNER = "flurm_hook_runner"
+JOB_TIMERS = "flurm_job_timers"
+LEASE_MANAGER = "flurm_lease_manager"
+TRIGGER_MONITOR = "flurm_trigger_monitor"
 QUEUE_MANAGER = "flurm_queue_manager"
 SCHEDULER = "flurm_scheduler_engine"
 PLUGIN_SUP = "flurm_sched_plugin_sup"

@@ -100,6 +100,19 @@ class PublishedState(msgspec.Struct, frozen=True):
     configuration: Configuration | None = None
 
 
+class LeaseCheck(NamedTuple):
+    """The fenced jobs that may have been frozen at the lease manager's latest check."""
+
+    term: int = -1
+    checked_s: int = 0
+    maybe_frozen: frozenset[int] = frozenset()
+
+    def maybe_frozen_at(self, applied: PublishedState, now_s: int) -> set[int]:
+        """Return the jobs that may be frozen now. Without a check in this or the last second, any fenced job may be."""
+        is_recent = self.term == applied.term and 0 <= now_s - self.checked_s <= 1
+        return set(self.maybe_frozen if is_recent else applied.cluster.leases)
+
+
 class Published:
     """The shared values that the controller's actors publish for lock-free reading.
 
@@ -124,6 +137,10 @@ class Published:
     """
     active_since_s: int = 0
     """When this controller last became the active leader. Set by the state manager (`flurm.core.failover_grace`)."""
+    configured_for: tuple[int, int] = (applied.term, applied.cluster.machine_version)
+    """The Raft term and machine version for which the config proposer last proposed or checked the configuration."""
+    lease_check: LeaseCheck = LeaseCheck()
+    """Set by the lease manager."""
     is_starting: bool = False
     """Set by the application until it accepts clients.
 
@@ -166,6 +183,8 @@ class Published:
     """The connection status of each federation sibling, by ID. Set by its outbound and inbound connections."""
     job_counters: JobCounters | None = None
     """Set by the job manager."""
+    jobs_ended: dict[str, int]
+    """The number of ended jobs by final state. Set by the completion recorder."""
     over_budget: OverBudget = OverBudget()
     """The jobs that the queue manager left out of its last order."""
     verdicts: Mapping[int, PendingReason] = {}
@@ -187,6 +206,7 @@ class Published:
         """
         self.written = WriterStats()
         self.job_counts = JobCountCache()
+        self.jobs_ended = {}
         self.loads = {}
         self.registered_s = {}
         self.registered_under = {}
@@ -201,6 +221,12 @@ class Published:
         if not self.has_vote(member):
             return "to be added"
         return "a majority" if self.leader is None else ""
+
+    @property
+    def is_configured_leader(self) -> bool:
+        """Whether this is the active leader, and a command that it proposes now follows its Configure command."""
+        applied = self.applied
+        return self.is_active_leader and self.configured_for == (applied.term, applied.cluster.machine_version)
 
     @property
     def is_diverged(self) -> bool:

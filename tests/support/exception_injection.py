@@ -15,15 +15,18 @@ import inspect
 import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args, get_type_hints
 
 import msgspec
 import pytest
 
+from flurm.controller.worker import Worker
 from flurm.otp import GenServer
 from flurm.otp.runtime.process import Process
 
 HANDLER_TYPES = ("call", "cast", "info", "continue")
+ANY_HANDLER = "any"
+"""The handler type of a `Worker`'s messages, which may arrive as casts or as infos."""
 
 
 class InjectionPoint(enum.Enum):
@@ -70,6 +73,9 @@ def find_handled_messages(actor: type[GenServer]) -> set[tuple[str, str]]:
     The name is `*` for a handler that names no message.
     """
     messages = set()
+    if issubclass(actor, Worker):
+        union = get_type_hints(actor.handle)["message"]
+        messages = {(ANY_HANDLER, kind.__name__) for kind in get_args(union) or (union,)}
     for handler_type in HANDLER_TYPES:
         handler = vars(actor).get(f"handle_{handler_type}")
         if handler is not None:

@@ -81,7 +81,7 @@ _WRITERS: dict[str | None, Callable[[str, JobCompFields], None]] = {
 
 
 class JobCompWriter:
-    """A queue of job completion records with a background writer. It survives restarts of the job manager."""
+    """A queue of job completion records with a background writer. It survives restarts of actors."""
 
     def __init__(self, config: Callable[[], Config], failures: FailureTracker) -> None:
         """Create an empty queue of job completion records. A writer thread runs only while it has records.

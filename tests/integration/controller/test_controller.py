@@ -84,9 +84,9 @@ def test_every_actor_class_has_a_supervisor():
     """An actor outside the supervision trees would never be started or restarted."""
     packages = ("actors", "flurm/app", "flurm/controller", "flurm/dbd", "flurm/flurmd", "flurm/net")
     sources = {path: path.read_text() for package in packages for path in (ROOT / package).rglob("*.py")}
-    kinds = {name for text in sources.values() for name in re.findall(r"^class (\w+)\(Gen\w+", text, re.MULTILINE)}
+    kinds = {name for text in sources.values() for name in re.findall(r"(?m)^class (\w+)\((?:Gen|Worker)", text)}
     supervisor_source = "".join(path.read_text() for path in (ROOT / "supervisors").glob("*.py"))
-    assert {kind for kind in kinds if f":{kind}" not in supervisor_source} == set()
+    assert {kind for kind in kinds if f":{kind}" not in supervisor_source} == {"Worker"}
 
 
 def test_metrics_have_the_documented_names_and_types(tmp_path):

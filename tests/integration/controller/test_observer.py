@@ -74,13 +74,13 @@ def test_trace_prints_messages_and_detaches_afterwards(config):
 
 @thorough_only
 def test_sys_log_keeps_recent_messages_on_request(config):
-    flurm("eval", "sys.log('flurm_job_manager', 5)", config=config)
+    flurm("eval", "sys.log('flurm_job_timers', 5)", config=config)
     logged = wait_until(
-        lambda: json.loads(flurm("eval", "--json", "sys.log('flurm_job_manager', 5)", config=config).stdout)
+        lambda: json.loads(flurm("eval", "--json", "sys.log('flurm_job_timers', 5)", config=config).stdout)
     )
-    assert any("clock" in line for line in logged)
-    flurm("eval", "sys.log('flurm_job_manager', 0)", config=config)
-    assert json.loads(flurm("eval", "--json", "sys.log('flurm_job_manager', 0)", config=config).stdout) == []
+    assert any("Tick" in line for line in logged)
+    flurm("eval", "sys.log('flurm_job_timers', 0)", config=config)
+    assert json.loads(flurm("eval", "--json", "sys.log('flurm_job_timers', 0)", config=config).stdout) == []
 
 
 def test_tree_shows_messages_and_memory(config):

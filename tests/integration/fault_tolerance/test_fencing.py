@@ -160,7 +160,7 @@ def test_full_spool_and_a_new_fenced_job_cost_no_run(cluster):
 def test_hot_upgrades_and_restarts_in_place_cost_no_run(cluster, tmp_path):
     edits = {
         "actors/flurmd/leases.py": (("MAX_IN_FLIGHT = 16", "MAX_IN_FLIGHT = 17"),),
-        "actors/job_manager.py": (("did not renew", "failed to renew"),),
+        "actors/jobs/lease_manager.py": (("did not renew", "failed to renew"),),
     }
     copy_source(release := tmp_path / "9.0", edits)
     build_release(release, "flurm", "9.0", PACKAGES)

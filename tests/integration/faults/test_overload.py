@@ -14,13 +14,15 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from actors.job_manager import JobManager
+from actors.jobs.blob_collector import BlobCollector
+from actors.jobs.timers import JobTimers
 from actors.scheduler_engine import SchedulerEngine
 from actors.tracer import MAX_SPANS, TRACER, GetRecentSpans, SpanBatch, Tracer
 from flurm.bridge.info.stats import Counters
 from flurm.config.records import Config
 from flurm.controller import messages as m
 from flurm.controller.mailbox_depth import MAX_BACKLOG, overloaded_mailboxes
+from flurm.controller.messages import Tick
 from flurm.controller.rpc.admission_control import STALL_THRESHOLD_S, AdmissionControl
 from flurm.controller.tracing.spans import Span
 from flurm.core.jobs.timers import DueWork
@@ -130,39 +132,36 @@ class RecordingConsensus(GenServer):
 
 def test_timer_commands_do_not_pile_up_when_consensus_lags(system, monkeypatch):
     overdue = DueWork(timed_out=(7,), past_deadline=(), purgeable=(), wake=False)
-    monkeypatch.setattr("actors.job_manager.find_due_work", lambda *args: overdue)
+    monkeypatch.setattr("actors.jobs.timers.find_due_work", lambda *args: overdue)
+    monkeypatch.setattr(JobTimers, "tick_s", None)
     system.env = make_controller_env({"cluster": Cluster()}, proposed=queue.SimpleQueue(), config=Config())
     system.start(
-        Supervisor(children=(Child("flurm_consensus", RecordingConsensus), Child("flurm_job_manager", JobManager)))
+        Supervisor(children=(Child("flurm_consensus", RecordingConsensus), Child("flurm_job_timers", JobTimers)))
     )
     consensus = system.find("flurm_consensus")
     debug.suspend(system, "flurm_consensus")
     for _ in range(3 * MAX_BACKLOG):
-        system.info("flurm_job_manager", "clock")
-    wait_until(lambda: system.find("flurm_job_manager").mailbox == 0)
+        system.info("flurm_job_timers", Tick())
+    wait_until(lambda: system.find("flurm_job_timers").mailbox == 0)
     assert MAX_BACKLOG <= consensus.mailbox <= MAX_BACKLOG + 3
     debug.resume(system, "flurm_consensus")
     wait_until(lambda: consensus.mailbox == 0)
     while not system.env.proposed.empty():
         system.env.proposed.get()
-    system.info("flurm_job_manager", "clock")
+    system.info("flurm_job_timers", Tick())
     assert system.env.proposed.get(timeout=10).token.command.ids == (7,)
 
 
-def test_blob_collection_runs_beside_the_job_manager_and_reports_failure(system, monkeypatch):
+def test_blob_collection_runs_in_the_background_and_reports_failure(system):
     threads = queue.SimpleQueue()
 
     def collect(keep, generation):
         threads.put(threading.current_thread().name)
         raise StorageError("disk failed")
 
-    monkeypatch.setattr("actors.job_manager.BLOB_GC_INTERVAL_S", 0)
     store = SimpleNamespace(blobs=SimpleNamespace(collect=collect, generation=0))
     system.env = make_controller_env({"cluster": Cluster()}, store=store, proposed=queue.SimpleQueue(), config=Config())
-    system.start(
-        Supervisor(children=(Child("flurm_consensus", RecordingConsensus), Child("flurm_job_manager", JobManager)))
-    )
-    system.info("flurm_job_manager", "clock")
+    system.info(system.spawn(BlobCollector), Tick())
     assert threads.get(timeout=10).endswith("deletes unused job scripts")
     wait_until(lambda: system.env.failures.current_problems() == {"deleting unused job scripts": "disk failed"})
 

@@ -26,8 +26,8 @@ pytestmark = pytest.mark.timeout(600)  # The timeouts of the watchdog grow on a 
 TIMEOUT_S = 280
 FREEZE_ONCE = "system.send_sys_request('{}', 'replace_state', lambda _: __import__('time').sleep(9999)) and None"
 FREEZE_ALWAYS = """
-import time, actors.job_manager
-actors.job_manager.JobManager._run_periodic_tasks = lambda *_: time.sleep(9999)
+import time, actors.jobs.timers
+actors.jobs.timers.JobTimers.handle = lambda *_: time.sleep(9999)
 """
 SHORTEN_TIMEOUTS = "system.env.watchdog._timeout_factor = lambda: 0.1"
 
@@ -85,7 +85,7 @@ def test_single_controller_recovers_from_a_frozen_job_manager():
 
 @thorough_only
 @pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
-def test_three_controllers_recover_from_a_job_manager_that_freezes_after_every_restart():
+def test_three_controllers_recover_from_a_worker_that_freezes_after_every_restart():
     with HaCluster() as cluster:
         leader = cluster.wait_for_leader()
         cluster.wait_for_nodes()

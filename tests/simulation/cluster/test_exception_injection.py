@@ -14,7 +14,7 @@ import pytest
 from flurm.otp import Supervisor
 from flurm.otp.specs import resolve_start
 from flurm.simulation.tree.controller import TREE_SPEC
-from tests.support.exception_injection import InjectionPoint, find_handled_messages
+from tests.support.exception_injection import ANY_HANDLER, InjectionPoint, find_handled_messages
 from tests.support.simulation.exception_injection import Injection, InjectionSimulation, run_with_injections
 from tests.thorough import thorough_only
 
@@ -48,7 +48,7 @@ def test_scenario_covers_every_message_kind_of_every_actor():
     seen = {
         (actor, *handler)
         for actor, method, message in run_with_injections().covered_handlers
-        for handler in ((method, message), (method, "*"))
+        for handler in ((method, message), (method, "*"), (ANY_HANDLER, message))
     }
     known = {(actor, *handler) for actor in actor_classes(TREE_SPEC) for handler in find_handled_messages(actor)}
     unseen = known - seen

@@ -9,9 +9,12 @@ from typing import Any
 
 import pytest
 
-from actors import health_checker, job_manager, node_manager, queue_manager, scheduler_engine
+from actors import health_checker, node_manager, queue_manager, scheduler_engine
+from actors.jobs import calendar, config_proposer, timers
 from flurm.bridge.info.response_cache import ResponseCache
+from flurm.controller.accounting.jobcomp import JobCompWriter
 from flurm.controller.agent import node_rpcs
+from flurm.controller.leases import LeaseService
 from flurm.controller.rpc import dispatch
 from flurm.controller.scripts.runner import ProgramRunner
 from flurm.core.nodes.heartbeats import liveness
@@ -25,8 +28,11 @@ from tests.thorough import THOROUGH
 FAULT_END_S = 65.0 if THOROUGH else 20.0
 """Long enough, in a thorough run, for a task that runs every 30 seconds to fail twice."""
 FAILURE_POINTS = {
-    "checking job time limits and deadlines": (job_manager, "find_due_work"),
-    "applying the cluster configuration": (job_manager.JobManager, "_configure"),
+    "checking job time limits and deadlines": (timers, "find_due_work"),
+    "applying the cluster configuration": (config_proposer.ConfigProposer, "_configure"),
+    "updating reservations, crontabs and gang scheduling": (calendar, "due_calendar_commands"),
+    "checking the leases of fenced jobs": (LeaseService, "check"),
+    "job completion": (JobCompWriter, "enqueue"),
     "running controller hook programs": (ProgramRunner, "reconcile"),
     "resuming node requests after a leader change": (node_manager, "outstanding_effects"),
     "sending requests to nodes": (node_rpcs, "tasks_for_effect"),

@@ -1,13 +1,16 @@
 """The messages allowed between actors. See docs/decisions/005-actor-communication.md.
 
-The matrix has five components, two of which cover several processes. Protocol is the acceptor pool with its connection
+The matrix has five components, most of which cover several processes. Protocol is the acceptor pool with its connection
 handlers, decoder and encoder. State is the state manager and the consensus process through which it writes.
+A manager includes the workers that share its work.
 
 "sync" means a request with a reply. No actor blocks its mailbox to wait for the reply, so the message is either a call
 or a cast that carries a reply address. "async" is never a call.
 """
 
 from __future__ import annotations
+
+from tests.support.faults.supervision_tree import CHILDREN
 
 PROTOCOL, JOBS, NODES, SCHEDULER, STATE = "Protocol", "JobManager", "NodeManager", "SchedulerEngine", "StateManager"
 
@@ -17,6 +20,7 @@ COMPONENT = {
     "flurm_protocol_decoder": PROTOCOL,
     "flurm_protocol_encoder": PROTOCOL,
     "flurm_job_manager": JOBS,
+    **dict.fromkeys(CHILDREN["flurm_job_sup"], JOBS),
     "flurm_node_manager": NODES,
     "flurm_scheduler_engine": SCHEDULER,
     "flurm_state_manager": STATE,

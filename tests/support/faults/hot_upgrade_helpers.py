@@ -14,14 +14,14 @@ SOURCE_ROOT = Path(flurm.__file__).parent.parent
 # These edits change the state layout of three actors, a scheduling policy and one message.
 UPGRADE_EDITS: dict[str, tuple[tuple[str, str], ...]] = {
     "actors/job_manager.py": (
-        ("    collected_s: float = 0.0\n", "    collected_s: float = 0.0\n    generation: int = 0\n"),
+        ("    submitted: int = 0\n", "    submitted: int = 0\n    generation: int = 0\n"),
         ("    vsn = 1\n", "    vsn = 2\n"),
         (
             "    def handle_call(",
             "    def code_change(self, old_vsn, state, extra):\n"
             "        if isinstance(old_vsn, Down):\n"
-            "            return State(state.ended, state.submitted, state.collected_s)\n"
-            "        return State(state.ended, state.submitted, state.collected_s, 2)\n\n"
+            "            return State(state.ended, state.submitted)\n"
+            "        return State(state.ended, state.submitted, 2)\n\n"
             "    def handle_call(",
         ),
         (

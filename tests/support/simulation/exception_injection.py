@@ -49,6 +49,7 @@ from protocol.versions import Version
 from tests.support.exception_injection import InjectedError, InjectionPoint, MessageKind, inject_exceptions
 from tests.support.faults import supervision_tree
 
+SEED = 9
 RESTART_WINDOW_S = 1.0
 """The time after an exception within which all resulting restarts are complete."""
 SCENARIO = (
@@ -92,7 +93,9 @@ EXTRA_MESSAGES = (
     ("info", "flurm_state_manager", "checkpoint"),
     ("info", "flurm_job_manager", m.NodeRequest(c.UpdateNode(now_s=0, user_id=ROOT, names="n1"), None)),
     ("call", "flurm_job_manager", m.RenewLeases(LeaseRequest("n1", "boot"), 0)),
-    ("info", "flurm_job_manager", ScriptdExited(0)),
+    ("info", "flurm_hook_runner", ScriptdExited(0)),
+    ("info", "flurm_blob_collector", m.Tick()),
+    ("cast", "flurm_config_proposer", m.MachineVersionChanged()),
     ("call", "flurm_node_manager", "status"),
     ("cast", "flurm_node_manager", m.Reconfigured()),
     ("cast", "flurm_node_manager", ProbeNodes(frozenset({"n1"}), lambda _: None)),
@@ -248,7 +251,7 @@ class InjectionSimulation(ClusterWorld):
     fault_injectors = ClusterWorld.fault_injectors | {"extra_messages": _inject_extra_messages}
 
     def __init__(self, directory: Path, injections: tuple[Injection, ...]) -> None:
-        super().__init__(Plan(8, seconds=15, programs=True, faults=SCENARIO), directory)
+        super().__init__(Plan(SEED, seconds=15, programs=True, faults=SCENARIO), directory)
         self.checker = RestartChecker(self)
         self.pending_injections = list(injections)
         self.handled: Counter[MessageKind] = Counter()

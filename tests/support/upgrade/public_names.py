@@ -29,6 +29,10 @@ PUBLIC_MODULES = {
     "supervisors": "core_sup",
 }
 """The modules that documentation, launchers, pickles or the console expose, besides all packages and record modules."""
+PRIVATE_STATE = re.compile(
+    r"actors\.job_manager:State\.(away|collected_s|configured_version|leases|purged_s|unreachable_backups)"
+)
+"""Undocumented bookkeeping of the job manager, which belongs to the actors in `actors.jobs`."""
 
 
 def public_modules():
@@ -128,6 +132,8 @@ def missing_from_current_code(entries):
         except (ImportError, AttributeError):
             if not member:
                 yield key
+            continue
+        if PRIVATE_STATE.fullmatch(key):
             continue
         if member and member not in members(value):
             yield key

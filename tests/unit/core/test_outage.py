@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.job_manager import JobManager, State
+from actors.jobs.timers import JobTimers, State
 from actors.node_manager import NodeManager
 from flurm.accounting.events.jobs import job_events
 from flurm.config import Config
 from flurm.controller.agent.node_rpcs import AgentTask, TaskKind, TaskRun
-from flurm.controller.failure_tracker import FailureTracker
+from flurm.controller.messages import Tick
 from flurm.core import commands as c
 from flurm.core.change_set import apply_tracked
 from flurm.core.failover_grace import (
@@ -45,19 +45,18 @@ class Outage(World):
         self.env.clock = SimpleNamespace(time=lambda: self.now_s, monotonic=time.monotonic)
 
     def wait(self, seconds):
-        """Advance the clock, run the job manager's time limit check and return the job's state."""
+        """Advance the clock, run the time limit check and return the job's state."""
         self.now_s += seconds
         self.env.published.cluster = self.cluster
         manager = SimpleNamespace(
-            system=SimpleNamespace(env=self.env),
+            published=self.env.published,
+            cluster=self.cluster,
             now_s=lambda: self.now_s,
             monotonic_s=lambda: self.now_s,
-            _failures=FailureTracker(time.monotonic),
-            _check_leases=lambda *_: set(),
-            _cluster=lambda: self.cluster,
-            _propose=self.do,
+            can_propose_periodic=True,
+            propose=self.do,
         )
-        JobManager._check_deadlines(manager, self.now_s, State())
+        JobTimers.handle(manager, Tick(), State())
         return self.state(self.id)
 
     def report(self, *jobs):

@@ -1,0 +1,115 @@
+"""The base class of controller actors that each look after one concern of the replicated state.
+
+An exception in such an actor may be caused by one unusual job or node. It would then recur after every restart and on
+every controller. A worker therefore crashes, and is restarted, only the first time. If it fails again within a minute,
+it skips the message, and the log and `flurm status` report its task (`FailureTracker`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, ClassVar, Generic, TypeVar
+
+from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.mailbox_depth import is_keeping_up
+from flurm.controller.names import CONSENSUS
+from flurm.controller.published import Published
+from flurm.core.commands import AnyCommand
+from flurm.core.records.cluster import Cluster
+from flurm.otp import GenServer, NoReply, Ok, Sender
+
+MessageT = TypeVar("MessageT")
+StateT = TypeVar("StateT")
+T = TypeVar("T")
+
+TIMER_SLACK_S = 0.001
+"""A tick that arrives this early, because of rounding, still counts as the tick that was due."""
+
+
+class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
+    """An actor that passes its casts and timer messages to `handle`, and cannot crash in a loop.
+
+    A subclass names its `task` and implements `handle`, and `initial_state` if it has a state.
+    """
+
+    dispatched = True
+    task: ClassVar[str]
+    """The name under which the log and `flurm status` report repeated failures."""
+    tick_s: ClassVar[float | None] = None
+    """The interval at which the actor receives `Tick`, if it does."""
+    takes_over: ClassVar[bool] = False
+    """Whether the actor receives `BecameActiveLeader` if it starts on a controller that already leads."""
+
+    def initial_state(self) -> Any:
+        """Return the state of a newly started actor."""
+        return None
+
+    def handle(self, message: MessageT, state: StateT) -> None:
+        """Handle one message, and update `state` in place."""
+        raise NotImplementedError
+
+    def init(self, args: dict[str, Any]) -> Ok:
+        """Build the state, start the periodic timer and catch up with the controller's role."""
+        state = self.initial_state()
+        self._schedule_tick()
+        if self.takes_over and self.published.is_configured_leader:
+            self.cast(self.pid, m.BecameActiveLeader())
+        return Ok(state)
+
+    def handle_cast(self, message: MessageT, state: StateT) -> NoReply:
+        """Pass a cast to `handle`."""
+        return self._handle_or_skip(message, state)
+
+    def handle_info(self, message: MessageT, state: StateT) -> NoReply:
+        """Pass a timer message or a result to `handle`. The next tick does not depend on its success."""
+        if isinstance(message, m.Tick):
+            self._schedule_tick()
+        return self._handle_or_skip(message, state)
+
+    def _handle_or_skip(self, message: MessageT, state: StateT) -> NoReply:
+        try:
+            self.handle(message, state)
+        except m.UnknownMessageError:
+            raise
+        except Exception as error:
+            if not self.system.env.failures.record_exception(self.task, error):
+                raise
+        return NoReply(state)
+
+    def for_each(self, items: Iterable[T], handle: Callable[[T], object]) -> None:
+        """Handle every item even if some fail, and then raise the first exception, if there was one."""
+        errors: list[Exception] = []
+        for item in items:
+            try:
+                handle(item)
+            except Exception as error:
+                errors.append(error)
+        if errors:
+            errors[0].add_note(f"number of items that failed: {len(errors)}")
+            raise errors[0]
+
+    def _schedule_tick(self) -> None:
+        # Ticks fall on multiples of their interval, so that an idle controller wakes once for all workers.
+        if self.tick_s is not None:
+            elapsed_s = (self.monotonic_s() + TIMER_SLACK_S) % self.tick_s - TIMER_SLACK_S
+            self.send_after(self.tick_s - elapsed_s, m.Tick())
+
+    @property
+    def published(self) -> Published:
+        """The values that the controller's actors publish."""
+        return self.system.env.published
+
+    @property
+    def cluster(self) -> Cluster:
+        """The latest published cluster state."""
+        return self.system.env.published.cluster
+
+    @property
+    def can_propose_periodic(self) -> bool:
+        """Whether this controller leads, and consensus has room for commands that the next tick would repeat."""
+        return self.published.is_configured_leader and is_keeping_up(self.system, CONSENSUS)
+
+    def propose(self, command: AnyCommand, reply_to: Sender | None = None) -> None:
+        """Propose a command to consensus. `reply_to`, if given, gets the reply after the commit."""
+        self.cast(CONSENSUS, m.propose(command, reply_to))
