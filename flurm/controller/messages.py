@@ -11,7 +11,7 @@ from typing import Any, Never, NoReturn
 
 import msgspec
 
-from flurm.core.commands import Any, Never, encode
+from flurm.core.commands import AnyCommand, encode
 from flurm.core.effects import Effect, JobEnded
 from flurm.core.records.cluster import Cluster
 from flurm.otp import Sender
