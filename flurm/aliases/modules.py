@@ -587,6 +587,7 @@ MOVED = {
     "flurm.rest.tables.holdings": "flurm.rest.tables.job_resources",
     "flurm.rest.tables.partition_changes": "flurm.rest.tables.partition_updates",
     "flurm.rest.tables.words": "flurm.rest.tables.enums",
+    "flurm.rest.worker.boot": "flurm.otp.code.boot",
     "flurm.sched.admission": "flurm.sched.partition_access",
     "flurm.sched.calendars": "flurm.sched.local_time",
     "flurm.sched.explain": "flurm.sched.diagnostics.explain",

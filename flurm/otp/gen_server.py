@@ -190,6 +190,13 @@ class Behaviour(pykka.ThreadingActor, Generic[E]):
 class GenServer(Behaviour[E]):
     """Base class of actors that handle calls, casts and info messages, like OTP's `gen_server`."""
 
+    isolated: ClassVar[bool] = False
+    """Whether the callbacks run in a child OS process, which has its own GIL (`flurm.otp.isolation`)."""
+
+    @classmethod
+    def prepare_os_process(cls) -> None:
+        """Change settings of the whole interpreter before `init`. This runs only in an isolated actor's OS process."""
+
     def init(self, args: dict[str, Any]) -> Ok | StopInit | Ignore:
         """Build the initial state. The starter blocks on this, so do slow work in `handle_continue`."""
         return Ok(None)
@@ -232,6 +239,10 @@ class GenServer(Behaviour[E]):
         """Run pykka's constructor and attach the actor to the process, just before `init`."""
         actor = self.system_actor(None)
         self._process.attach_actor(actor, lambda: pykka.ThreadingActor.__init__(actor))
+
+    def os_pid(self, state: Any) -> int | None:
+        """Return the ID of the OS process that runs the callbacks, or None if that is this one."""
+        return None
 
     def system_get_state(self, state: Any) -> Any:
         """Return the state as `debug.get_state` reports it."""

@@ -397,6 +397,8 @@ def _describe_process(
         "threads": dict(thread_counts.pop(process.label, {})) if process is not None else {},
         "children": [],
     }
+    if process is not None and (os_pid := process.module.os_pid(process.state)) is not None:
+        node["os_pid"] = os_pid
     if machine is not None:
         node["children"] = [_describe_child(system, thread_counts, child) for child in list(machine.children.values())]
     return node

@@ -33,6 +33,7 @@ from flurm.otp.environment import Environment
 from flurm.otp.errors import CallError, CallTimeout, NoProcess, ProcessDown
 from flurm.otp.gen_server import Behaviour, GenServer
 from flurm.otp.gen_statem import GenStatem
+from flurm.otp.isolation.proxy import CodeChanged, IsolatedServer
 from flurm.otp.messages import RuntimeEvent
 from flurm.otp.release import (
     ADD,
@@ -156,6 +157,7 @@ class Upgrader:
         self._system, self._loader, self._now_s, self._accept = system, loader, now_s, accept
         self._busy = threading.Lock()
         loader.cache_sources()
+        system.loader = loader
         system.observers.append(self._on_runtime_event)
         self.generations = [Generation(version, None, now_s())]
         """Newest first. The first entry is the running release."""
@@ -411,6 +413,9 @@ class Upgrader:
         finally:
             self._system.allow_spawns()
             self._resume(suspended)
+        for process in self._system.processes():
+            if isinstance(process.module, IsolatedServer):
+                process.put_info(CodeChanged())
 
     def _load_and_migrate(
         self, prepared: PreparedChanges, suspended: list[_SuspendedProcess], *, downgrade: bool, migrate: MigrateState

@@ -10,26 +10,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import json
-import os
 import socket
-import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 import structlog
 
-from flurm import nesting
 from flurm.controller.environment import ControllerEnvironment
 from flurm.net.persistent import PersistentRpcError
-from flurm.rest.worker import boot, messages
+from flurm.otp.code.children import describe_code, start_python
+from flurm.rest.worker import messages
 from flurm.util.threads import background_thread
 from protocol.chunked_body import Body, iter_blocks
 
 __all__ = ["WorkerChannel", "WorkerError", "WorkerManager"]
 
+ENTRY_POINT = "flurm.rest.worker.server:serve"
 IDLE_TIMEOUT_S = 120.0
 SILENCE_TIMEOUT_S = 300.0
 """A worker that makes no progress on a request for this long is killed."""
@@ -112,32 +109,21 @@ class WorkerManager:
         if worker is None or worker.code != code or worker.config is not self._env.config or not worker.is_usable:
             if worker is not None:
                 worker.retire()
-            worker = self._worker = _Worker(code, self._env.config, self._source_checksums())
+            variables = describe_code(upgrader.loader if upgrader else None)
+            worker = self._worker = _Worker(code, self._env.config, variables)
         return worker
-
-    def _source_checksums(self) -> dict[str, int]:
-        """Return the checksum of each loaded module's running source, by module name."""
-        if self._env.upgrader is None:
-            return {}
-        loader = self._env.upgrader.loader
-        return {name: boot.source_checksum(source) for name in loader.modules() if (source := loader.source(name))}
 
 
 class _Worker:
     """A REST worker process. `code` and `config` identify what the controller ran when it was started."""
 
-    def __init__(self, code: object, config: object, checksums: dict[str, int]) -> None:
+    def __init__(self, code: object, config: object, variables: dict[str, str]) -> None:
         """Start the process, and a task that stops it when it is no longer needed. Raises OSError."""
         self.code, self.config = code, config
         self._control, stdin = socket.socketpair()
         with stdin, contextlib.ExitStack() as on_failure:
             on_failure.enter_context(self._control)
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", f"-Xutf8={sys.flags.utf8_mode}", boot.__file__],
-                stdin=stdin.fileno(),
-                env=os.environ | _package_variables() | {boot.CHECKSUMS_VARIABLE: json.dumps(checksums)},
-                process_group=0,
-            )
+            self._process = start_python(ENTRY_POINT, variables, stdin.fileno())
             on_failure.pop_all()
         self._control.setblocking(False)
         self._channel_count, self._idle_timeout_s = 0, IDLE_TIMEOUT_S
@@ -186,17 +172,6 @@ class _Worker:
                     await self._changed.wait()
             if not self._channel_count and not self._changed.is_set():
                 return
-
-
-def _package_variables() -> dict[str, str]:
-    """Return the environment variables that tell a worker where the controller finds FLURM's packages."""
-    roots = nesting.packages(nesting.IS_NESTED)
-    packages = (
-        [name, *module.__path__]
-        for name, module in sys.modules.copy().items()
-        if name.partition(".")[0] in roots and "__path__" in vars(module) and module.__name__ == name
-    )
-    return {f"{boot.PACKAGE_VARIABLE}{number}": json.dumps(package) for number, package in enumerate(packages)}
 
 
 class WorkerChannel:

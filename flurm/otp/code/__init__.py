@@ -8,7 +8,7 @@ the state.
 Records, messages and enums cannot be replaced in this way. Old instances are in flight and in the log, and an old enum
 member does not equal its replacement. A release that changes one is refused and needs a rolling upgrade.
 
-Of the rest of FLURM, this package imports only `flurm.aliases`.
+Of the rest of FLURM, this package imports only `flurm.aliases`, `flurm.nesting` and `flurm.util`.
 """
 
 from flurm.aliases import install_aliases

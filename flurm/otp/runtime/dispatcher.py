@@ -163,7 +163,7 @@ class Dispatcher(System[E]):
         self, module: GenServer[Any], args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
         """Create an unstarted process for the actor `module`, on the shared thread if selected for it."""
-        if not self._dispatches(module):
+        if module.isolated or not self._dispatches(module):
             return super().new_process(module, args, pid, name, parent)
         return DispatchedProcess(self.turns, self._timers, self, module, args, pid, name, parent)
 

@@ -107,6 +107,10 @@ class System(SystemCore[E]):
         self, module: GenServer[Any], args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
         """Create a threaded process without starting it."""
+        if module.isolated:
+            from flurm.otp.isolation.proxy import IsolatedServer  # Most programs never need it.
+
+            module = IsolatedServer(module)
         return ThreadProcess(self, module, args, pid, name, parent)
 
     def start(self, spec: Supervisor | Child | str, name: str | None = None) -> Pid:

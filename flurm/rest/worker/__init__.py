@@ -7,7 +7,7 @@ It then writes the body directly to the client's socket, and the document never 
 For a long job listing, the controller only selects the jobs, and the worker also builds their Slurm records
 (`flurm.bridge.info.job_export`).
 
-Start with `messages`, which describes the conversation. `boot` starts the process and `server` answers the requests.
+Start with `messages`, which describes the conversation. `server` answers the requests.
 
 The import rules of `flurm.rest` apply here too.
 """

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 __all__ = ["serve"]
 
+NICE_INCREMENT = 5
+"""Leaves the worker a quarter of a CPU that it shares with a busy process, so that clients do not time out."""
 MAX_MEMORY_BYTES = 4 << 30
 PROGRESS_INTERVAL_S = 1.0
 _DISCARD_BYTES = 64 << 10
@@ -36,6 +38,7 @@ _GC_THRESHOLD = 100_000
 
 def serve() -> NoReturn:
     """Answer requests until standard input is closed, as it also is when the controller dies."""
+    os.nice(NICE_INCREMENT)
     with contextlib.suppress(ValueError, OSError):  # A lower limit is in force, or the system has no such limit.
         resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
     gc.freeze()

@@ -18,8 +18,10 @@ import pytest
 from flurm.bridge.info import job_export
 from flurm.client.connection import client_from_config
 from flurm.config.discovery import REST_SOCKET
+from flurm.otp.code import boot
 from flurm.rest import operations, responses, tables
-from flurm.rest.worker import boot, messages
+from flurm.rest.worker import messages
+from flurm.rest.worker.server import NICE_INCREMENT
 from flurm.web import rest, rest_exchange, rest_worker
 from flurm.web.auth import HttpUser
 from protocol.constants import MessageType
@@ -69,7 +71,7 @@ def workers():
     found = []
     for child in psutil.Process().children():
         with contextlib.suppress(psutil.NoSuchProcess):
-            found += [child] if boot.__file__ in child.cmdline() else []
+            found += [child] if rest_worker.ENTRY_POINT in child.cmdline() else []
     return found
 
 
@@ -339,9 +341,11 @@ def test_worker_exits_when_its_controller_is_gone():
     control, stdin = socket.socketpair()
     control.close()
     with stdin:
-        subprocess.run([sys.executable, "-P", boot.__file__], stdin=stdin, timeout=120, check=True)
+        subprocess.run(
+            [sys.executable, "-P", boot.__file__, rest_worker.ENTRY_POINT], stdin=stdin, timeout=120, check=True
+        )
 
 
 def test_worker_has_low_priority(server):
     server.client().request("GET", JOBS)
-    assert {worker.nice() for worker in workers()} == {min(os.nice(0) + boot.NICE_INCREMENT, 19)}
+    assert {worker.nice() for worker in workers()} == {min(os.nice(0) + NICE_INCREMENT, 19)}

@@ -1,11 +1,11 @@
-"""The script that starts the REST worker with the code that the controller runs.
+"""The script that runs a function in a child process, with the code that its parent runs. See `children`.
 
 After a hot upgrade, that code is not where FLURM is installed. Each environment variable FLURM_PACKAGE_<n>
-therefore holds a JSON list of a package's name and the directories of its `__path__` in the controller.
+therefore holds a JSON list of a package's name and the directories of its `__path__` in the parent.
 
 A package upgrade may also have replaced the files, including this one. FLURM_SOURCE_CHECKSUMS therefore holds a JSON
-object with the checksum of each module that the controller runs, and the worker exits if it has imported other code.
-Later releases must keep the format of both variables.
+object with the checksum of each module that the parent runs, and the child exits if it has imported other code.
+Later releases must keep the format of these variables and of the argument, which is `module:function`.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import json
 import os
 import sys
 import zlib
+from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import spec_from_file_location
 from pathlib import Path
 
-NICE_INCREMENT = 5
-"""Leaves the worker a quarter of a CPU that it shares with a busy process, so that clients do not time out."""
 PACKAGE_VARIABLE = "FLURM_PACKAGE_"
 CHECKSUMS_VARIABLE = "FLURM_SOURCE_CHECKSUMS"
+PATH_VARIABLE = "FLURM_SYS_PATH"
 
 
 class _PackageFinder:
@@ -44,23 +44,23 @@ def source_checksum(source: str) -> int:
     return zlib.crc32(source.encode())
 
 
-def _check_sources() -> None:
-    """Exit if an imported module differs from the one that the controller runs."""
+def check_sources() -> None:
+    """Exit if an imported module differs from the one that the parent runs."""
     for name, checksum in json.loads(os.environ.get(CHECKSUMS_VARIABLE, "{}")).items():
         path = getattr(sys.modules.get(name), "__file__", None)
         if path and source_checksum(Path(path).read_text()) != checksum:
-            sys.exit(f"REST worker: {path} differs from the code that the controller runs; restart the controller")
+            sys.exit(f"{path} differs from the code that the daemon runs; restart the daemon")
 
 
 def main() -> None:
-    """Lower this process's priority, then import and run the worker."""
-    os.nice(NICE_INCREMENT)
+    """Import and call the function that the first argument names."""
     packages = (json.loads(value) for name, value in os.environ.items() if name.startswith(PACKAGE_VARIABLE))
     sys.meta_path.insert(0, _PackageFinder({name: path for name, *path in packages}))
-    from flurm.rest.worker.server import serve
-
-    _check_sources()
-    serve()
+    sys.path[:] = json.loads(os.environ.get(PATH_VARIABLE, "null")) or sys.path
+    module, _, name = sys.argv[1].partition(":")
+    function = getattr(import_module(module), name)
+    check_sources()
+    function()
 
 
 if __name__ == "__main__":
