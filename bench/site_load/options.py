@@ -47,7 +47,7 @@ class Options:
     sched_min_interval: Sequence[int] = (2_000_000,)
     scheduler: str = "bf_continue,bf_window=2880,bf_resolution=300,default_queue_depth=1000"
     throughput_scheduler: str = (
-        "defer,batch_sched_delay=1,sched_min_interval=1000000,default_queue_depth=10000,bf_interval=300"
+        "defer,batch_sched_delay=0,sched_min_interval=100000,default_queue_depth=10000,bf_interval=300"
     )
     conf: Sequence[str] = ()
     toml: Sequence[str] = ()

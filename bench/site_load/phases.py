@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -17,6 +18,8 @@ from bench.site_load.site import CORES
 from bench.site_load.workload import Job, generate_batches, running_jobs
 
 FILL_CLIENTS = 32
+FILL_WAVE = 450
+"""Two waves fit in default_queue_depth. slurmctld would leave the jobs beyond it to its next periodic pass."""
 CLIENT_SAMPLES = 21
 MEMORY_INTERVAL_S = 0.5
 IDLE_S = 30  # One round of backfill and of heartbeats.
@@ -91,7 +94,9 @@ async def fill(driver: Driver) -> None:
     jobs = running_jobs(driver.site)
     driver.expected_launches = nodes.launches + len(driver.site.full_nodes) + len(jobs)
     with driver.timed("filling the nodes"):
-        await _submit_concurrently(driver, ([job] for job in jobs))
+        for first in range(0, len(jobs), FILL_WAVE):
+            await driver.wait_until(functools.partial(_are_running, driver, first - FILL_WAVE), "jobs to start", 0.02)
+            await _submit_concurrently(driver, ([job] for job in jobs[first : first + FILL_WAVE]))
         await driver.wait_until(lambda: nodes.utilization_percent() == 100, "the jobs that fill the nodes to start")
     await driver.submit_to_full_partition(FULL_PARTITION_JOBS)
     await driver.wait_until(lambda: nodes.launches >= driver.expected_launches, "the partition `full` to fill")
@@ -107,6 +112,10 @@ async def fill(driver: Driver) -> None:
     driver.record("distinct resource requests", len(driver.resource_requests))
     driver.require_no_further_starts()
     driver.record("memory", side.controller_memory_mib(), "MiB")
+
+
+def _are_running(driver: Driver, count: int) -> bool:
+    return len(driver.nodes.running) >= count
 
 
 def _take(batches: Iterator[list[Job]], count: int) -> Iterator[list[Job]]:

@@ -21,8 +21,6 @@ from protocol import messages as wire
 
 CLIENTS = 8
 MAX_DRIVER_CPU_SHARE = 0.7
-SHORT_JOBS_PER_NODE = 2
-"""The submitted short jobs that have not completed. There are enough for a scheduler that runs once a second."""
 
 
 async def empty(driver: Driver) -> None:
@@ -38,8 +36,11 @@ async def burst(driver: Driver) -> None:
 
 
 async def short(driver: Driver) -> None:
-    """Keep submitting jobs that end as soon as they are launched, and count the completions after a warm-up."""
-    nodes, window = driver.nodes, SHORT_JOBS_PER_NODE * driver.options.nodes
+    """Submit jobs that end as soon as they are launched, and count the completions after a warm-up.
+
+    The clients keep as many jobs in the system as there are nodes.
+    """
+    nodes, window = driver.nodes, driver.options.nodes
     requests, room = itertools.cycle(map(submission, short_jobs(driver.site))), asyncio.Semaphore(window)
     submitted, is_open = 0, True
 
@@ -54,7 +55,7 @@ async def short(driver: Driver) -> None:
     async with asyncio.TaskGroup() as group:
         for _ in range(CLIENTS):
             group.create_task(run_client())
-        await driver.wait_until(lambda: nodes.completions >= window, "the warm-up jobs to complete")
+        await driver.wait_until(lambda: nodes.completions >= window / 2, "the warm-up jobs to complete")
         async with _measuring(driver, "jobs", lambda: nodes.completions):
             await asyncio.sleep(driver.options.short_seconds)
         is_open = False
