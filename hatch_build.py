@@ -1,7 +1,7 @@
 """Hatch build hook that lays out the wheel and compiles FLURM's optional native code.
 
-A wheel gets the nested package layout from `flurm/nesting.py`, plus the native core, the starter and SPANK support if
-they can be built. An editable install uses the source tree unchanged and builds them in place. If the
+A wheel gets the nested package layout from `flurm/nesting.py`, plus the native core, the starter, the launcher and
+SPANK support if they can be built. An editable install uses the source tree unchanged and builds them in place. If the
 environment variable FLURM_REQUIRE_NATIVE is set, a component that cannot be compiled fails the build.
 """
 
@@ -25,24 +25,27 @@ class FlurmBuildHook(BuildHookInterface):
         self._staging = tempfile.TemporaryDirectory()
         root, staging = Path(self.root), Path(self._staging.name)
         if version == "editable":
-            self._build_native(root / "protocol" / "native", root / "flurm" / "node")
+            self._build_native(root / "protocol" / "native", root / "flurm")
             return
         runpy.run_path(str(root / "flurm" / "nesting.py"))["copy"](root, staging, nested=True)
-        native, node = staging / "flurm" / "protocol" / "native", staging / "flurm" / "node"
-        for stale_binary in (*native.glob("*.so"), *node.glob("_starter"), *node.glob("spank/*.so")):
-            stale_binary.unlink()
-        if self._build_native(native, node):
+        package = staging / "flurm"
+        for pattern in ("protocol/native/*.so", "node/_starter", "client/_launcher", "node/spank/*.so"):
+            for stale_binary in package.glob(pattern):
+                stale_binary.unlink()
+        if self._build_native(package / "protocol" / "native", package):
             build_data |= {"pure_python": False, "infer_tag": True}
         shutil.copyfile(root / "flurm" / "nesting_aliases.py", staging / "_flurm_aliases.py")
         (staging / "_flurm_aliases.pth").write_text("import _flurm_aliases; _flurm_aliases.install()\n")
         build_data["force_include"] |= {str(path): path.name for path in sorted(staging.iterdir())}
 
-    def _build_native(self, native: Path, node: Path) -> bool:
+    def _build_native(self, native: Path, package: Path) -> bool:
         """Build each native component, warn about failures, and return whether any was built."""
         builder, built = runpy.run_path(str(native / "build.py")), []
+        node = package / "node"
         for function_name, directory, consequence in (
             ("build", native, "cannot build the native core; FLURM will use the Python implementation"),
             ("build_starter", node, "cannot build the starter; FLURM will use the Python implementation"),
+            ("build_launcher", package / "client", "cannot build the launcher; each command will start Python"),
             ("build_spank", node / "spank", "cannot build SPANK support, so no SPANK plugins can be loaded"),
         ):
             try:

@@ -25,6 +25,7 @@ pytest.register_assert_rewrite("tests.support")
 from tests.support.core import version_guard  # noqa: E402 (assertions are rewritten only in later imports)
 
 version_guard.install()
+os.environ["FLURM_WARM"] = "0"  # A warm process would outlive its test. See tests/support/client/launchers.py.
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("flurm")
 # Bypass `capsys`, so that late log lines from an earlier test's threads do not count as a command's output.

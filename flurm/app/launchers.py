@@ -1,4 +1,4 @@
-"""Scripts named sbatch, srun and so on, which run FLURM's client commands with this process's Python."""
+"""Programs named sbatch, srun and so on, which run FLURM's client commands with this process's Python."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pathlib import Path
 import structlog
 
 from flurm.app import host_changes
+from flurm.client import native_launcher
 from flurm.config import Config
 from flurm.util import atomic_write
 from flurm.util.interpreter import needed_library_path
@@ -23,6 +24,12 @@ _MAX_SHEBANG_BYTES = 127
 """Linux before 5.1 truncates a longer shebang line."""
 
 log = structlog.get_logger(__name__)
+
+
+def client_program(name: str, flags: str) -> bytes:
+    """Return the program to install for a client command: the native launcher where it applies, or else a script."""
+    native = None if needed_library_path() else native_launcher.configured_copy(name, flags)
+    return native or os.fsencode(client_script(name, flags))
 
 
 def client_script(name: str, flags: str) -> str:

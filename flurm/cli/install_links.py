@@ -10,7 +10,7 @@ For a Python script, all three name the interpreter. Each daemon therefore gets 
 LIBEXEC is a minimal virtual environment. The daemons' children use the ordinary interpreter, so that `pidof slurmd`
 finds the daemon and not its stepds.
 
-With `--clients`, DIR instead gets short scripts named `sbatch`, `squeue` and so on.
+With `--clients`, DIR instead gets small programs named `sbatch`, `squeue` and so on.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pathlib import Path
 
 import click
 
-from flurm.app.launchers import client_script, is_foreign_program, shell_launcher
+from flurm.app.launchers import client_program, is_foreign_program, shell_launcher
 from flurm.cli.common import DIRECTORY
 from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
@@ -98,7 +98,7 @@ def _write_client_scripts(directory: Path) -> None:
     """Write launchers named sbatch, squeue and so on to `directory`, and print their paths."""
     flags = "-EPXutf8" if _is_importable_without_env() else "-PXutf8"
     for name in CLIENT_COMMANDS:
-        _write_file(directory / name, client_script(name, flags))
+        _write_file(directory / name, client_program(name, flags))
         click.echo(f"{directory / name}")
 
 
@@ -139,10 +139,10 @@ def _copy_interpreter(libexec: Path, name: str) -> Path:
     return target
 
 
-def _write_file(path: Path, text: str, mode: int = 0o755) -> None:
+def _write_file(path: Path, content: str | bytes, mode: int = 0o755) -> None:
     """Atomically write a file, executable by default, creating its parent directories."""
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    atomic_write.replace_file(path, os.fsencode(text), mode)
+    atomic_write.replace_file(path, os.fsencode(content), mode)
 
 
 def _verify_interpreters(libexec: Path, daemons: dict[str, str]) -> None:

@@ -11,13 +11,8 @@ import os
 import sys
 
 from flurm.aliases import install_aliases
-from flurm.cli.daemons import early_signals
 from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
-from flurm.client.startup import prepare_command
-from flurm.util.gc_tuning import tune_gc
-from flurm.util.output_errors import has_unwritable_output, run_and_flush
-from flurm.util.signal_reset import reset_inherited_signals
-from flurm.util.utf8 import ensure_utf8_mode
+from flurm.client import native_launcher
 
 _QUICK_EXIT_COMMANDS = ("sbatch", "squeue", "sinfo", "scancel", "scontrol", "sacct")
 """The frequently run commands, which leave nothing for Python's shutdown to clean up."""
@@ -26,13 +21,23 @@ _QUICK_EXIT_COMMANDS = ("sbatch", "squeue", "sinfo", "scancel", "scontrol", "sac
 def main(argv: list[str] | None = None) -> int:
     """Entry point of the `flurm` program."""
     if argv is None:
+        native_launcher.hand_over()
+    # A command that goes to a warm process does not need these.
+    from flurm.client.startup import prepare_command
+    from flurm.util.gc_tuning import tune_gc
+    from flurm.util.output_errors import run_and_flush
+    from flurm.util.signal_reset import reset_inherited_signals
+    from flurm.util.utf8 import ensure_utf8_mode
+
+    if argv is None:
         ensure_utf8_mode()
+        native_launcher.restore_process_name()
         reset_inherited_signals()
     tune_gc()
     args = sys.argv[1:] if argv is None else argv
     if argv is None and args and args[0] in CLIENT_COMMANDS:
         prepare_command(args[0])
-    status = run_and_flush(lambda: _dispatch(_normalize_args(args)))
+    status = run_and_flush(lambda: dispatch(_normalize_args(args)))
     if argv is None and args and args[0] in _QUICK_EXIT_COMMANDS and not status:
         _exit_without_cleanup()
     return status
@@ -48,13 +53,15 @@ def _exit_without_cleanup() -> None:
         os._exit(0)
 
 
-def _dispatch(arguments: list[str]) -> int:
+def dispatch(arguments: list[str]) -> int:
     """Run the daemon, Slurm client or click command that `arguments` name, and return its status."""
     if arguments and arguments[0] in DAEMON_COMMANDS:
         daemon = importlib.import_module(DAEMON_COMMANDS[arguments[0]])
         status: int = daemon.main(arguments[1:])
         return status
     if arguments[:1] == ["foreground"]:
+        from flurm.cli.daemons import early_signals
+
         early_signals.defer_signals()
         from flurm.cli.daemons.startup_imports import importing_daemon_code
 
@@ -71,6 +78,8 @@ def _dispatch(arguments: list[str]) -> int:
     except Exception as error:
         if arguments[:1] == ["foreground"]:  # The full traceback belongs in the daemon's log.
             raise
+        from flurm.util.output_errors import has_unwritable_output
+
         if isinstance(error, OSError) and has_unwritable_output():
             raise
         from flurm.cli.error_messages import report_internal_error

@@ -21,6 +21,7 @@ from typing import TypeVar
 import protocol.auth.jwt as jwt
 import protocol.messages.credentials as credential_messages
 from flurm.aliases import install_aliases
+from flurm.client import caller
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
 from flurm.client.failover import Failover
@@ -125,6 +126,8 @@ class ControllerClient:
         A message type newer than `version` is sent in the first version that has it. Requests are retried after a
         backoff response, except for submissions, whose callers decide how long to retry.
         """
+        if msg_type in _SUBMISSIONS:
+            caller.commit()
         retries = 0 if msg_type in _SUBMISSIONS else MAX_BACKOFFS
         version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
         # The cluster recognizes a repeated request only by its MUNGE credential.

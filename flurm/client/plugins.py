@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from flurm.client import caller
 from flurm.client.spank_hooks import NO_PLUGINS, SpankHooks
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ def loaded(command: str, config: Config | None) -> Iterator[None]:
             from flurm.client.cli_filter.location import cli_filter_script_path
 
             if path := cli_filter_script_path(config):
+                caller.require_own_process()
                 from flurm.client.cli_filter.script import CliFilter
 
                 _filters.append(CliFilter(command, path, config, active_hooks()))

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from itertools import count, takewhile
 from typing import TYPE_CHECKING
 
+from flurm.client import caller
 from flurm.client.errors import CommandError, NotConfiguredError
 from flurm.client.help import command_options
 from flurm.client.options import Argument, Option, ParsedOptions
@@ -38,6 +39,7 @@ def load_plugins(command: str, config: Config) -> SpankHooks:
         print(f"{command}: error: {text}", file=sys.stderr)
     if not lines:
         return NO_PLUGINS
+    caller.require_own_process()
     from flurm.node.spank.library import INFO, SpankContext
     from flurm.node.spank.stack import LogTarget, PluginStack
 

@@ -1,7 +1,7 @@
 """Build script for FLURM's C code.
 
-It builds the protocol extension for the running Python, the batch script starter and the SPANK interface library, with
-one compiler call each. It honours `CC`, `CFLAGS` and `ARCHFLAGS`.
+It builds the protocol extension for the running Python, the batch script starter, the command launcher and the SPANK
+interface library, with one compiler call each. It honours `CC`, `CFLAGS` and `ARCHFLAGS`.
 
 When `make native` runs it as a script, it builds in place and writes the source digests into the Python modules that
 check them. It uses only the standard library, because the wheel build runs it too.
@@ -20,10 +20,11 @@ import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["BuildError", "build", "build_spank", "build_starter", "digest"]
+__all__ = ["BuildError", "build", "build_launcher", "build_spank", "build_starter", "digest"]
 
 HERE = Path(__file__).parent
 NODE_DIR = HERE.parents[1] / "flurm" / "node"
+CLIENT_DIR = HERE.parents[1] / "flurm" / "client"
 _COMPILE_FLAGS = ("-std=gnu11", "-O3", "-DNDEBUG", "-fPIC", "-fvisibility=hidden", "-fstack-protector-strong", "-Wall")
 _LINK_FLAGS = ("-bundle", "-undefined", "dynamic_lookup") if sys.platform == "darwin" else ("-shared", "-ldl", "-lm")
 
@@ -56,6 +57,16 @@ def build_starter(directory: Path = NODE_DIR, flags: Iterable[str] = ()) -> Path
         return None
     defines = ["-D_FILE_OFFSET_BITS=64", f'-DSOURCES="{digest(directory)}"']
     return _compile(directory / "_starter", [*defines, *flags, str(directory / "starter.c")])
+
+
+def build_launcher(directory: Path = CLIENT_DIR, flags: Iterable[str] = ()) -> Path | None:
+    """Compile the program that hands client commands to a warm process, and return its path.
+
+    Returns None on systems other than Linux. Raises BuildError.
+    """
+    if sys.platform != "linux":
+        return None
+    return _compile(directory / "_launcher", ["-D_FILE_OFFSET_BITS=64", *flags, str(directory / "launcher.c")])
 
 
 def build_spank(directory: Path = NODE_DIR / "spank") -> Path | None:
@@ -91,7 +102,7 @@ def _find_compiler() -> list[str]:
 
 
 def _main() -> None:
-    """Build the C extension, batch script starter and SPANK library in place, printing any errors.
+    """Build the C extension, batch script starter, launcher and SPANK library in place, printing any errors.
 
     First write the digests of the C sources into the Python modules that check them.
     """
@@ -99,7 +110,7 @@ def _main() -> None:
         before = module_path.read_text()
         if (after := re.sub(rf"(?<={re.escape(prefix)})\w+", digest(module_path.parent), before)) != before:
             module_path.write_text(after)
-    for component, builder in (("native core", build), ("starter", build_starter)):
+    for component, builder in (("native core", build), ("starter", build_starter), ("launcher", build_launcher)):
         try:
             builder()
         except BuildError as error:

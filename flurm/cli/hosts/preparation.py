@@ -111,7 +111,7 @@ def _install_commands(config: Config) -> Iterator[str]:
     directories = [*launchers.SYSTEM_DIRECTORIES, *(entry for entry in os.get_exec_path() if entry.startswith("/"))]
     created = (host_changes.read(config.state_dir) or HostChanges(True)).created
     paths = (COMMAND_DIRECTORY / name for name in launchers.missing_commands(directories))
-    # FLURM's own scripts are rewritten, because Python may have moved. Those of `flurm install-links` are not its own.
+    # FLURM's own programs are rewritten, because Python may have moved. Those of `flurm install-links` are not its own.
     names = [path.name for path in paths if not os.path.lexists(path) or (str(path) in created and _is_ours(path))]
     if not names:
         return
@@ -122,7 +122,7 @@ def _install_commands(config: Config) -> Iterator[str]:
         )
         return
     for name in names:
-        _create(config, COMMAND_DIRECTORY / name, launchers.client_script(name, "-EPXutf8"), 0o755)
+        _create(config, COMMAND_DIRECTORY / name, launchers.client_program(name, "-EPXutf8"), 0o755)
     yield f"{COMMAND_DIRECTORY}: added {', '.join(names)}"
     if directory := installation.find_private_directory():
         _warn(f"only root can run these commands, because they need {directory}; {installation.ADVICE} prepare-host")
@@ -156,13 +156,13 @@ def _reload_logind() -> None:
         subprocess.run(argv, capture_output=True, check=False)
 
 
-def _create(config: Config, path: Path, text: str, mode: int) -> None:
+def _create(config: Config, path: Path, content: str | bytes, mode: int) -> None:
     record = host_changes.read(config.state_dir) or HostChanges(True)
     new = [*(str(parent) for parent in reversed(path.parents) if not parent.exists()), str(path)]
     if (created := tuple(dict.fromkeys([*record.created, *new]))) != record.created:
         host_changes.write(config.state_dir, HostChanges(True, created))
     path.parent.mkdir(parents=True, exist_ok=True)
-    atomic_write.replace_file(path, os.fsencode(text), mode)
+    atomic_write.replace_file(path, os.fsencode(content), mode)
 
 
 def _is_ours(path: Path) -> bool:

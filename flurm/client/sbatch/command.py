@@ -12,7 +12,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from flurm.bridge import name_service
-from flurm.client import cluster_selection, federation, plugins
+from flurm.client import caller, cluster_selection, federation, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
 from flurm.client.formatting import format_time
@@ -78,6 +78,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         ]
         plugins.active_hooks().apply_options(directives + all_parsed)
     options = _merge_components(component_options)
+    if "wait" in options:
+        caller.require_own_process()
     if "wrap" in cli_options and plugins.active_filter():  # The filter may have changed the command.
         script = _load_script(options, operands)
     CommandLog("sbatch", is_verbose="verbose" in options).dump_options(options)
@@ -167,6 +169,8 @@ def _find_script(name: str) -> str:
     """Return the script's path, searching PATH for a bare name that is not in the current directory."""
     if "/" in name or Path(name).exists():
         return name
+    if Path(name).is_symlink():  # It may point to one of the caller's descriptors.
+        caller.require_own_process()
     return next(
         (str(path) for directory in os.get_exec_path() if os.access(path := Path(directory, name), os.R_OK)), name
     )

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Mapping
 from pathlib import Path
 
+from flurm.client import caller
 from flurm.client.errors import CommandError
 from flurm.util.lazy_pattern import lazy_pattern
 
@@ -96,6 +97,7 @@ def read_export_file(path_or_fd: str) -> dict[str, str]:
     """Read NUL-terminated `NAME=value` entries from a path or a file descriptor number."""
     try:
         if path_or_fd.isdecimal() and int(path_or_fd) > 2:
+            caller.require_own_process()
             with os.fdopen(int(path_or_fd), "rb", closefd=False) as file:
                 text = file.read()
         else:

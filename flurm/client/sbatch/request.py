@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from flurm.client import plugins
+from flurm.client import caller, plugins
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.parsers import sbatch_option_errors
@@ -40,7 +40,7 @@ def build_base_description(options: Options, script: Script, submit_line: str, n
         contiguous=0,
         task_dist=_TASK_DIST_UNSET,
         name=script.name,
-        alloc_sid=os.getsid(0),
+        alloc_sid=caller.session_id(),
         script=script.text,
         argv=list(script.argv),
         submit_line=submit_line,

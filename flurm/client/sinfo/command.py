@@ -9,7 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from flurm.client import cluster_selection, federation, help_lists
+from flurm.client import caller, cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.format_strings import (
@@ -104,6 +104,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     request = parse_request(argv)
     if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
+    if (period_s := request.options.get("iterate")) is not None:
+        caller.require_own_process()
     while True:
         if clients := cluster_selection.requested_clusters("sinfo", request.options, controller):
             header = not any(map(request.has, ("noheader", "json", "yaml")))
@@ -111,7 +113,6 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         else:
             _show(request, controller())
             status = 0
-        period_s = request.options.get("iterate")
         if period_s is None:
             return status
         print(flush=True)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from flurm.bridge.state_names import JOB_STATE_NAMES
 from flurm.bridge.times import parse_seconds
-from flurm.client import cluster_selection, federation, help_lists
+from flurm.client import caller, cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.format_strings import (
@@ -155,7 +155,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     request = parse_request(argv)
     if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
-    period_s = request.value("iterate")
+    if (period_s := request.value("iterate")) is not None:
+        caller.require_own_process()
     while True:
         if clients := cluster_selection.requested_clusters("squeue", request.options, controller):
             is_text = not (request.has("json") or request.has("yaml"))

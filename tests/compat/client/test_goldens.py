@@ -1,6 +1,7 @@
 """The Slurm scenarios, run with FLURM's commands against a real slurmctld and compared with the golden files.
 
-The default run includes a few scenarios; `make thorough` runs all of them.
+Each runs with fresh processes and through the native launcher. The default run includes a few scenarios;
+`make thorough` runs all of them.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.client.flurm_client_cluster import FlurmClientCluster, find_system_python
+from tests.support.client.launchers import MODES
 from tests.support.slurm import golden
 from tests.support.slurm.record_goldens import diff_transcripts
 from tests.support.slurm.scenarios import Scenario, ScenarioStep, load_scenarios, run_scenario
@@ -82,8 +84,8 @@ def skip_reason() -> str | None:
     return None if find_system_python() else "needs a Python that unprivileged users can run"
 
 
-@pytest.fixture(scope="module")
-def cluster_with() -> Iterator[Callable[[tuple[str, ...]], FlurmClientCluster]]:
+@pytest.fixture(scope="module", params=MODES)
+def cluster_with(request) -> Iterator[Callable[[tuple[str, ...]], FlurmClientCluster]]:
     """Provide a function that returns a cluster with given slurm.conf lines. One cluster runs at a time."""
     if reason := skip_reason():
         pytest.skip(reason)
@@ -96,7 +98,7 @@ def cluster_with() -> Iterator[Callable[[tuple[str, ...]], FlurmClientCluster]]:
     def get_cluster(conf: tuple[str, ...]) -> FlurmClientCluster:
         if conf not in running:
             close()
-            running[conf] = FlurmClientCluster("22.05", conf)
+            running[conf] = FlurmClientCluster("22.05", conf, is_warm=request.param == "warm")
         return running[conf]
 
     yield get_cluster

@@ -45,7 +45,7 @@ def quick_start_commands() -> tuple[list[str], list[str]]:
 @pytest.fixture
 def checkout(tmp_path):
     ignored = shutil.ignore_patterns(
-        ".*_cache", ".hypothesis", ".venv", ".git", ".demo", "__pycache__", "*.so", "_starter", "tests"
+        ".*_cache", ".hypothesis", ".venv", ".git", ".demo", "__pycache__", "*.so", "_starter", "_launcher", "tests"
     )
     return shutil.copytree(ROOT, tmp_path / "checkout", ignore=ignored)
 

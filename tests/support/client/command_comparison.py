@@ -115,7 +115,7 @@ class ClientHarness:
         return {**BASE_ENV, "SLURM_CONF": str(self.directory / "slurm.conf"), **command.variables}
 
     def exec_slurm(self, command: CommandLine, *operands: str) -> CommandOutput:
-        """Run Debian's program in a subprocess."""
+        """Run Debian's program in a subprocess, or the one on the PATH that the command's variables name."""
         process = subprocess.run(
             [command.program, *command.args, *operands], cwd=self.directory, env=self._environment(command), text=True,
             capture_output=True, timeout=20, stdin=subprocess.DEVNULL,

@@ -6,6 +6,7 @@ import os
 import sysconfig
 from pathlib import Path
 
+from flurm.client import native_launcher
 from flurm.client.main import COMMANDS
 from tests.support.slurm.cluster import RealCluster
 from tests.support.slurm.sandbox import CLUSTER_DIR, CommandResult
@@ -31,6 +32,11 @@ def find_system_python() -> str | None:
 class FlurmClientCluster(RealCluster):
     """A cluster of Debian's slurmctld and slurmd in which `client` runs FLURM's sbatch, squeue and so on."""
 
+    def __init__(self, release: str, conf: tuple[str, ...] = (), *, is_warm: bool = False) -> None:
+        """Start the cluster. If `is_warm`, the commands go through the native launcher where they can."""
+        self._is_warm = is_warm
+        super().__init__(release, conf)
+
     def start(self) -> None:
         """Start the cluster, then put the commands on the users' path."""
         super().start()
@@ -39,7 +45,10 @@ class FlurmClientCluster(RealCluster):
         paths = f"{SOURCE}:{sysconfig.get_paths()['purelib']}"
         for name in COMMANDS:
             script = f"#!/bin/sh\nexport FLURM_CONF={CONFIG} PYTHONPATH={paths}\n"
-            script += f'exec {find_system_python()} -m flurm.client.main {name} "$@"\n'
+            program = f"{find_system_python()} -m flurm.client.main"
+            if self._is_warm and name in native_launcher.COMMANDS:
+                program = f"{native_launcher.PROGRAM} {find_system_python()} -P '{native_launcher.FRESH_CODE}' {name}"
+            script += f'exec {program} {name} "$@"\n'
             self.sandbox.write(f"{BIN}/{name}", script, mode=0o755)
 
     def client(self, command: str, user: str = "root", timeout_s: int = 60) -> CommandResult:

@@ -141,6 +141,8 @@ class Sandbox:
             "SHELL": "/bin/sh",
             "TZ": "UTC",
         }
+        if os.environ.get("FLURM_TEST_WARM") == "0":  # See tests/support/client/launchers.py.
+            variables["FLURM_WARM"] = "0"
         variables |= env or {}
         inner = ["bash", "-c", command] if isinstance(command, str) else list(command)
         enter = ["nsenter", "--target", str(self._init_pid), "--mount", "--uts", "--net", "--pid"]

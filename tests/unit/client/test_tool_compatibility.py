@@ -35,7 +35,7 @@ def test_successful_sbatch_without_plugins_exits_immediately(
     exit_codes: list[int] = []
     monkeypatch.setattr(os, "_exit", exit_codes.append)
     monkeypatch.setattr(sys, "argv", ["flurm", command])
-    monkeypatch.setattr(cli, "_dispatch", lambda _: status)
+    monkeypatch.setattr(cli, "dispatch", lambda _: status)
     for setup_function in ("ensure_utf8_mode", "tune_gc", "prepare_command"):
         monkeypatch.setattr(cli, setup_function, lambda *_: None)
     monkeypatch.setitem(sys.modules, "flurm.client.spank", SimpleNamespace())

@@ -1,0 +1,54 @@
+"""Detection of a change in the code that a warm process has loaded."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+
+__all__ = ["Installation"]
+
+FULL_CHECK_INTERVAL_S = 1.0
+
+_Stamp = tuple[int, int, int] | None
+
+
+class Installation:
+    """The state of the files and directories from which this process has loaded code.
+
+    Installers and version control replace files, which changes their directories. Those are checked before every
+    command. The many files themselves, which only an edit in place changes alone, are checked once a second.
+    """
+
+    def __init__(self) -> None:
+        self._directories = {path: _stamp(path) for path in (sys.executable, *sys.path)}
+        self._files: dict[str, _Stamp] = {}
+        self._module_count = 0
+        self._full_check_s = time.monotonic()
+        self.add_loaded_modules()
+
+    def add_loaded_modules(self) -> None:
+        """Start watching the modules that were imported since the last call."""
+        if len(sys.modules) == self._module_count:
+            return
+        self._module_count = len(sys.modules)
+        for module in list(sys.modules.values()):
+            if (path := getattr(module, "__file__", None)) and path not in self._files:
+                self._files[path] = _stamp(path)
+                if (directory := path.rpartition("/")[0]) not in self._directories:
+                    self._directories[directory] = _stamp(directory)
+
+    def has_changed(self) -> bool:
+        """Return whether a fresh process might load other code."""
+        stamps = self._directories
+        if (now_s := time.monotonic()) > self._full_check_s + FULL_CHECK_INTERVAL_S:
+            stamps, self._full_check_s = stamps | self._files, now_s
+        return any(_stamp(path) != stamp for path, stamp in stamps.items())
+
+
+def _stamp(path: str) -> _Stamp:
+    try:
+        status = os.stat(path)  # noqa: PTH116
+    except OSError:
+        return None
+    return status.st_ino, status.st_size, status.st_ctime_ns

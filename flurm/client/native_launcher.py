@@ -1,0 +1,67 @@
+"""The optional native launcher (`launcher.c`), which hands commands to a warm process (`flurm.cli.warm`).
+
+A copy of the launcher that is installed as `squeue` carries its settings. The `flurm` script execs the original and
+passes them as arguments. That script imports this module before anything else, so it imports almost nothing itself.
+"""
+
+import os
+import sys
+
+__all__ = ["COMMANDS", "FLURM_COMMANDS", "PROGRAM", "configured_copy", "hand_over", "restore_process_name"]
+
+PROGRAM = f"{os.path.dirname(__file__)}/_launcher"  # noqa: PTH120
+COMMANDS = ("sacct", "sbatch", "scontrol", "sinfo", "sprio", "squeue", "sshare")
+"""The commands that a warm process runs. Each must call `flurm.client.caller` before it changes anything."""
+FLURM_COMMANDS = (*COMMANDS, "queue")
+FRESH_CODE = "import sys; from flurm.cli.main import main; del sys.argv[0]; sys.exit(main())"
+"""What the launcher falls back to. It works with every release, because a copy outlasts upgrades and rollbacks."""
+_SETTINGS_NAME, _SETTINGS_BYTES = b"flurm.cli.warm\0\0", 2048
+_IDENTIFYING_BYTES = 4096
+
+
+def configured_copy(name: str, flags: str, code: str = FRESH_CODE) -> bytes | None:
+    """Return a launcher for the command `name` that uses this Python with `flags`, or None if there can be none."""
+    try:
+        with open(PROGRAM, "rb") as file:
+            program = file.read()
+    except OSError:
+        return None
+    settings = os.fsencode("\0".join((sys.executable, flags, code, "", name, "")))
+    start = program.find(_SETTINGS_NAME + bytes(_SETTINGS_BYTES)) + len(_SETTINGS_NAME)
+    if name not in COMMANDS or len(settings) > _SETTINGS_BYTES or not len(_SETTINGS_NAME) <= start < _IDENTIFYING_BYTES:
+        return None
+    return program[:start] + settings + program[start + len(settings) :]
+
+
+def hand_over() -> None:
+    """Replace the `flurm` script with the launcher if that may speed up its command. Return otherwise."""
+    if len(sys.argv) < 2 or sys.argv[1] not in FLURM_COMMANDS or sys.argv[0].rpartition("/")[2] != "flurm":
+        return
+    # The launcher checks these too, but its fallback would cost a second start of Python.
+    if "0" in (os.environ.get("FLURM_WARM"), os.environ.get("FLURM_NATIVE")) or "SLURM_JOB_ID" in os.environ:
+        return
+    options = sys.orig_argv[1 : -len(sys.argv)]  # Installers put flags such as -E in the shebang line.
+    letters = "".join(option[1:] for option in options)
+    if letters.strip("BEIPs") or not all(option.startswith("-") for option in options):
+        return
+    try:
+        # Python may have added LC_CTYPE to its environment, which a job must not inherit.
+        with open("/proc/self/environ", "rb") as file:
+            entries = [entry.partition(b"=") for entry in file.read().split(b"\0")]
+        environment: dict[bytes, bytes] = {}
+        for name, equals, value in entries:
+            if equals:
+                environment.setdefault(name, value)
+        os.execve(PROGRAM, [PROGRAM, sys.executable, f"-{letters}P", FRESH_CODE, *sys.argv], environment)  # noqa: S606
+    except (OSError, ValueError):
+        return
+
+
+def restore_process_name() -> None:
+    """After the launcher's fallback, name this process after the program, so that `pkill sbatch` finds it."""
+    if FRESH_CODE in sys.orig_argv[3:6]:
+        try:
+            with open("/proc/self/comm", "wb") as file:
+                file.write(os.fsencode(sys.argv[0].rpartition("/")[2]))
+        except OSError:
+            return
