@@ -49,7 +49,7 @@ def test_failed_cancellation_is_reported(monkeypatch):
 
 @pytest.mark.parametrize("args", [["wait", "7"], ["logs", "-f", "7"]])
 def test_ctrl_c_while_waiting_exits_with_130(args, monkeypatch):
-    monkeypatch.setattr(main, "tune_gc", lambda: None)
+    monkeypatch.setattr("flurm.util.gc_tuning.tune_gc", lambda: None)
     assert main.main(args) == 130
 
 

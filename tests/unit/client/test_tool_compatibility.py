@@ -36,8 +36,8 @@ def test_successful_sbatch_without_plugins_exits_immediately(
     monkeypatch.setattr(os, "_exit", exit_codes.append)
     monkeypatch.setattr(sys, "argv", ["flurm", command])
     monkeypatch.setattr(cli, "dispatch", lambda _: status)
-    for setup_function in ("ensure_utf8_mode", "tune_gc", "prepare_command"):
-        monkeypatch.setattr(cli, setup_function, lambda *_: None)
+    for setup_function in ("util.utf8.ensure_utf8_mode", "util.gc_tuning.tune_gc", "client.startup.prepare_command"):
+        monkeypatch.setattr(f"flurm.{setup_function}", lambda *_: None)
     monkeypatch.setitem(sys.modules, "flurm.client.spank", SimpleNamespace())
     if not with_plugins:
         del sys.modules["flurm.client.spank"]
