@@ -21,6 +21,7 @@ import flurm.config.mcs as mcs
 import flurm.config.nodes as nodes
 import flurm.config.power as power
 import flurm.config.settings as settings
+import flurm.config.site_cache as site_cache
 import flurm.config.slurm_table as slurm_table
 import flurm.config.toml_lines as toml_lines
 from flurm.aliases import install_aliases
@@ -199,6 +200,8 @@ class _ConfigBuilder:
         path = self._absolute_path(configured)
         if not Path(path).is_file():
             raise self.file.error("file not found; expected the path of a slurm.conf", ("slurm_conf",), configured)
+        if self.role is ConfigRole.COMMAND:
+            return site_cache.load_for_command(path, self.machine, self.warnings)
         return from_slurm.load_site_config(path, self.machine, self.warnings, self.role)
 
     def _derive_heartbeat_timeout(self, base: Mapping[str, Any], explicit: Mapping[str, object]) -> dict[str, int]:
@@ -300,9 +303,10 @@ class _ConfigBuilder:
             if embedded_is_set
             else self._embeds_node_by_default(config, declared, site is not None)
         )
-        names = {item.name for item in declared}
         # All managed controllers must declare the same nodes, so there an undeclared one registers dynamically.
-        adds_local_node = embedded and config.slurmd.node_name not in names and config.host_role is None
+        adds_local_node = (
+            embedded and config.host_role is None and all(item.name != config.slurmd.node_name for item in declared)
+        )
         if adds_local_node:
             if site:
                 name = next(iter(find_local_nodes(declared, self.machine.hostname)), None)

@@ -9,11 +9,13 @@ import platform
 import pwd
 import re
 import sys
+from functools import lru_cache
 from pathlib import Path
 
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.portable import machine
 from flurm.portable.machine import cpu_topology, disk_mib, total_memory
 
 _FIRST_USER_UID = 500 if sys.platform == "darwin" else 1000
@@ -40,7 +42,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 def detect_machine() -> Machine:
     """Detect the hardware and current user of the local host."""
-    sockets, cores, threads = cpu_topology()
+    sockets, cores, threads = _topology_of(machine.CPU_ROOT, frozenset(machine.usable_cpus()))
     uid = os.geteuid()
     return Machine(
         hostname=_INVALID_NAME_CHARS.sub("-", platform.node().split(".")[0]).strip("-") or "localhost",
@@ -55,6 +57,12 @@ def detect_machine() -> Machine:
         ordinary_uid=uid if is_ordinary_user(uid) else None,
         state_home=os.environ.get("XDG_STATE_HOME") or f"{_home_directory().rstrip('/')}/.local/state",
     )
+
+
+@lru_cache(1)
+def _topology_of(cpu_root: Path, cpus: frozenset[int]) -> tuple[int, int, int]:
+    """Return the topology of the usable `cpus`. Reading it takes several files for each, longer than a query."""
+    return cpu_topology()
 
 
 def is_ordinary_user(uid: int) -> bool:
