@@ -33,6 +33,9 @@
 #include <unistd.h>
 
 #define PROTOCOL "1"
+#ifndef SO_PEERPIDFD
+#define SO_PEERPIDFD 77
+#endif
 
 enum { PYTHON, FLAGS, CODE, PROGRAM, COMMAND, SETTINGS };
 enum { WRITE_STDOUT = 1, WRITE_STDERR, ACCEPT, READ_STDIN, COMMIT, EXIT };
@@ -290,6 +293,10 @@ static void check_peer(int fd, struct text own) {
     require(!getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}));
     require(peer.uid == getuid() && peer.gid == getgid() && peer.pid > 0);
     struct text other = describe_process(peer.pid);
+    /* If the listener has exited, its PID may describe another process. Linux before 6.5 cannot tell. */
+    struct pollfd exited = {-1, POLLIN, 0};
+    require(!getsockopt(fd, SOL_SOCKET, SO_PEERPIDFD, &exited.fd, &(socklen_t){sizeof(int)}) || errno == ENOPROTOOPT);
+    require(!poll(&exited, 1, 0));
     require(other.size == own.size && !memcmp(other.data, own.data, own.size));
 }
 

@@ -21,7 +21,9 @@ class Installation:
     """
 
     def __init__(self) -> None:
-        self._directories = {path: _stamp(path) for path in (sys.executable, *sys.path)}
+        # The search path itself may contain a user's project, which changes all the time.
+        candidates = (f"{entry}/flurm" for entry in sys.path)
+        self._directories = {path: _stamp(path) for path in (sys.executable, *candidates)}
         self._files: dict[str, _Stamp] = {}
         self._module_count = 0
         self._full_check_s = time.monotonic()

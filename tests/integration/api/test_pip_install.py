@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from flurm import nesting
+from tests.support.client.launchers import Launchers, needs_launcher
 from tests.support.faults.daemons import RELEASE_TIMEOUT_S, Daemons
 from tests.support.faults.hot_upgrade_helpers import UPGRADE_EDITS, copy_source, explain_missing_job
 from tests.support.ports import free_ports
@@ -168,6 +169,15 @@ def test_wheel_includes_native_core_and_controller_uses_it(distributions, instal
     assert os.access(installed.packages / "flurm/client/_launcher", os.X_OK)
     assert (installed.packages / "flurm/node/spank/libspank.so").exists()
     assert "\nnative core in use\n" in installed.run_script(f"{START_CLUSTER}; flurm status", tmp_path / "work")
+
+
+@needs_launcher
+def test_commands_of_a_wheel_use_a_warm_process(installed, tmp_path):
+    script = f"""{START_CLUSTER}; flurm install-links --clients bin >/dev/null
+        bin/sbatch -Q -H -J held --wrap true; bin/squeue -h -o %j; flurm queue -h -o %j"""
+    with Launchers(tmp_path) as launchers:
+        assert installed.run_script(script, tmp_path / "work", HOME=str(tmp_path)) == "held\nheld\n"
+        assert len(launchers.workers()) == 2  # The names ignore Python's variables, and `flurm` does not.
 
 
 def test_build_without_compiler_falls_back_to_python(environment, tmp_path):

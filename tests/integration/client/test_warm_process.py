@@ -30,6 +30,16 @@ SCRIPT = "#!/bin/sh\ntrue\n"
 ONE_JOB = "squeue -h -j 70000 -o %i"
 LONG_LISTING = "squeue -t all -o %9000i"
 """More output than a pipe holds."""
+TRACE = """
+import ctypes, os, sys
+ptrace = ctypes.CDLL(None).ptrace
+if not (pid := os.fork()):
+    ptrace(0, 0, 0, 0)
+    os.execvp(sys.argv[1], sys.argv[1:])
+while os.WIFSTOPPED(os.waitpid(pid, 0)[1]):
+    ptrace(7, pid, 0, 0)
+"""
+"""A debugger that only lets its program continue."""
 
 
 class Site(Launchers):
@@ -185,6 +195,7 @@ def test_script_from_a_pipe_is_submitted_once_and_whole(shared_site, script, fal
                 f"LD_PRELOAD= {ONE_JOB}",
                 f"{ONE_JOB} <&-",
                 f"ulimit -t 100; {ONE_JOB}",
+                f"{sys.executable} -c '{TRACE}' {ONE_JOB}",
                 f"setpriv --no-new-privs {ONE_JOB}",
                 f"cp /bin/sh slurmstepd; ./slurmstepd -c '{ONE_JOB}; true'",
             )
@@ -222,6 +233,15 @@ def test_site_plugin_runs_in_a_fresh_process(site):
     assert site.compare("sbatch --wrap true")[0] == SUBMITTED
     (site.directory / "plugstack.conf").write_text("misspelled\nrequired /missing.so\n")
     assert site.compare("sbatch --wrap true", fallbacks=1)[1].count("misspelled") == 1
+
+
+@thorough_only
+def test_cli_filter_runs_in_a_fresh_process(site):
+    with (site.directory / "slurm.conf").open("a") as file:
+        file.write("CliFilterPlugins=lua\n")
+    hooks = ("setup_defaults", "pre_submit", "post_submit")
+    (site.directory / "cli_filter.lua").write_text("".join(f"function slurm_cli_{h}() return 0 end\n" for h in hooks))
+    assert site.compare("sbatch --wrap true", fallbacks=1)[0] == SUBMITTED
 
 
 def test_stalled_command_delays_no_other_and_ends_with_its_launcher(site):
@@ -348,6 +368,9 @@ def test_installed_launcher_is_recognized_and_needs_no_compiler(tmp_path, monkey
     (tmp_path / "squeue").write_bytes(program := installed.client_program("squeue", "-P"))
     assert program.startswith(b"\x7fELF") and not installed.is_foreign_program(tmp_path / "squeue")
     assert installed.client_program("srun", "-P").startswith(b"#!")
+    with monkeypatch.context() as patch:
+        patch.setattr(installed, "needed_library_path", lambda: ["/opt/python/lib"])
+        assert installed.client_program("squeue", "-P").startswith(b"#!")
     monkeypatch.setattr(native_launcher, "PROGRAM", str(tmp_path / "missing"))
     assert installed.client_program("squeue", "-P").startswith(b"#!")
 
@@ -370,7 +393,7 @@ for command in sys.argv[1:]:
     dispatch(command.split())
 print(*(name for name, size in measure().items() if size != before.get(name, size)))
 """
-PURE_CACHES = ("protocol.", "flurm.aliases.", "flurm.bridge.sanitize.")
+PURE_CACHES = ("protocol.", "flurm.aliases.", "flurm.bridge.sanitize.", "flurm.config.machine._topology_of")
 """These depend only on their keys."""
 
 
