@@ -14,7 +14,7 @@ import structlog
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.health import describe_node_outage, with_stuck_actors
 from flurm.controller.mailbox_depth import overloaded_mailboxes
-from flurm.controller.names import CONSENSUS, JOB_MANAGER, NODE_MANAGER, SCHEDULER, STATE_MANAGER
+from flurm.controller.names import CONSENSUS, JOB_MANAGER, NODE_AGENT, NODE_MANAGER, SCHEDULER, STATE_MANAGER
 from flurm.core.nodes.gres_validation import count_unconfined_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
@@ -29,6 +29,7 @@ REQUIRED_PROCESSES = (
     STATE_MANAGER,
     JOB_MANAGER,
     NODE_MANAGER,
+    NODE_AGENT,
     SCHEDULER,
     "flurm_acceptor_pool",
 )

@@ -27,7 +27,7 @@ from flurm.controller.names import (
     CONSENSUS,
     FEDERATION_MANAGER,
     HOOK_RUNNER,
-    NODE_MANAGER,
+    NODE_AGENT,
     SCHEDULER,
 )
 from flurm.controller.node_log import log_service_changes
@@ -267,7 +267,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self.system.env.published.is_active_leader = True
         log.info("this controller is now the active leader", term=state.term, index=state.index)
         self._run_primary_hooks(state)
-        for owner in (CONFIG_PROPOSER, NODE_MANAGER, SCHEDULER):
+        for owner in (CONFIG_PROPOSER, NODE_AGENT, SCHEDULER):
             self.cast(owner, m.BecameActiveLeader())
         if state.cluster.federation is not None:
             self.cast(FEDERATION_MANAGER, m.StateChanged())
@@ -446,7 +446,7 @@ class StateManager(GenServer[ControllerEnvironment]):
                 case _:
                     for_nodes.append(effect)
         if for_nodes:
-            self.cast(NODE_MANAGER, m.ExecuteEffects(tuple(for_nodes)))
+            self.cast(NODE_AGENT, m.ExecuteEffects(tuple(for_nodes)))
         if schedule:
             self.cast(SCHEDULER, m.StateChanged())
         if for_siblings:

@@ -111,13 +111,13 @@ class Clients(_CommandSender):
 
 
 class Nodes(_CommandSender):
-    """A fake node manager that completes every job immediately.
+    """A fake node agent that completes every job immediately.
 
     It receives launch and terminate effects as casts, and sends the nodes' reports to the job manager.
     """
 
     def init(self, args: dict[str, Any]) -> Ok:
-        """Start the fake node manager with an empty queue of node reports as its state."""
+        """Start the fake node agent with an empty queue of node reports as its state."""
         return Ok(deque())
 
     def handle_cast(self, message: Any, state: deque[c.AnyCommand]) -> NoReply:
@@ -160,7 +160,7 @@ class ScaleBenchmark:
 
         Raises `BenchError` on failure.
         """
-        with mock.patch("actors.node_manager.NodeManager", Nodes):
+        with mock.patch("actors.nodes.agent.NodeAgent", Nodes):
             self._application.start()
         assert self._application.system is not None
         self._system, baseline_rss = self._application.system, psutil.Process().memory_info().rss

@@ -11,6 +11,7 @@ SPEC = Supervisor(
         Child("flurm_state_manager", "actors.state_manager:StateManager"),
         Child("flurm_job_manager", "actors.job_manager:JobManager"),
         Child("flurm_node_manager", "actors.node_manager:NodeManager"),
+        Child("flurm_node_sup", "supervisors.flurm_node_sup:SPEC"),
         Child("flurm_partition_manager", "actors.partition_manager:PartitionManager"),
         Child("flurm_queue_manager", "actors.queue_manager:QueueManager"),
     ),

@@ -11,7 +11,7 @@ import structlog
 
 from flurm.controller import messages as m
 from flurm.controller.leases import LeaseService
-from flurm.controller.names import NODE_MANAGER
+from flurm.controller.names import NODE_AGENT
 from flurm.controller.published import LeaseCheck
 from flurm.controller.worker import Worker
 from flurm.core.commands import LeaseExpired
@@ -57,4 +57,4 @@ class LeaseManager(Worker[Message, LeaseService]):
                 log.warning("nodes did not renew a fenced job's lease", lease=command.lease_id, nodes=command.nodes)
             self.propose(command)
         if work.prompts:
-            self.cast(NODE_MANAGER, m.ExecuteEffects((PromptRenewal(tuple(sorted(work.prompts))),)))
+            self.cast(NODE_AGENT, m.ExecuteEffects((PromptRenewal(tuple(sorted(work.prompts))),)))

@@ -25,7 +25,7 @@ from flurm.controller.agent import node_rpcs
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha import membership
 from flurm.controller.ha.membership import Membership
-from flurm.controller.names import NODE_MANAGER
+from flurm.controller.names import NODE_AGENT
 from flurm.core.effects import Done, NotifyJob, Rejected, Reply
 from flurm.core.records.enums import Refusal
 from flurm.util.log_levels import LEVELS
@@ -55,9 +55,9 @@ def execute_admin_request(request: AdminRequest, system: ControllerSystem) -> Re
             _set_config_text("DebugFlags", format_updated_debug_flags(env.config, plus, minus), system)
         case Show(key, text):
             _set_config_text(key, text, system)
-        case Notify(job_id, text):  # Use a thread, because connection handlers must not message the node manager.
+        case Notify(job_id, text):  # Use a thread, because connection handlers must not message the node actors.
             message = m.ExecuteEffects((NotifyJob(job_id, text),))
-            system.beside(lambda: system.cast(NODE_MANAGER, message), "delivers an `scontrol notify` message to a job")
+            system.beside(lambda: system.cast(NODE_AGENT, message), "delivers an `scontrol notify` message to a job")
     return Done()
 
 

@@ -28,7 +28,7 @@ from flurm.controller import messages as m
 from flurm.controller.agent import node_rpcs
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha.config_sync import ConfigSync, is_config_stale
-from flurm.controller.names import NODE_MANAGER, SCHEDULER
+from flurm.controller.names import HEALTH_SCHEDULER, NODE_AGENT, NODE_MANAGER, SCHEDULER
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.enums import Refusal
 from flurm.node.config_check import check_node_config_files
@@ -95,8 +95,8 @@ class ConfigReloader:
         node_rpcs.reconfigure_sackds(self._system.env)
 
     def _notify_actors(self) -> None:
-        """Send Reconfigured to the actors with configurable timers. The leader's node manager notifies nodes."""
-        for name in (NODE_MANAGER, SCHEDULER):
+        """Send Reconfigured to the actors with configurable timers. The leader's node agent notifies nodes."""
+        for name in (NODE_AGENT, NODE_MANAGER, HEALTH_SCHEDULER, SCHEDULER):
             self._system.cast(name, m.Reconfigured())
 
     def reload_as_follower(self) -> None:

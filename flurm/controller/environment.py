@@ -29,6 +29,7 @@ from flurm.controller.scripts.runner import ProgramRunner, ScriptdClient
 from flurm.controller.tracing.export import SpanExporter
 from flurm.controller.webhooks.delivery import Webhooks
 from flurm.core import versions
+from flurm.net.fanout import EventLoop
 from flurm.net.server.munge_service import MungeService
 from flurm.otp.runtime.system import SystemCore
 from flurm.otp.upgrade import Upgrader
@@ -69,8 +70,8 @@ class ControllerEnvironment(BaseEnvironment):
     """Returns the oldest and newest state machine versions that this controller supports."""
     offered_machine_versions: Callable[[], tuple[int, int]] | None = None
     """Returns the versions that the leader may activate, if these can be fewer than the supported ones."""
-    agents: Callable[[BaseEnvironment], AgentPool] = AgentPool
-    """Creates the agent pool that executes the node manager's tasks."""
+    agents: Callable[[BaseEnvironment, EventLoop], AgentPool] = AgentPool
+    """Creates the agent pool that executes the node agent's tasks."""
     script_runner_factory: Callable[..., ScriptdClient] = ScriptdClient
     """Starts the process that runs the controller's hook programs."""
     programs: ProgramRunner | None = None

@@ -179,7 +179,7 @@ class JobsEnded(msgspec.Struct, frozen=True):
 
 
 class Reconfigured(msgspec.Struct, frozen=True):
-    """A cast that notifies the node manager and the scheduler engine of a new local configuration."""
+    """A cast that notifies the node actors and the scheduler engine of a new local configuration."""
 
 
 class ProposalRejected(msgspec.Struct, frozen=True):

@@ -174,7 +174,7 @@ class Published:
     response_cache: ResponseCache
     """The cache of encoded records. Set by the protocol encoder."""
     loads: dict[str, NodeLoad]
-    """Each node's latest load. Set by the actor that receives its registration or ping reply."""
+    """Each node's latest load. Set by the node manager."""
     registered_s: dict[str, float]
     """When each node's latest registration was accepted. Set by the node manager."""
     registered_under: dict[str, str]

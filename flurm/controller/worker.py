@@ -17,7 +17,7 @@ from flurm.controller.names import CONSENSUS
 from flurm.controller.published import Published
 from flurm.core.commands import AnyCommand
 from flurm.core.records.cluster import Cluster
-from flurm.otp import GenServer, NoReply, Ok, Sender
+from flurm.otp import GenServer, NoReply, Ok, Sender, TimerRef
 
 MessageT = TypeVar("MessageT")
 StateT = TypeVar("StateT")
@@ -49,6 +49,10 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
         """Handle one message, and update `state` in place."""
         raise NotImplementedError
 
+    def task_of(self, message: MessageT) -> str:
+        """Return the task that a message belongs to. Each task may crash the actor once."""
+        return self.task
+
     def init(self, args: dict[str, Any]) -> Ok:
         """Build the state, start the periodic timer and catch up with the controller's role."""
         state = self.initial_state()
@@ -73,7 +77,7 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
         except m.UnknownMessageError:
             raise
         except Exception as error:
-            if not self.system.env.failures.record_exception(self.task, error):
+            if not self.system.env.failures.record_exception(self.task_of(message), error):
                 raise
         return NoReply(state)
 
@@ -94,6 +98,11 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
         if self.tick_s is not None:
             elapsed_s = (self.monotonic_s() + TIMER_SLACK_S) % self.tick_s - TIMER_SLACK_S
             self.send_after(self.tick_s - elapsed_s, m.Tick())
+
+    def shorten_timer(self, timer: TimerRef, within_s: float, message: MessageT) -> TimerRef:
+        """Make a pending timer deliver `message` within `within_s`, so that a shorter interval applies promptly."""
+        remaining_s = self.cancel_timer(timer)
+        return timer if remaining_s is None else self.send_after(min(remaining_s, within_s), message)
 
     @property
     def published(self) -> Published:

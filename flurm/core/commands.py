@@ -533,6 +533,8 @@ class RegisterNode(Command, frozen=True):
     """Set instead if that option is invalid. The node is then drained with INVALID_REG."""
     last_alive_s: int = 0
     """After an outage, when the runs that the node has lost are taken to have ended. It requires version 7."""
+    load: tuple[int, int, int, int] | None = None
+    """The fields of the node's `NodeLoad`, for the node manager to publish. Never written to the log."""
 
 
 class ClaimFutureNode(Command, frozen=True, tag="TakeFutureNode"):

@@ -1,122 +1,102 @@
-"""Concurrent RPCs to many peers, with one thread waiting for all responses that are not immediate.
+"""Concurrent RPCs to many peers over non-blocking sockets, driven by the event loop of one actor.
 
-An unreachable or unresponsive peer therefore occupies none of the caller's threads and delays no other request.
+Each RPC is a generator that yields what it waits for. All sockets share one selector, whose own descriptor the loop
+watches, so one turn of the actor handles every response that has arrived. Only DNS lookups use threads. A peer that is
+unreachable, slow or slow to resolve therefore delays no other request.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
+import errno
+import math
 import os
 import socket
-import sys
-import threading
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
 from functools import partial
-from typing import Literal, NamedTuple
+from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
-from flurm.net.hosts import connect_any, is_ip_address, resolve_host
+from flurm.net.hosts import is_ip_address, resolve_host
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, NotConnectedError, PortClosedError, SlowUploadError, UnreachableError
-from flurm.portable.sockets import unacknowledged_bytes
+from flurm.portable.sockets import NO_SIGNAL, unacknowledged_bytes
 from flurm.util.linked_pool import LinkedPool
-from flurm.util.supervised_threads import LinkedThread, call_if_killed
+from flurm.util.supervised_threads import call_if_killed
 from protocol.errors import ProtocolError
 from protocol.frame import FrameReader
 
 RpcOutcome = bytes | None | UnreachableError | ProtocolError
 """A complete response frame, None if the peer closed without one, or the error."""
-MAX_THROTTLED_REQUESTS = 256
-"""The limit on concurrent low-priority requests. With a 2 s timeout, that covers 128 dead peers per second."""
 DNS_TTL_S = 300.0
 """How long resolved addresses are cached unless a connection fails.
 
 They are refreshed in the background during the second half of this time.
 """
 RESOLVER_THREADS = 64
-MAX_INLINE_LOOKUPS = 4
-"""How many calling threads may block on DNS. Further requests go to the fan-out thread."""
-INLINE_TIMEOUT_S = 0.05
-"""How long the calling thread waits for a response itself. For a healthy peer, a thread switch would cost more."""
 SMALL_REQUEST_BYTES = 32 << 10
-"""The largest request that fits in the socket buffer in one write."""
+"""The timeout of a larger request restarts while its upload makes progress."""
 PROGRESS_CHECKS = 10
 """How many times per timeout period a large request is checked for progress."""
+TIMER_RESOLUTION_S = 0.02
+"""Deadlines that are closer together than this are handled in one pass over the requests."""
 _READ_BYTES = 1 << 16
 """A much larger read buffer would need a new memory mapping for each response."""
-_inline_lookups = threading.Semaphore(MAX_INLINE_LOOKUPS)
+
+T = TypeVar("T")
 
 
-class InFlightRequest(NamedTuple):
-    """A connection on which a request was sent, with the part of the response received so far."""
+class EventLoop(Protocol):
+    """Runs callbacks one at a time, such as in the turns of an actor."""
 
-    connection: socket.socket
-    frames: FrameReader
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        """Queue a callback. Any thread may call this."""
 
+    def call_later(self, delay_s: float, callback: Callable[[], object]) -> None:
+        """Queue a callback after a delay."""
 
-def try_inline_rpc(address: tuple[str, int], request: bytes) -> RpcOutcome | InFlightRequest | Literal["unsent"]:
-    """Send a small Slurm RPC on the calling thread and wait briefly for the response.
+    def call_when_readable(self, fd: int, callback: Callable[[], object]) -> None:
+        """Queue a callback once, when a descriptor is readable."""
 
-    Return the response frame, an error, None if the peer closed without one, or an `InFlightRequest` if the response is
-    still pending. Return "unsent" if the request is large, or resolving or connecting would take too long.
-    """
-    if len(request) > SMALL_REQUEST_BYTES:
-        return "unsent"
-    peer = f"{address[0]}:{address[1]}"
-    try:
-        if (addresses := _try_resolve(address[0])) is None:
-            return "unsent"
-        connection = connect_any(addresses, address[1], INLINE_TIMEOUT_S)
-    except TimeoutError:
-        return "unsent"
-    except OSError as error:
-        return UnreachableError(f"{peer}: {error}")
-    frames = FrameReader(1 << 30)
-    try:
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection.sendall(request)
-        while (frame := frames.next_frame()) is None:
-            if not (data := connection.recv(_READ_BYTES)):
-                break
-            frames.feed(data)
-    except TimeoutError:
-        return InFlightRequest(connection, frames)
-    except (OSError, ProtocolError) as error:
-        connection.close()
-        return error if isinstance(error, ProtocolError) else UnreachableError(f"{peer}: {error}")
-    connection.close()
-    return frame
+    def unwatch(self, fd: int) -> None:
+        """Stop watching a descriptor that is about to be closed."""
 
 
-def _try_resolve(host: str) -> list[str] | None:
-    """Resolve a host, or return None if too many threads are already waiting for DNS. Raises OSError."""
-    if is_ip_address(host):
-        return [host]
-    if not _inline_lookups.acquire(blocking=False):
-        return None
-    try:
-        return resolve_host(host)
-    finally:
-        _inline_lookups.release()
+class _Wait(NamedTuple):
+    """What an RPC waits for until a monotonic deadline: events of a socket, or a DNS lookup."""
+
+    deadline_s: float
+    connection: socket.socket | None = None
+    events: int = 0
+    lookup: Future[list[str]] | None = None
+
+
+_Steps: TypeAlias = Generator[_Wait, int, T]
+"""Part of an RPC. It is resumed with the socket's ready events, or with 0 after the lookup or the deadline."""
+
+
+class _Exchange(NamedTuple):
+    steps: _Steps[RpcOutcome]
+    on_done: Callable[[RpcOutcome], None]
 
 
 class RpcFanout:
-    """An event loop thread that runs many RPCs concurrently. `purpose` names the thread."""
+    """A sender of concurrent RPCs. Its methods and callbacks run in `loop`, and its caller limits the concurrency."""
 
-    def __init__(self, purpose: str, max_throttled: int = MAX_THROTTLED_REQUESTS) -> None:
-        """Start the event loop thread, named after `purpose`, that sends RPCs and awaits their responses.
-
-        At most `max_throttled` of the requests that are marked as throttled run at once.
-        """
-        self._loop = asyncio.new_event_loop()
+    def __init__(self, loop: EventLoop) -> None:
+        """Create a sender without connections or threads."""
+        self._loop = loop
+        self._selector = DefaultSelector()
+        self._fd = self._selector.fileno()
+        self._is_watching = self._is_closed = False
+        self._waiting: dict[_Exchange, _Wait] = {}
+        self._timer_s = math.inf
+        """When the next check of the deadlines is due."""
         self._resolvers = LinkedPool("resolves host names", RESOLVER_THREADS, expected=(OSError,))
-        self._throttle = asyncio.Semaphore(max_throttled)
-        self._is_closed = False
-        self._tasks: set[asyncio.Task[None]] = set()
         self._dns_cache: dict[str, tuple[list[str], float]] = {}
         """Maps a host to its addresses and their expiry time."""
-        self._lookups: dict[str, asyncio.Future[list[str]]] = {}
+        self._lookups: dict[str, Future[list[str]]] = {}
         self._next_prune_s = 0.0
-        LinkedThread(purpose, self._run).start()
         call_if_killed(self.close)
 
     def send(
@@ -127,74 +107,95 @@ class RpcFanout:
         *,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         connect_s: float | None = None,
-        throttled: bool = False,
-        in_flight: InFlightRequest | None = None,
     ) -> None:
-        """Send an encoded request in the background, and call `on_done` with the outcome.
+        """Start sending an encoded request, and call `on_done` with the outcome, possibly before returning.
 
-        `on_done` runs on the event loop thread and must not block. Timeouts are as in `rpc.call`, but a large request's
-        timeout restarts while it makes progress. Only a limited number of `throttled` requests run at once. With
-        `in_flight`, the request was already sent and only the response is awaited.
+        `timeout_s` limits the DNS lookup, and then the wait for the response. `connect_s` limits connecting.
         """
-        connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
-
-        async def deliver() -> None:
-            """Perform the RPC, first waiting for a free slot if it is throttled, and report its outcome."""
-            if throttled:
-                async with self._throttle:
-                    on_done(await self._exchange(address, request, timeout_s, connect_timeout_s, in_flight))
-            else:
-                on_done(await self._exchange(address, request, timeout_s, connect_timeout_s, in_flight))
-
-        with contextlib.suppress(RuntimeError):  # The loop has been closed.
-            self._loop.call_soon_threadsafe(self._start_task, deliver)
+        connect_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
+        self._resume(_Exchange(self._exchange(*address, request, timeout_s, connect_s), on_done), None)
 
     def close(self) -> None:
-        """Stop the event loop and abandon the pending requests."""
-        with contextlib.suppress(RuntimeError):  # Already closed.
-            self._loop.call_soon_threadsafe(self._stop_loop)
-
-    def _stop_loop(self) -> None:
-        """Refuse new RPCs and stop the asyncio event loop, which abandons those pending. Runs on that loop."""
-        if not self._is_closed:
-            self._is_closed = True
-            self._loop.stop()
-
-    def _start_task(self, deliver: Callable[[], asyncio._CoroutineLike[None]]) -> None:
-        """Run the RPC coroutine `deliver()` as a task on the event loop, unless the loop is stopping."""
+        """Abandon the pending requests and close their connections."""
         if self._is_closed:
             return
-        task = self._loop.create_task(deliver())
-        self._tasks.add(task)  # The loop keeps only a weak reference.
-        task.add_done_callback(self._tasks.discard)
+        self._is_closed = True
+        self._loop.unwatch(self._fd)
+        self._selector.close()
+        self._resolvers.shutdown(wait=False, cancel_futures=True)
+        while self._waiting:
+            self._waiting.popitem()[0].steps.close()
 
-    async def _exchange(
-        self,
-        address: tuple[str, int],
-        request: bytes,
-        timeout_s: float,
-        connect_s: float,
-        in_flight: InFlightRequest | None,
-    ) -> RpcOutcome:
-        """Send a request, or resume one in flight, and return its response frame or error."""
-        host, port = address
-        error_class = NotConnectedError if in_flight is None else UnreachableError
+    def _resume(self, exchange: _Exchange, events: int | None) -> None:
+        """Run an RPC until it has to wait again or has its outcome. `events` is None at its start."""
+        if (before := self._waiting.pop(exchange, None)) is not None and before.connection is not None:
+            self._selector.unregister(before.connection)
         try:
-            async with asyncio.timeout(timeout_s) as limit:
-                if in_flight is not None:
-                    with in_flight.connection as connection:
-                        connection.setblocking(False)
-                        return await _read_frame(partial(self._loop.sock_recv, connection), in_flight.frames)
-                connection = await self._connect(host, port, connect_s, timeout_s)
-                error_class = UnreachableError
-                if len(request) > SMALL_REQUEST_BYTES:
-                    limit.reschedule(None)
-                    return await _exchange_large_request(connection, request, timeout_s, f"{host}:{port}")
-                with connection:  # An asyncio stream takes several more system calls and turns of the event loop.
-                    await self._loop.sock_sendall(connection, request)
-                    return await _read_frame(partial(self._loop.sock_recv, connection), FrameReader(1 << 30))
+            wait = next(exchange.steps) if events is None else exchange.steps.send(events)
+        except StopIteration as stop:
+            exchange.on_done(stop.value)
+            return
+        self._waiting[exchange] = wait
+        self._wake_by(wait.deadline_s)
+        if wait.connection is not None:
+            self._selector.register(wait.connection, wait.events, exchange)
+            self._watch()
+        elif wait.lookup is not None:
+            wait.lookup.add_done_callback(lambda _: self._loop.call_soon(partial(self._end_wait, exchange, wait)))
+
+    def _end_wait(self, exchange: _Exchange, wait: _Wait) -> None:
+        if self._waiting.get(exchange) is wait:
+            self._resume(exchange, 0)
+
+    def _watch(self) -> None:
+        if not self._is_watching:
+            self._is_watching = True
+            self._loop.call_when_readable(self._fd, self._on_readable)
+
+    def _on_readable(self) -> None:
+        try:
+            self._resume_ready()
+        finally:
+            self._is_watching = False
+            if self._waiting:
+                self._watch()
+
+    def _resume_ready(self) -> None:
+        for key, events in self._selector.select(0):
+            self._resume(key.data, events)
+
+    def _wake_by(self, deadline_s: float) -> None:
+        """Make sure that the deadlines are checked at `deadline_s`. Most requests end before the current timer."""
+        if deadline_s < self._timer_s:
+            now_s = time.monotonic()
+            self._timer_s = deadline_s
+            self._loop.call_later(max(deadline_s - now_s, TIMER_RESOLUTION_S), partial(self._expire, deadline_s))
+
+    def _expire(self, timer_s: float) -> None:
+        """Resume the RPCs whose deadline has passed, unless a timer for an earlier deadline has replaced this one."""
+        if timer_s != self._timer_s:
+            return
+        try:
+            now_s = time.monotonic()
+            self._resume_ready()  # If this process was stalled, the peers may have answered in time.
+            for exchange, wait in [item for item in self._waiting.items() if item[1].deadline_s <= now_s]:
+                self._end_wait(exchange, wait)
+        finally:
+            self._timer_s = math.inf
+            self._wake_by(min((wait.deadline_s for wait in self._waiting.values()), default=math.inf))
+
+    def _exchange(self, host: str, port: int, request: bytes, timeout_s: float, connect_s: float) -> _Steps[RpcOutcome]:
+        """Send a request, and return its response frame or error."""
+        error_class: type[UnreachableError] = NotConnectedError
+        try:
+            connection, sent = yield from self._connect(host, port, request, timeout_s, connect_s)
+            error_class = UnreachableError
+            with connection:
+                return (yield from _await_response(connection, request, sent, timeout_s))
         except ProtocolError as error:
             return error
+        except SlowUploadError as error:
+            return SlowUploadError(f"{host}:{port}: {error}")
         except TimeoutError:
             return error_class(f"{host}:{port}: timed out")
         except OSError as error:
@@ -202,21 +203,23 @@ class RpcFanout:
             final_class = PortClosedError if isinstance(error, ConnectionRefusedError) else error_class
             return final_class(f"{host}:{port}: {reason}")
 
-    async def _connect(self, host: str, port: int, connect_s: float, timeout_s: float) -> socket.socket:
-        """Connect to the host's first reachable address. Each has its own timeout, which excludes DNS time."""
-        *others, last = await self._resolve(host)
+    def _connect(
+        self, host: str, port: int, request: bytes, timeout_s: float, connect_s: float
+    ) -> _Steps[tuple[socket.socket, int]]:
+        """Connect to the host's first reachable address. Return the connection and the number of bytes sent."""
+        *others, last = yield from self._resolve(host, timeout_s)
         for address in others:
-            with contextlib.suppress(OSError):
-                async with asyncio.timeout(min(connect_s, timeout_s / (len(others) + 1))):
-                    return await _open_socket(address, port)
+            try:
+                return (yield from _open(address, port, request, min(connect_s, timeout_s / (len(others) + 1))))
+            except OSError:
+                continue
         try:
-            async with asyncio.timeout(connect_s):
-                return await _open_socket(last, port)
+            return (yield from _open(last, port, request, connect_s))
         except OSError:
             self._dns_cache.pop(host, None)
             raise
 
-    async def _resolve(self, host: str) -> list[str]:
+    def _resolve(self, host: str, timeout_s: float) -> _Steps[list[str]]:
         """Return a host's addresses from the cache or from a lookup shared by all callers.
 
         The lookup continues if its callers time out, so the next attempt can use the result.
@@ -224,97 +227,89 @@ class RpcFanout:
         if is_ip_address(host):
             return [host]
         cached, expires_s = self._dns_cache.get(host, ([], 0.0))
-        if (remaining_s := expires_s - self._loop.time()) > DNS_TTL_S / 2:
+        if (remaining_s := expires_s - time.monotonic()) > DNS_TTL_S / 2:
             return cached
         if (lookup := self._lookups.get(host)) is None:
-            lookup = self._lookups[host] = self._loop.run_in_executor(self._resolvers, resolve_host, host)
-            lookup.add_done_callback(lambda done: self._on_resolved(host, done))
-        return cached if remaining_s > 0 else await asyncio.shield(lookup)
+            try:
+                lookup = self._lookups[host] = self._resolvers.submit(resolve_host, host)
+            except RuntimeError as error:  # No thread can be started.
+                raise OSError(str(error)) from error
+            lookup.add_done_callback(lambda done: self._loop.call_soon(partial(self._on_resolved, host, done)))
+        if remaining_s > 0:
+            return cached
+        yield _Wait(time.monotonic() + timeout_s, lookup=lookup)
+        return lookup.result(timeout=0)
 
-    def _on_resolved(self, host: str, done: asyncio.Future[list[str]]) -> None:
+    def _on_resolved(self, host: str, done: Future[list[str]]) -> None:
         """Cache the addresses from a finished DNS lookup, and occasionally drop expired cache entries."""
         del self._lookups[host]
-        now_s = self._loop.time()
+        now_s = time.monotonic()
         if not done.cancelled() and done.exception() is None:
             self._dns_cache[host] = done.result(), now_s + DNS_TTL_S
         if now_s >= self._next_prune_s:  # Cloud nodes come and go under new names.
             self._dns_cache = {name: entry for name, entry in self._dns_cache.items() if entry[1] >= now_s}
             self._next_prune_s = now_s + DNS_TTL_S
 
-    def _run(self) -> None:
-        """Run the RPC event loop on this thread until it is stopped, then cancel the pending requests."""
-        asyncio.set_event_loop(self._loop)
-        try:
-            self._loop.run_forever()
-        finally:
-            self._is_closed = True
-            self._resolvers.shutdown(wait=False, cancel_futures=True)
-            for task in self._tasks:
-                task.cancel()
-            with contextlib.closing(self._loop):
-                self._loop.run_until_complete(asyncio.gather(*self._tasks, return_exceptions=True))
 
-
-async def _open_socket(address: str, port: int) -> socket.socket:
-    """Return a non-blocking socket that is connected to an IP address. Raises OSError."""
+def _open(address: str, port: int, request: bytes, timeout_s: float) -> _Steps[tuple[socket.socket, int]]:
+    """Connect to an IP address and start sending. Return the connection and the number of bytes sent."""
+    deadline_s, port = time.monotonic() + timeout_s, port & 0xFFFF  # Ports on the wire may have 32 bits.
     connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
     try:
         connection.setblocking(False)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        await asyncio.get_running_loop().sock_connect(connection, (address, port))
+        # Only getaddrinfo understands the scope of an IPv6 address.
+        target = socket.getaddrinfo(address, port)[0][4] if "%" in address else (address, port)
+        if (code := connection.connect_ex(target)) not in (0, errno.EINPROGRESS):
+            raise OSError(code, os.strerror(code))
+        try:
+            return connection, connection.send(request, NO_SIGNAL)  # A nearby peer has accepted already.
+        except OSError as error:
+            if error.errno not in (errno.EAGAIN, errno.ENOTCONN):
+                raise
+        if not (yield _Wait(deadline_s, connection, EVENT_WRITE)):
+            raise TimeoutError
+        if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))
+        return connection, connection.send(request, NO_SIGNAL)
     except BaseException:
         connection.close()
         raise
-    return connection
 
 
-async def _read_frame(read: Callable[[int], Awaitable[bytes]], frames: FrameReader) -> bytes | None:
-    """Feed a stream into `frames` until a Slurm message is complete. Return None if the stream ends."""
-    while (frame := frames.next_frame()) is None:
-        data = await read(_READ_BYTES)
-        if not data:
-            return None
-        frames.feed(data)
-    return frame
+def _await_response(connection: socket.socket, request: bytes, sent: int, timeout_s: float) -> _Steps[bytes | None]:
+    """Send the rest of a request and return the response frame, or None if the peer closes without one.
 
-
-async def _exchange_large_request(connection: socket.socket, request: bytes, timeout_s: float, peer: str) -> RpcOutcome:
-    """Send a request that may not fit in the socket buffer, close the connection and return the outcome."""
-    reader, writer = await asyncio.open_connection(sock=connection)
-    try:
-        writer.write(request)
-        return await _await_large_request(reader, writer, len(request), timeout_s, peer)
-    finally:
-        writer.transport.abort()
-
-
-async def _await_large_request(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, size: int, timeout_s: float, peer: str
-) -> RpcOutcome:
-    """Wait for the response to a large request, extending the timeout while the upload makes progress.
-
-    Raises TimeoutError, OSError or ProtocolError.
+    Raises TimeoutError, SlowUploadError, OSError or ProtocolError.
     """
-    loop = asyncio.get_running_loop()
-    response = loop.create_task(_read_frame(reader.read, FrameReader(1 << 30)))
-    unsent, advances, deadline_s = size, 0, loop.time() + timeout_s
-    try:
-        while not (await asyncio.wait([response], timeout=timeout_s / PROGRESS_CHECKS))[0]:
-            if (unacked := _unacknowledged_bytes(writer)) < unsent:
-                unsent, advances, deadline_s = unacked, advances + 1, loop.time() + timeout_s
-            elif loop.time() >= deadline_s:
-                raise TimeoutError
-    finally:
-        response.cancel()
-    if unsent and advances > 1 and (response.exception() is not None or response.result() is None):
-        return SlowUploadError(
-            f"{peer}: the peer closed the connection before receiving the last {unsent} of {size} bytes"
-        )
-    return response.result()
-
-
-def _unacknowledged_bytes(writer: asyncio.StreamWriter) -> int:
-    """Return how many written bytes the peer's TCP has not acknowledged, or sys.maxsize if closing."""
-    if writer.is_closing():
-        return sys.maxsize
-    return writer.transport.get_write_buffer_size() + unacknowledged_bytes(writer.get_extra_info("socket"))
+    frames, size, now_s = FrameReader(1 << 30), len(request), time.monotonic()
+    deadline_s = now_s + timeout_s
+    check_s = now_s + timeout_s / PROGRESS_CHECKS if size > SMALL_REQUEST_BYTES else math.inf
+    undelivered, advances, failure = size, 0, None
+    while now_s < deadline_s:
+        events = yield _Wait(min(deadline_s, check_s), connection, EVENT_READ | EVENT_WRITE * (sent < size))
+        try:
+            if events & EVENT_READ:
+                if not (data := connection.recv(_READ_BYTES)):
+                    break
+                frames.feed(data)
+                if (frame := frames.next_frame()) is not None:
+                    return frame
+            elif events:
+                sent += connection.send(memoryview(request)[sent:], NO_SIGNAL)
+        except BlockingIOError:
+            pass  # The event was spurious.
+        except OSError as error:
+            failure = error
+            break
+        if (now_s := time.monotonic()) >= check_s:
+            check_s = now_s + timeout_s / PROGRESS_CHECKS
+            if (remaining := size - sent + unacknowledged_bytes(connection)) < undelivered:
+                undelivered, advances, deadline_s = remaining, advances + 1, now_s + timeout_s
+    else:
+        raise TimeoutError
+    if undelivered and advances > 1:
+        raise SlowUploadError(f"the peer closed the connection before receiving the last {undelivered} of {size} bytes")
+    if failure is not None:
+        raise failure
+    return None

@@ -129,6 +129,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
         startup=bool(record.flags & RegistrationFlag.RESP),
         no_controller_contact=lost_contact,
         sender=context.peer[0] if lost_contact else "",
+        load=(record.cpu_load, record.free_mem, record.energy.current_watts, record.energy.ave_watts),
         dynamic_node=new_node,
         reached_at=_registered_address(name, record, context),
         labels=_startup_labels(record) if capabilities.supports_node_labels(cluster) else {},

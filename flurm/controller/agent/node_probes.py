@@ -13,13 +13,12 @@ import msgspec
 import structlog
 
 from flurm.controller.agent import node_rpcs
-from flurm.controller.agent.pool import AgentPool
+from flurm.controller.agent.messages import PingOnce
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha.membership import Membership
-from flurm.controller.names import NODE_MANAGER
+from flurm.controller.names import NODE_AGENT, NODE_MANAGER
 from flurm.controller.peers import PeerError, PeerRemoteError
 from flurm.core.nodes.reachability import SAMPLE_SIZE, ReachabilitySurvey, TransferBudget
-from flurm.core.records.cluster import Cluster
 from flurm.otp import SystemPort
 
 PROBE_CALL = "ping nodes"
@@ -57,9 +56,9 @@ def serve_probe(system: SystemPort[BaseEnvironment], payload: bytes, respond: Ca
     system.cast(NODE_MANAGER, ProbeNodes(_names_decoder.decode(payload), respond))
 
 
-def ping_nodes(request: ProbeNodes, cluster: Cluster, agents: AgentPool) -> None:
+def ping_nodes(system: SystemPort[BaseEnvironment], request: ProbeNodes) -> None:
     """Ping those of the requested nodes that the cluster has, and answer when the last ping has ended."""
-    names = sorted(name for name in request.names if name in cluster.nodes)
+    names = sorted(name for name in request.names if name in system.env.published.cluster.nodes)
     reached: list[str] = []
     countdown = list(range(len(names)))
 
@@ -67,13 +66,12 @@ def ping_nodes(request: ProbeNodes, cluster: Cluster, agents: AgentPool) -> None
         """Note whether a node answered its ping, and after the last ping send the leader those that did."""
         if result.reached and result.done:
             reached.append(result.task.node)
-        if countdown.pop() == 0:  # pop is atomic, so exactly one of the agents' threads answers
+        if countdown.pop() == 0:
             request.respond(msgspec.msgpack.encode(reached))
 
     if not names:
         request.respond(msgspec.msgpack.encode(reached))
-    for name in names:
-        agents.start(node_rpcs.AgentTask(node_rpcs.TaskKind.PROBE, name), 0, cluster, record)
+    system.cast(NODE_AGENT, PingOnce(names, record))
 
 
 def other_voters(env: BaseEnvironment) -> list[str]:

@@ -17,6 +17,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.node.launch.filenames import expand_filename
 from flurm.node.launch.spec import NO_VAL, LaunchSpec
+from flurm.util.threads import blocking_section
 from protocol.versions import Version
 
 __all__ = ["should_wait_for_directory"]
@@ -34,7 +35,10 @@ def should_wait_for_directory(job: Job, node: Node, now_s: int) -> bool:
     )
     if creates_directory or now_s - job.submit_s > MAX_WAIT_S:
         return False
-    return any(_is_missing(directory, job) for directory in _output_directories(job))
+    if not (directories := _output_directories(job)):
+        return False
+    with blocking_section():
+        return any(_is_missing(directory, job) for directory in directories)
 
 
 def _output_directories(job: Job) -> set[Path]:

@@ -70,6 +70,14 @@ class TaskKind(enum.Enum):
     PING_CLIENT_AFTER_OUTAGE = "roll call after a gap"
 
 
+CLIENT_CHECKS = (TaskKind.PING_CLIENT, TaskKind.CHECK_INACTIVE)
+LAUNCH_GRACE_S = 5.0
+"""An accepted launch is not resent for this long, even if the state has not recorded it yet.
+
+Slurm's slurmd fails a job that is launched again while it starts.
+"""
+
+
 class AgentTask(msgspec.Struct, frozen=True):
     """A request to deliver to one node or one srun. Tasks that compare equal are duplicates."""
 

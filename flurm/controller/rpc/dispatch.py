@@ -20,7 +20,6 @@ from flurm.bridge.admin_requests import AdminRequest, Notify, ReadAccounts
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
 from flurm.bridge.handler_results import ManagerCall
-from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.jobs import allocations, steps
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.bridge.jobs.job_submit_targets import is_het_request, join_plugin_messages, plugin_targets
@@ -73,7 +72,7 @@ from protocol.auth.authenticator import AccessDenied, get_forwarded_identity
 from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame
-from protocol.messages import NodeRegistration, ReturnCodeText, TokenResponse, WillRunResponse
+from protocol.messages import ReturnCodeText, TokenResponse, WillRunResponse
 from protocol.versions import Version, describe_unsupported, is_supported
 
 CALL_TIMEOUT_S = 30.0
@@ -330,7 +329,7 @@ class RpcService:
     ) -> ManagerCoroutine[ReplyFrame | None]:
         """Serve a request on this controller, and return its reply or None to close without one."""
         yield from self._read_barrier(rpc_request, system)
-        frame, record, spec = rpc_request.frame, rpc_request.record, lookup_rpc(rpc_request.frame.msg_type)
+        frame, spec = rpc_request.frame, lookup_rpc(rpc_request.frame.msg_type)
         if not spec.is_fast:
             hand_off_dispatcher()
         context = self._request_context(rpc_request)
@@ -353,9 +352,6 @@ class RpcService:
             ):
                 return self._framer.return_code(frame, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
             return self._framer.reply(frame, *call)
-        if isinstance(record, NodeRegistration):
-            watts = record.energy.current_watts, record.energy.ave_watts
-            self.published.loads[record.node_name or ""] = NodeLoad(record.cpu_load, record.free_mem, *watts)
         if isinstance(call, AdminRequest):
             hand_off_dispatcher()
             self._audit(call, context, system)

@@ -239,7 +239,7 @@ class SimController:
         )
         env.seed = self.world.plan.seed * 1000 + self.boot_count
         env.machine_versions = lambda: self.machine_versions
-        env.agents = lambda _: SimAgentPool(self)  # type: ignore[assignment,return-value]
+        env.agents = lambda *_: SimAgentPool(self)  # type: ignore[assignment]
         env.script_runner_factory = lambda number, notify: SimScriptdClient(self, number, notify)  # type: ignore[assignment,return-value]
         env.service = ReadCheckingService(self.world.checker, env, handlers=HANDLERS, handlers_max=MAX_HANDLERS)
 
@@ -327,7 +327,7 @@ class SimController:
 
 
 class SimAgentPool:
-    """An agent pool that sends node RPCs from simulation tasks instead of threads."""
+    """An agent pool that sends node RPCs from simulation tasks instead of sockets."""
 
     def __init__(self, controller: SimController) -> None:
         """Create the sender of a simulated controller's RPCs to nodes. No threads are started."""

@@ -25,7 +25,7 @@ _CLUSTER_WIDE_KINDS = ("split", "lossy", "late", "blackout", "rivals")
 NODES = ("n1", "n2", "n3", "n4")
 KILLABLE_ACTORS = (
     "flurm_consensus", "flurm_state_manager", "flurm_job_manager", "flurm_node_manager", "flurm_queue_manager",
-    "flurm_scheduler_engine",
+    "flurm_scheduler_engine", "flurm_node_agent", "flurm_config_proposer", "flurm_hook_runner", "flurm_lease_manager",
 )  # fmt: skip
 
 

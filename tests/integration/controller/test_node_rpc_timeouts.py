@@ -24,6 +24,7 @@ from flurm.core.records.tables import put_job
 from flurm.net import fanout, rpc
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
+from tests.support.controller.actor_io import hosted_in_actor
 from tests.support.controller.in_process import free_ports
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import ALICE, World
@@ -51,7 +52,8 @@ def make_agents() -> Iterator[Callable[..., AgentPool]]:
         def make(**settings: int) -> AgentPool:
             authority = Authenticator(Signer(MungeKey(bytes(64)), 0, 0))
             env = make_controller_env(config=Config(**settings), authority=authority, node_uids={})
-            return stack.enter_context(contextlib.closing(AgentPool(env)))
+            node_rpcs._candidate_daemon_uids(env.config)  # A task that waits for a lookup needs the published state.
+            return stack.enter_context(hosted_in_actor(AgentPool, env))
 
         yield make
 
@@ -133,7 +135,7 @@ def test_second_address_is_tried_when_first_is_silent(monkeypatch, timeouts):
     with contextlib.ExitStack() as stack:
         port, sender = (
             stack.enter_context(saturated_port()),
-            stack.enter_context(contextlib.closing(fanout.RpcFanout("asks"))),
+            stack.enter_context(hosted_in_actor(fanout.RpcFanout)),
         )
         try:
             node = stack.enter_context(socket.create_server(("::1", port), family=socket.AF_INET6))
@@ -147,14 +149,14 @@ def test_second_address_is_tried_when_first_is_silent(monkeypatch, timeouts):
 def test_unused_hosts_expire_from_address_cache(monkeypatch, fake_dns):
     monkeypatch.setattr(fanout, "DNS_TTL_S", 0.0)
     results = queue.SimpleQueue()
-    with contextlib.closing(fanout.RpcFanout("asks")) as sender:
+    with hosted_in_actor(fanout.RpcFanout) as sender:
         for host in ("a.test", "b.test", "c.test"):
             with socket.create_server(("127.0.0.1", 0)) as node:
                 sender.send((host, node.getsockname()[1]), b"", results.put, timeout_s=60)
                 node.settimeout(60)
                 node.accept()[0].close()
                 assert results.get(timeout=60) is None
-        assert list(sender._dns_cache) == ["c.test"]
+        assert sender.apply(lambda hosted: list(hosted._dns_cache)) == ["c.test"]
 
 
 @pytest.mark.parametrize("kind", [node_rpcs.TaskKind.NOTIFY, node_rpcs.TaskKind.HEALTH])
@@ -170,7 +172,7 @@ def test_slow_dns_for_some_nodes_does_not_delay_others(make_agents, fake_dns, ki
 
 def test_dns_lookup_that_outlasts_an_attempt_is_reused_by_the_next(fake_dns):
     results = queue.SimpleQueue()
-    with contextlib.closing(fanout.RpcFanout("asks")) as sender:
+    with hosted_in_actor(fanout.RpcFanout) as sender:
         address = ("slow.test", free_ports(1)[0])
         sender.send(address, b"", results.put, timeout_s=0.01)
         assert "timed out" in str(results.get(timeout=5))
@@ -182,7 +184,7 @@ def test_dns_lookup_that_outlasts_an_attempt_is_reused_by_the_next(fake_dns):
 @pytest.mark.parametrize(("reads", "outcome"), [(None, bytes), (25, rpc.SlowUploadError), (0, rpc.UnreachableError)])
 def test_large_request_does_not_time_out_while_making_progress(reads, outcome):
     results, remaining = queue.SimpleQueue(), 600_000
-    with contextlib.closing(fanout.RpcFanout("asks")) as sender, socket.create_server(("127.0.0.1", 0)) as node:
+    with hosted_in_actor(fanout.RpcFanout) as sender, socket.create_server(("127.0.0.1", 0)) as node:
         node.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
         sender.send(node.getsockname(), bytes(remaining), results.put, timeout_s=0.5)
         with node.accept()[0] as connection:
@@ -198,7 +200,7 @@ def test_large_request_does_not_time_out_while_making_progress(reads, outcome):
 
 def test_dns_time_does_not_count_against_node_connect_timeout(fake_dns):
     fake_dns.slow_s, results = 0.25, queue.SimpleQueue()
-    with contextlib.closing(fanout.RpcFanout("asks")) as sender:
+    with hosted_in_actor(fanout.RpcFanout) as sender:
         sender.send(("slow.test", free_ports(1)[0]), b"", results.put, connect_s=0.2)
         assert "refused" in str(results.get(timeout=10))
 
@@ -224,12 +226,15 @@ def test_slow_user_lookup_blocks_no_other_rpc_and_respects_cancellation(monkeypa
     monkeypatch.setattr(name_service, "_cache", {})
     monkeypatch.setattr(pwd, "getpwuid", getpwuid)
     world = World(cpus=20)
-    jobs = [world.start(group_proven=True) for _ in range(20)]
+    jobs = [world.submit(group_proven=True) for _ in range(20)]
+    world.schedule()
+    node_rpcs._candidate_daemon_uids(Config())
     env = make_controller_env(
         {"cluster": world.cluster, "is_active_leader": True}, config=Config(), node_uids={},
-        authority=Authenticator(Signer(MungeKey(bytes(64)), 0, 0)), store=SimpleNamespace(blobs={}),
+        authority=Authenticator(Signer(MungeKey(bytes(64)), 0, 0)),
+        store=SimpleNamespace(blobs=SimpleNamespace(get=lambda _: b"")),
     )  # fmt: skip
-    with contextlib.closing(AgentPool(env)) as agent_pool:
+    with hosted_in_actor(AgentPool, env) as agent_pool:
         try:
             for job in jobs:
                 agent_pool.start(
@@ -244,7 +249,7 @@ def test_slow_user_lookup_blocks_no_other_rpc_and_respects_cancellation(monkeypa
                 cluster_with_nodes(*free_ports(1)),
                 results.put,
             )
-            assert results.get(timeout=5).task.kind is node_rpcs.TaskKind.NOTIFY
+            assert "refused" in results.get(timeout=5).error
             assert wait_until(lambda: lookups) == [ALICE]
             for job in jobs:
                 world.kill(job)
@@ -256,14 +261,13 @@ def test_slow_user_lookup_blocks_no_other_rpc_and_respects_cancellation(monkeypa
 
 @pytest.mark.parametrize("is_state_stale", [False, True])
 def test_rpcs_per_node_are_limited_and_stale_launches_are_not_sent(monkeypatch, is_state_stale):
-    in_flight, results = queue.SimpleQueue(), []
+    in_flight, results = queue.SimpleQueue(), queue.SimpleQueue()
 
-    def fake_attempt(task, attempt, cluster, env, on_result):
-        in_flight.put((task, on_result))
-        return SimpleNamespace(task=task, advance=lambda _: None)
+    def fake_launch(task, attempt, *_):
+        yield node_rpcs.AgentRpc((task, 0), MessageType.REQUEST_PING, None, 0x2A00, 0)
 
-    monkeypatch.setattr("flurm.controller.agent.pool.TaskRun", fake_attempt)
-    monkeypatch.setattr(name_service, "is_identity_cached", lambda _: True)
+    monkeypatch.setitem(node_rpcs._NODE_HANDLERS, node_rpcs.TaskKind.LAUNCH, fake_launch)
+    monkeypatch.setattr(fanout.RpcFanout, "send", lambda _, to, __, on_done, **___: in_flight.put((to[0], on_done)))
     monkeypatch.setattr("flurm.controller.agent.pool.MAX_IN_FLIGHT_PER_NODE", 2)
     world = World(cpus=40)
     started = (world.start() for _ in itertools.count())
@@ -278,13 +282,37 @@ def test_rpcs_per_node_are_limited_and_stale_launches_are_not_sent(monkeypatch, 
     }
     if is_state_stale:
         published["recent_until_s"] = 0.0
-    with contextlib.closing(AgentPool(make_controller_env(published))) as agent_pool:
+    env = make_controller_env(published, config=Config(), authority=Authenticator(Signer(MungeKey(bytes(64)), 0, 0)))
+    with hosted_in_actor(AgentPool, env) as agent_pool:
         for task in tasks:
-            agent_pool.start(task, 0, before, results.append)
+            agent_pool.start(task, 0, before, results.put)
         first = [in_flight.get_nowait() for _ in range(in_flight.qsize())]
         assert [task for task, _ in first] == tasks[:2]
-        first[0][1](node_rpcs.TaskResult(tasks[0], 0, reached=True, done=True))
+        agent_pool.apply(lambda _: first[0][1](rpc.UnreachableError()))
+        assert [results.get(timeout=10).task for _ in range(2)] == [tasks[0], tasks[2]]
         if is_state_stale:
-            assert (results[-1].task, results[-1].done, in_flight.empty()) == (tasks[3], False, True)
+            last = results.get(timeout=10)
+            assert (last.task, last.done, in_flight.empty()) == (tasks[3], False, True)
         else:
-            assert ([sent.task for sent in results], in_flight.get_nowait()[0]) == ([tasks[0], tasks[2]], tasks[3])
+            assert in_flight.get(timeout=10)[0] == tasks[3]
+
+
+def test_connections_of_one_kind_are_bounded_and_do_not_hold_up_another(make_agents, monkeypatch):
+    monkeypatch.setattr("flurm.controller.agent.pool.MAX_RETRIES", 2)
+    results, agent_pool = queue.SimpleQueue(), make_agents(message_timeout=30)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        cluster = cluster_with_nodes(*[silent.getsockname()[1]] * 5, *free_ports(1))
+        for name, attempt in (*((f"n{index}", 1) for index in range(5)), ("n5", 0)):
+            agent_pool.start(node_rpcs.AgentTask(node_rpcs.TaskKind.NOTIFY, name), attempt, cluster, results.put)
+        assert results.get(timeout=10).task.node == "n5"
+        assert agent_pool.apply(lambda pool: len(pool._fanout._waiting)) == 2
+
+
+def test_killed_actor_closes_its_connections():
+    with hosted_in_actor(fanout.RpcFanout) as sender, socket.create_server(("127.0.0.1", 0)) as node:
+        sender.send(node.getsockname(), b"", print, timeout_s=60)
+        loop = sender.apply(lambda hosted: hosted._loop)
+        loop._system.kill(loop._pid)
+        with node.accept()[0] as connection:
+            connection.settimeout(10)
+            assert connection.recv(1) == b""

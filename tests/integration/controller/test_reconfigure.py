@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 from actors.node_manager import NodeManager
+from actors.nodes.health_scheduler import HealthScheduler
 from flurm.bridge.admin_requests import Reconfigure
 from flurm.config import diff_configs, effective_config
 from flurm.controller.accounting import dbd_agent
@@ -63,11 +64,11 @@ def test_empty_config_file_rejects_reconfigure(tmp_path):
 
 def test_shorter_interval_takes_effect_immediately(tmp_path, monkeypatch):
     sent = set()
-    monkeypatch.setattr("actors.node_manager.HEALTH_TICK_S", 3600.0)
+    monkeypatch.setattr("actors.nodes.health_scheduler.HEALTH_TICK_S", 3600.0)
     monkeypatch.setattr(NodeManager, "_run_heartbeat", lambda *_: sent.add(node_rpcs.TaskKind.PING))
-    monkeypatch.setattr(NodeManager, "_run_health_checks", lambda *_: sent.add(node_rpcs.TaskKind.HEALTH) or 3600.0)
+    monkeypatch.setattr(HealthScheduler, "_run_program", lambda *_: sent.add(node_rpcs.TaskKind.HEALTH) or 3600.0)
     with running_controller(tmp_path, schedule_interval=HOUR_MS, heartbeat_interval=HOUR_MS) as application:
-        monkeypatch.setattr("actors.node_manager.HEALTH_TICK_S", 0.05)
+        monkeypatch.setattr("actors.nodes.health_scheduler.HEALTH_TICK_S", 0.05)
         edit_and_reconfigure(application, str(HOUR_MS), "50")
         wait_until(lambda: application.system.call("flurm_scheduler_engine", "status")["interval_s"] == 0.05, 5)
         wait_until(lambda: sent == {node_rpcs.TaskKind.PING, node_rpcs.TaskKind.HEALTH}, 5)

@@ -43,7 +43,6 @@ def test_tree_accounts_for_every_kernel_thread():
         core = next(child for child in root["children"] if child["id"] == "flurm_core_sup")
         threads = {child["id"]: child["threads"] for child in core["children"]}
         assert threads["flurm_consensus"] == {"writes the Raft log": 1}
-        assert "sends requests to nodes" in threads["flurm_node_manager"]
         assert root["threads"]["waits for a shutdown request"] == 1
         output = cluster.run("tree").stdout
         assert "writes the Raft log" in output and "reads partially received requests" in output

@@ -27,6 +27,7 @@ from protocol.frame import RetItem, decode_frame
 from protocol.hostlist import expand
 from protocol.messages import PingResponse, ReturnCode
 from protocol.versions import NEWEST
+from tests.support.controller.actor_io import hosted_in_actor
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import ROOT, World, parse_job_target
 from tests.support.simulation.regressions_helpers import RecordingAgents, start_node_manager
@@ -96,7 +97,7 @@ def run_forwarded(world, reply_as_head, tasks=None):
             {"cluster": world.cluster, "is_active_leader": True},
             config=Config(tree_width=WIDTH), authority=Authenticator(SIGNER), node_uids={},
         )  # fmt: skip
-        agents = stack.enter_context(contextlib.closing(AgentPool(env)))
+        agents = stack.enter_context(hosted_in_actor(AgentPool, env))
         agents.start_forwarded(tasks or terminations(world), world.cluster, results.put)
         return frames, [results.get(timeout=30) for _ in range(NODES)]
 
@@ -181,7 +182,7 @@ def test_node_manager_keeps_unsuitable_nodes_out_of_the_tree(world, flag):
     system = start_node_manager(world.cluster, agents)
     system.sleep(0.1)
     system.env.published.is_active_leader = True
-    system.cast("flurm_node_manager", ExecuteEffects(world.effects))
+    system.cast("flurm_node_agent", ExecuteEffects(world.effects))
     system.sleep(0.1)
     assert forwarded == terminations(world)[1:]
     assert TaskKind.TERMINATE in agents.kinds

@@ -48,9 +48,7 @@ PEER_MONITOR = "application: monitors whether this controller is ready for clien
 POOLS = {
     "AnyIO worker thread",
     "application: dispatches messages to processes",
-    "flurm_node_manager: resolves host names",
-    "flurm_node_manager: sends periodic pings to nodes",
-    "flurm_node_manager: sends requests to nodes",
+    "flurm_node_agent: resolves host names",
     "flurmd_reporter: sends job status reports to the controller",
 }
 """The threads whose number depends on the load."""
@@ -235,7 +233,7 @@ def test_peer_connections_recover_from_each_thread_failure(tmp_path):
         assert {PEER_MONITOR, "application: maintains the raft connection to controller b"} <= threads.keys()
         # The test of a single controller covers the others, some of which work only on a leader with nodes.
         threads = {
-            name: count for name, count in threads.items() if not name.startswith(("actor ", "flurm_node_manager"))
+            name: count for name, count in threads.items() if not name.startswith(("actor ", "flurm_node_agent"))
         }
         for name in sorted(threads):
             fail_and_recover(pid, name, threads, workload)

@@ -21,7 +21,7 @@ CASES = (
     (LEADER, MessageKind("flurm_state_manager", "cast", "Committed")),
     (LEADER, MessageKind("flurm_state_manager", "call", "Request(ApplyPlan)")),
     (FOLLOWER, MessageKind("flurm_state_manager", "cast", "Committed")),
-    (LEADER, MessageKind("flurm_node_manager", "info", "TaskResult(AgentTask)")),
+    (LEADER, MessageKind("flurm_node_agent", "info", "TaskResult(AgentTask)")),
     (LEADER, MessageKind("flurm_queue_manager", "call", "QueueOrder(Cluster)")),
     (LEADER, MessageKind("flurm_scheduler_engine", "info", "Response(plan)")),
     (LEADER, MessageKind("flurm_sched_backfill", "call", "MakePlan(Cluster)")),

@@ -95,7 +95,7 @@ def run_with_faulty_leader(directory: Path, kind: MessageKind | None) -> FaultyL
 @thorough_only
 @pytest.mark.parametrize("kind", [
     MessageKind("flurm_state_manager", "cast", "Committed"),
-    MessageKind("flurm_node_manager", "info", "TaskResult(AgentTask)"),
+    MessageKind("flurm_node_agent", "info", "TaskResult(AgentTask)"),
     MessageKind("ConnectionHandler", "info", "Response"),
     MessageKind("flurm_sched_fifo", "call", "MakePlan(Cluster)"),
 ], ids=str)  # fmt: skip

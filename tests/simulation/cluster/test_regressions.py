@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.node_manager import NodeManager
 from actors.state_manager import StateManager
 from flurm.bridge.info.stats import stats_response
 from flurm.config import Config
@@ -31,6 +30,7 @@ from tests.support.simulation.regressions_helpers import (
     RecordingAgents,
     RecoveredConsensus,
     ResponsiveAgents,
+    start_node_actors,
     start_node_manager,
 )
 
@@ -74,11 +74,11 @@ def test_unresponsive_node_is_usable_as_soon_as_it_answers_new_leader():
     core.do(NodesMissing(now_s=1030, names=("n1",)))
     config = Config(heartbeat_interval=10_000, heartbeat_timeout=30_000)
     system = Simulation(
-        make_controller_env({"cluster": core.cluster}, config=config, agents=lambda env: ResponsiveAgents())
+        make_controller_env({"cluster": core.cluster}, config=config, agents=lambda *_: ResponsiveAgents())
     )
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(RecordingActor, name=name)
-    system.spawn(NodeManager, name="flurm_node_manager")
+    start_node_actors(system)
     system.settle()
     commands = [message.token.command for message in system.call("flurm_consensus", "told")]
     assert [(type(command), command.names) for command in commands] == [(NodesResponded, ("n1",))]
@@ -93,17 +93,15 @@ class UnreachableAgents(ResponsiveAgents):
 
 def test_startup_and_reconfigure_pings_do_not_count_as_missed_heartbeats():
     config = Config(heartbeat_interval=10_000, heartbeat_timeout=30_000)
-    env = make_controller_env(
-        {"cluster": World(nodes=1).cluster}, config=config, agents=lambda env: UnreachableAgents()
-    )
+    env = make_controller_env({"cluster": World(nodes=1).cluster}, config=config, agents=lambda *_: UnreachableAgents())
     env.node_uids = {}
     system = Simulation(env)
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(RecordingActor, name=name)
-    system.spawn(NodeManager, name="flurm_node_manager")
+    start_node_actors(system)
     for _ in range(5):
         system.settle()
-        system.cast("flurm_node_manager", ExecuteEffects((PingNodes(("n1",)),)))
+        system.cast("flurm_node_agent", ExecuteEffects((PingNodes(("n1",)),)))
     down_flags = []
     for seconds in (29, 2):
         system.sleep(seconds)
@@ -118,11 +116,11 @@ def test_sdiag_counts_active_and_queued_agent_requests(reached, queued):
     core.schedule()
     agents = SimpleNamespace(start=lambda *args: started.append(args), close=lambda: None)
     config = Config(heartbeat_interval=1_000_000)
-    env = make_controller_env({"cluster": core.cluster}, config=config, agents=lambda env: agents)
+    env = make_controller_env({"cluster": core.cluster}, config=config, agents=lambda *_: agents)
     system = Simulation(env)
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(RecordingActor, name=name)
-    system.spawn(NodeManager, name="flurm_node_manager")
+    start_node_actors(system)
 
     def agent_stats():
         system.settle()
@@ -146,7 +144,7 @@ def test_future_node_is_not_pinged_or_marked_down():
     core, agents = World(nodes=1), RecordingAgents()
     core.cluster = put_node(core.cluster, core.cluster.nodes["n1"].with_(state=NodeState.FUTURE))
     system, before = start_node_manager(core.cluster, agents), core.cluster.nodes["n1"]
-    system.cast("flurm_node_manager", ExecuteEffects((PingNodes(("n1",)),)))
+    system.cast("flurm_node_agent", ExecuteEffects((PingNodes(("n1",)),)))
     system.sleep(8)
     core.do(NodesMissing(now_s=core.now_s, names=("n1",), down=True))
     assert (agents.kinds, core.cluster.nodes["n1"]) == ([], before)
@@ -172,12 +170,12 @@ def test_node_that_registers_too_soon_after_launch_is_asked_again():
     core.register("n1", jobs=(), since_s=core.now_s - 6)
     config = Config(heartbeat_interval=1_000_000)
     agents = RecordingAgents()
-    system = Simulation(make_controller_env({"cluster": core.cluster}, config=config, agents=lambda env: agents))
+    system = Simulation(make_controller_env({"cluster": core.cluster}, config=config, agents=lambda *_: agents))
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(RecordingActor, name=name)
-    system.spawn(NodeManager, name="flurm_node_manager")
+    start_node_actors(system)
     for _ in range(3):
-        system.cast("flurm_node_manager", ExecuteEffects(core.effects))
+        system.cast("flurm_node_agent", ExecuteEffects(core.effects))
     system.sleep(6.9)
     assert node_rpcs.TaskKind.REGISTER not in agents.kinds
     system.sleep(0.2)
@@ -189,16 +187,16 @@ def test_accepted_launch_is_not_resent_while_being_committed():
     core.submit()
     core.schedule()  # The state stays like this, because nothing commits the nodes' replies.
     agents = RecordingAgents()
-    system = Simulation(make_controller_env({"cluster": core.cluster}, config=Config(), agents=lambda env: agents))
+    system = Simulation(make_controller_env({"cluster": core.cluster}, config=Config(), agents=lambda *_: agents))
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(RecordingActor, name=name)
-    system.spawn(NodeManager, name="flurm_node_manager")
+    start_node_actors(system)
     for _ in range(3):
-        system.cast("flurm_node_manager", ExecuteEffects((LaunchBatch(1),)))
+        system.cast("flurm_node_agent", ExecuteEffects((LaunchBatch(1),)))
         system.sleep(1)
     assert agents.kinds.count(node_rpcs.TaskKind.LAUNCH) == 1
     system.sleep(5)
-    system.cast("flurm_node_manager", ExecuteEffects((LaunchBatch(1),)))
+    system.cast("flurm_node_agent", ExecuteEffects((LaunchBatch(1),)))
     system.settle()
     assert agents.kinds.count(node_rpcs.TaskKind.LAUNCH) == 2
 
@@ -228,7 +226,7 @@ def test_state_of_deleted_node_is_dropped():
     for table in (env.published.loads, env.node_uids):
         table.update(n1=0, gone=0)
     system.info(
-        "flurm_node_manager",
+        "flurm_node_agent",
         node_rpcs.TaskResult(node_rpcs.AgentTask(node_rpcs.TaskKind.PING, "gone"), 0, reached=False, done=False),
     )
     system.sleep(8)
@@ -240,7 +238,7 @@ def test_entries_covered_by_snapshot_are_not_reapplied():
     config = SimpleNamespace(raft_snapshot_interval=1000, member_name="c1", webhooks=())
     system = Simulation(make_controller_env({"members": Configuration(voters=("c1",))}, config=config))
     system.spawn(RecoveredConsensus, name="flurm_consensus")
-    for name in ("flurm_node_manager", "flurm_job_manager", "flurm_scheduler_engine"):
+    for name in ("flurm_node_agent", "flurm_config_proposer", "flurm_scheduler_engine"):
         system.spawn(RecordingActor, name=name)
     manager = system.spawn(StateManager, name="flurm_state_manager")
     before = system.env.published.cluster

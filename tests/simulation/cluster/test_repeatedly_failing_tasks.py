@@ -11,9 +11,9 @@ import pytest
 
 from actors import health_checker, node_manager, queue_manager, scheduler_engine
 from actors.jobs import calendar, config_proposer, timers
+from actors.nodes import agent, health_scheduler
 from flurm.bridge.info.response_cache import ResponseCache
 from flurm.controller.accounting.jobcomp import JobCompWriter
-from flurm.controller.agent import node_rpcs
 from flurm.controller.leases import LeaseService
 from flurm.controller.rpc import dispatch
 from flurm.controller.scripts.runner import ProgramRunner
@@ -34,12 +34,12 @@ FAILURE_POINTS = {
     "checking the leases of fenced jobs": (LeaseService, "check"),
     "job completion": (JobCompWriter, "enqueue"),
     "running controller hook programs": (ProgramRunner, "reconcile"),
-    "resuming node requests after a leader change": (node_manager, "outstanding_effects"),
-    "sending requests to nodes": (node_rpcs, "tasks_for_effect"),
+    "resuming node requests after a leader change": (agent, "outstanding_effects"),
+    "sending requests to nodes": (agent, "tasks_for_effect"),
     "checking node heartbeats": (liveness, "is_monitored"),
     "processing node replies": (liveness, "_on_rpc_answered"),
     "processing node registrations": (node_manager.NodeManager, "_record_registration"),
-    "scheduling node health checks": (node_manager, "health_check_schedule"),
+    "scheduling node health checks": (health_scheduler, "health_check_schedule"),
     "sorting the pending job queue": (queue_manager.PendingQueue, "_compute_sort_keys"),
     "scheduling cycles": (scheduler_engine.QueueAdmission, "admit"),
     "counting nodes and jobs": (health_checker, "count_nodes_and_jobs"),

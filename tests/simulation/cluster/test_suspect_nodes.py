@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from flurm.controller.agent.messages import TaskResults
 from flurm.controller.agent.tasks import AgentTask, TaskKind, TaskResult
 from flurm.controller.messages import NodeRequest
 from flurm.core import commands as c
@@ -228,7 +229,7 @@ def test_heartbeat_drops_deleted_nodes():
     harness.responds = False
     for name in ("n1", "gone"):
         missed = TaskResult(AgentTask(TaskKind.PING, name), 0, reached=False, done=False)
-        harness.system.info("flurm_node_manager", missed)
+        harness.system.cast("flurm_node_manager", TaskResults([missed]))
     assert set(harness.system.call("flurm_node_manager", "status")["failures"]) == {"n1", "gone"}
     harness.run_heartbeats(1)
     assert set(harness.system.call("flurm_node_manager", "status")["failures"]) == {"n1"}

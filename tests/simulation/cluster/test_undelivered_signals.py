@@ -42,7 +42,7 @@ class NodeOutage(ResponsiveAgents):
 
     def execute_effects(self, after_s=1):
         """Send the last command's effects to the node manager and advance by `after_s`."""
-        self.system.cast("flurm_node_manager", ExecuteEffects(self.job.effects))
+        self.system.cast("flurm_node_agent", ExecuteEffects(self.job.effects))
         self.sleep(after_s)
 
     def signal(self, number, after_s=1):

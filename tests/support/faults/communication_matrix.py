@@ -22,6 +22,7 @@ COMPONENT = {
     "flurm_job_manager": JOBS,
     **dict.fromkeys(CHILDREN["flurm_job_sup"], JOBS),
     "flurm_node_manager": NODES,
+    **dict.fromkeys(CHILDREN["flurm_node_sup"], NODES),
     "flurm_scheduler_engine": SCHEDULER,
     "flurm_state_manager": STATE,
     "flurm_consensus": STATE,

@@ -17,17 +17,20 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from actors.node_manager import HeartbeatSlice, HeldRegistration, Retry, StepDebounce
+from actors.node_manager import HeartbeatSlice, HeldRegistration, RecheckDue
+from actors.nodes.agent import Retry
+from actors.nodes.failure_prober import ProbeEvent
+from actors.nodes.step_waker import StepDebounce
 from actors.protocol_decoder import CodecCrashed
 from actors.tracer import GetRecentSpans
 from flurm.controller import messages as m
 from flurm.controller.agent import node_rpcs
-from flurm.controller.agent.failure_prober import ProbeEvent
+from flurm.controller.agent.actor_loop import Callback
 from flurm.controller.agent.node_probes import ProbeNodes, ProbeResult
 from flurm.controller.ha.discovery import MembershipInfo
 from flurm.controller.scripts.runner import ScriptdExited
 from flurm.core import commands as c
-from flurm.core.effects import PingNodes, RequestRegistrationLater
+from flurm.core.effects import PingNodes, ProbeJobNodes, RequestRegistrationLater, SendTimeLimit, WakeMoreSruns
 from flurm.core.nodes.failure_probes import Probe
 from flurm.core.nodes.heartbeats.events import HeartbeatDue
 from flurm.core.nodes.reachability import ReachabilitySurvey
@@ -54,6 +57,7 @@ RESTART_WINDOW_S = 1.0
 """The time after an exception within which all resulting restarts are complete."""
 SCENARIO = (
     Fault(at_s=2, kind="isolate", target="c3", for_s=3.5),
+    *(Fault(at_s=at_s, kind="commands", target="c1") for at_s in (3.5, 4, 4.5, 5, 9.2)),
     Fault(at_s=6, kind="process", target="c2", other="flurm_protocol_decoder"),
     Fault(at_s=7.5, kind="process", target="c3", other="flurm_consensus"),
     Fault(at_s=9, kind="full_disk", target="c2", for_s=1.5),
@@ -100,17 +104,22 @@ EXTRA_MESSAGES = (
     ("cast", "flurm_node_manager", m.Reconfigured()),
     ("cast", "flurm_node_manager", ProbeNodes(frozenset({"n1"}), lambda _: None)),
     ("info", "flurm_node_manager", ProbeResult(ReachabilitySurvey(("n1",), ()), "c2", None)),
-    ("info", "flurm_node_manager", RequestRegistrationLater("n1", 1)),
-    ("info", "flurm_node_manager", ProbeEvent(Probe(1, 0, {}))),
+    ("cast", "flurm_node_agent", m.Reconfigured()),
+    ("cast", "flurm_health_scheduler", m.Reconfigured()),
+    ("cast", "flurm_node_agent", m.ExecuteEffects((ProbeJobNodes(1), SendTimeLimit(1), WakeMoreSruns(1)))),
+    ("info", "flurm_node_agent", Callback(lambda: None)),
+    ("cast", "flurm_node_manager", RequestRegistrationLater("n1", 1)),
+    ("info", "flurm_node_manager", RecheckDue("n1")),
+    ("info", "flurm_failure_prober", ProbeEvent(Probe(1, 0, {}))),
     ("info", "flurm_node_manager", PingNodes(("n1",))),
     ("info", "flurm_node_manager", HeartbeatSlice(HeartbeatDue(), ["n1"], [])),
-    ("info", "flurm_node_manager", StepDebounce(1, NO_STEPS)),
+    ("info", "flurm_step_waker", StepDebounce(1, NO_STEPS)),
     (
         "info",
         "flurm_node_manager",
         HeldRegistration(c.RegisterNode("n1", NodeFacts(cpus=1, real_memory_mib=1), now_s=0), None),
     ),
-    ("info", "flurm_node_manager", Retry(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, "n1"), 1)),
+    ("info", "flurm_node_agent", Retry(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, "n1"), 1)),
     ("call", "flurm_partition_manager", m.Request(c.CreatePartition(now_s=0, user_id=ROOT, partition=DEBUG))),
     ("call", "flurm_partition_manager", m.Request(c.UpdatePartition(now_s=0, user_id=ROOT, name="debug"))),
     ("call", "flurm_partition_manager", m.Request(c.DeletePartition(now_s=0, user_id=ROOT, name="none"))),
@@ -244,11 +253,22 @@ def _inject_extra_messages(world: FaultContext, fault: Fault) -> None:
         system.beside(partial(_send_extra_messages, system))
 
 
+def _inject_commands(world: FaultContext, fault: Fault) -> None:
+    """Make the leader's log grow, however few jobs the seed's clients submit at the time."""
+    for controller in world.controllers.values():
+        if controller.system is not None and controller.published.is_active_leader:
+            for _ in range(SNAPSHOT_INTERVAL):
+                controller.system.cast("flurm_consensus", m.propose(c.WakeJobs(now_s=int(controller.system.now_s()))))
+
+
 class InjectionSimulation(ClusterWorld):
     """A simulated cluster that counts handled messages and injects exceptions at the chosen ones."""
 
     checker: RestartChecker
-    fault_injectors = ClusterWorld.fault_injectors | {"extra_messages": _inject_extra_messages}
+    fault_injectors = ClusterWorld.fault_injectors | {
+        "extra_messages": _inject_extra_messages,
+        "commands": _inject_commands,
+    }
 
     def __init__(self, directory: Path, injections: tuple[Injection, ...]) -> None:
         super().__init__(Plan(SEED, seconds=15, programs=True, faults=SCENARIO), directory)

@@ -7,6 +7,7 @@ from flurm.controller.messages import Recovered
 from flurm.core.snapshot import dump
 from flurm.otp import GenServer, NoReply, Ok, Reply
 from flurm.otp.runtime.sim import Simulation
+from supervisors import flurm_node_sup
 from tests.support.controller_environment import make_controller_env
 from tests.support.core.world import World
 
@@ -45,15 +46,23 @@ class RecordingAgents(ResponsiveAgents):
         super().start(task, attempt, cluster, on_done)
 
 
+def start_node_actors(system):
+    """Start the node manager and the workers that send requests to nodes."""
+    system.spawn(NodeManager, name="flurm_node_manager")
+    for child in flurm_node_sup.SPEC.children:
+        system.spawn(child.start, name=child.id)
+
+
 def start_node_manager(cluster, agents, **settings):
-    """Return a simulated system with a real node manager and stubs for consensus and the tracer."""
+    """Return a simulated system with the real node actors and stubs for consensus and the tracer."""
     config = Config(heartbeat_interval=7001, **settings)
     system = Simulation(
-        make_controller_env({"cluster": cluster}, config=config, agents=lambda env: agents, node_uids={})
+        make_controller_env({"cluster": cluster}, config=config, agents=lambda *_: agents, node_uids={})
     )
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(RecordingActor, name=name)
-    system.spawn(NodeManager, name="flurm_node_manager")
+    start_node_actors(system)
+    system.settle()
     return system
 
 

@@ -67,7 +67,7 @@ class NodeManagerHarness(ResponsiveAgents):
         job_id = self.core.submit()
         self.core.schedule()
         self.system.env.published.cluster = self.core.cluster
-        self.system.cast("flurm_node_manager", ExecuteEffects((LaunchBatch(job_id),)))
+        self.system.cast("flurm_node_agent", ExecuteEffects((LaunchBatch(job_id),)))
         return job_id
 
     def run_heartbeats(self, count, **fields):

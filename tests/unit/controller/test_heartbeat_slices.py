@@ -45,7 +45,7 @@ def test_new_leader_pings_one_slice_at_a_time():
     system.sleep(1)
     system.env.published.is_active_leader = True
     agents.start = lambda task, *_: pings.setdefault(task.node, round(system.monotonic_s(), 2))
-    system.cast("flurm_node_manager", BecameActiveLeader())
+    system.cast("flurm_node_agent", BecameActiveLeader())
     system.sleep(1)
     assert list(Counter(pings.values()).values()) == [NODES_PER_RECOVERY_SLICE, 1]
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.node_manager import NodeManager
+from actors.nodes.agent import NodeAgent
 from flurm.controller.agent import node_rpcs
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.ha.blob_sync import BlobSync
@@ -15,12 +15,10 @@ SCRIPT = b"#!/bin/sh\necho whole\n"
 
 
 def failures_after(sent, cluster, **env):
-    """Pass an RPC result to the node manager and return the failures that `flurm status` would show."""
+    """Pass an RPC result to the node agent and return the failures that `flurm status` would show."""
     failures = FailureTracker(lambda: 0.0)
-    system = SimpleNamespace(env=SimpleNamespace(**env), beside=lambda work, purpose: work())
-    NodeManager._report_blocked_launch(
-        SimpleNamespace(system=system, _failures=failures, _cluster=lambda: cluster), sent
-    )
+    system = SimpleNamespace(env=SimpleNamespace(failures=failures, **env), beside=lambda work, purpose: work())
+    NodeAgent._report_blocked_launch(SimpleNamespace(system=system, cluster=cluster), sent)
     return failures.current_problems()
 
 
@@ -48,7 +46,7 @@ def test_corrupt_script_is_fetched_from_another_controller(tmp_path, monkeypatch
 
     published = SimpleNamespace(leader="c1", members=SimpleNamespace(members=set(stores)))
     exchange = BlobSync("c1", SimpleNamespace(call=call), stores["c1"], published)
-    monkeypatch.setattr("actors.node_manager.job_blob_digests", lambda job: {digest})
+    monkeypatch.setattr("actors.nodes.agent.job_blob_digests", lambda job: {digest})
     sent = node_rpcs.TaskResult(
         node_rpcs.AgentTask(node_rpcs.TaskKind.LAUNCH, "n1", 7), 0, True, False, error="damaged", lacks_blobs=True
     )

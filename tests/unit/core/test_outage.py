@@ -166,5 +166,5 @@ def test_leader_backdates_only_the_first_news_of_a_node_and_only_from_version_7(
     site, _, alive_s = start_before_outage()
     cluster = site.cluster.with_(machine_version=version)
     env = make_controller_env({"active_since_s": site.now_s, "registered_s": {"n1": site.now_s * has_registered}})
-    manager = SimpleNamespace(system=SimpleNamespace(env=env), _cluster=lambda: cluster, now_s=lambda: site.now_s)
+    manager = SimpleNamespace(published=env.published, cluster=cluster, now_s=lambda: site.now_s)
     assert NodeManager._last_alive_s(manager, "n1") == (alive_s if is_backdated else 0)

@@ -7,7 +7,6 @@ import threading
 import pytest
 from structlog.testing import capture_logs
 
-from flurm.net.fanout import RpcFanout
 from flurm.otp import Child, GenServer, Ok, Reply, Supervisor, System
 from flurm.util import supervised_threads
 from flurm.util.linked_pool import LinkedPool
@@ -107,8 +106,8 @@ def test_pool_runs_up_to_its_limit_and_cancels_the_rest_at_shutdown():
 
 
 def test_killed_actor_leaves_no_threads(system):
-    system.call("thread_owner", lambda: (LinkedPool("works", 1).submit(int), RpcFanout("waits")))
-    assert count_threads_by_owner()["thread_owner"] == {"works": 1, "waits": 1}
+    system.call("thread_owner", lambda: LinkedPool("works", 1).submit(int))
+    assert count_threads_by_owner()["thread_owner"] == {"works": 1}
     system.kill("thread_owner")
     wait_until(lambda: not count_threads_by_owner()["thread_owner"])
 
