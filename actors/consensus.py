@@ -103,7 +103,7 @@ class Consensus(GenServer[ControllerEnvironment]):
     def init(self, args: dict[str, Any]) -> Ok:
         """Reopen the Raft storage, start the log writer and restore the Raft server from disk."""
         store = self.system.env.store
-        self.system.env.published.is_active_leader, self.system.env.published.leader = False, None
+        self.system.env.published.leader = None
         with store.writer_lock:
             self.ensure_alive()
             self._stop_writer()

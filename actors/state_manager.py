@@ -123,6 +123,8 @@ class StateManager(GenServer[ControllerEnvironment]):
     def init(self, args: dict[str, Any]) -> Ok:
         """Restore the cluster state from the snapshot and the Raft log, and start periodic checkpoints."""
         state = State(Cluster())
+        if self.system.env.published.leader != self.system.env.config.member_name:  # Loading may take long.
+            self.system.env.published.is_active_leader = False
         self._load(state)
         self._poll_checkpoints()
         return Ok(state)
@@ -561,6 +563,11 @@ class StateManager(GenServer[ControllerEnvironment]):
         if result.lost is not None:
             raise result.lost  # The restart replays the log, which stores the blobs again.
         self.send_after(SNAPSHOT_RETRY_DELAY_S, SNAPSHOT_RETRY)
+
+    def terminate(self, reason: Any, state: State) -> None:
+        """Stop acting as the leader if the supervisor stops this actor, as it does when consensus has failed."""
+        if reason == "shutdown":
+            self.system.env.published.is_active_leader = False
 
     def format_status(self, state: State) -> Any:
         """Return the applied Raft index, the number of jobs and the index of the last snapshot."""

@@ -3,6 +3,7 @@
 from flurm.otp import SIMPLE_ONE_FOR_ONE, TRANSIENT, Child, Supervisor
 
 SPEC = Supervisor(
+    description="supervises the connection handlers",
     strategy=SIMPLE_ONE_FOR_ONE,
     intensity=100,
     period_s=10,
@@ -12,6 +13,7 @@ SPEC = Supervisor(
             "actors.connection_handler:ConnectionHandler",
             restart=TRANSIENT,
             shutdown_ms=5000,
+            description="serves one client connection at a time",
         ),
     ),
 )

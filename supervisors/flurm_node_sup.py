@@ -3,15 +3,32 @@
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 
 SPEC = Supervisor(
+    description="supervises requests to nodes",
     strategy=ONE_FOR_ONE,
     intensity=10,
     period_s=60,
     children=(
-        Child("flurm_job_reconciler", "actors.nodes.job_reconciler:JobReconciler"),
-        Child("flurm_failure_prober", "actors.nodes.failure_prober:FailureProber"),
-        Child("flurm_step_waker", "actors.nodes.step_waker:StepWaker"),
-        Child("flurm_health_scheduler", "actors.nodes.health_scheduler:HealthScheduler"),
+        Child(
+            "flurm_job_reconciler",
+            "actors.nodes.job_reconciler:JobReconciler",
+            description="resends unconfirmed job requests and pings sruns",
+        ),
+        Child(
+            "flurm_failure_prober",
+            "actors.nodes.failure_prober:FailureProber",
+            description="pings the nodes of a failed job",
+        ),
+        Child(
+            "flurm_step_waker", "actors.nodes.step_waker:StepWaker", description="wakes sruns that wait to start a step"
+        ),
+        Child(
+            "flurm_health_scheduler",
+            "actors.nodes.health_scheduler:HealthScheduler",
+            description="schedules health checks on the nodes",
+        ),
         # Last, because it may notify the others as soon as it starts.
-        Child("flurm_node_agent", "actors.nodes.agent:NodeAgent"),
+        Child(
+            "flurm_node_agent", "actors.nodes.agent:NodeAgent", description="sends launches, signals and pings to nodes"
+        ),
     ),
 )

@@ -6,12 +6,19 @@ Connection handlers use objects that the decoder and encoder publish, so all res
 from flurm.otp import ONE_FOR_ALL, Child, Supervisor
 
 SPEC = Supervisor(
+    description="supervises the Slurm protocol layer",
     strategy=ONE_FOR_ALL,
     intensity=10,
     period_s=60,
     children=(
         Child("flurm_acceptor_pool", "supervisors.flurm_acceptor_pool:SPEC"),
-        Child("flurm_protocol_decoder", "actors.protocol_decoder:ProtocolDecoder"),
-        Child("flurm_protocol_encoder", "actors.protocol_encoder:ProtocolEncoder"),
+        Child(
+            "flurm_protocol_decoder", "actors.protocol_decoder:ProtocolDecoder", description="decodes Slurm messages"
+        ),
+        Child(
+            "flurm_protocol_encoder",
+            "actors.protocol_encoder:ProtocolEncoder",
+            description="caches the encoded records of listings",
+        ),
     ),
 )

@@ -3,6 +3,7 @@
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 
 SPEC = Supervisor(
+    description="supervises the controller",
     strategy=ONE_FOR_ONE,
     intensity=10,
     period_s=60,
@@ -14,7 +15,15 @@ SPEC = Supervisor(
         Child("flurm_metrics_sup", "supervisors.flurm_metrics_sup:SPEC"),
         Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),
         Child("flurm_federation_sup", "supervisors.flurm_federation_sup:SPEC"),
-        Child("flurm_replica_checker", "actors.replica_checker:ReplicaChecker"),
-        Child("flurm_storage_checker", "actors.storage_checker:StorageChecker"),
+        Child(
+            "flurm_replica_checker",
+            "actors.replica_checker:ReplicaChecker",
+            description="compares the state with that of the other controllers",
+        ),
+        Child(
+            "flurm_storage_checker",
+            "actors.storage_checker:StorageChecker",
+            description="finds and repairs corrupt files",
+        ),
     ),
 )

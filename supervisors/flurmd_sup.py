@@ -6,15 +6,38 @@ Its children restart independently. A restarted child asks the others for the st
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 
 SPEC = Supervisor(
+    description="supervises the node daemon",
     strategy=ONE_FOR_ONE,
     intensity=10,
     period_s=60,
     children=(
-        Child("flurmd_leases", "actors.flurmd.leases:LeaseRenewer"),  # It starts first and stops last.
-        Child("flurmd_steps", "actors.flurmd.steps:StepTracker", shutdown_ms=10_000),
-        Child("flurmd_reporter", "actors.flurmd.reporter:Reporter"),
-        Child("flurmd_sruns", "actors.flurmd.srun_notifier:SrunNotifier"),
-        Child("flurmd_registrar", "actors.flurmd.registrar:Registrar", shutdown_ms=15_000),
+        Child(
+            "flurmd_leases",
+            "actors.flurmd.leases:LeaseRenewer",
+            description="renews the leases of this node's fenced jobs",
+        ),  # It starts first and stops last.
+        Child(
+            "flurmd_steps",
+            "actors.flurmd.steps:StepTracker",
+            shutdown_ms=10_000,
+            description="launches and tracks this node's jobs and steps",
+        ),
+        Child(
+            "flurmd_reporter",
+            "actors.flurmd.reporter:Reporter",
+            description="reports finished jobs and steps to the controller",
+        ),
+        Child(
+            "flurmd_sruns",
+            "actors.flurmd.srun_notifier:SrunNotifier",
+            description="tells each srun when its tasks start and exit",
+        ),
+        Child(
+            "flurmd_registrar",
+            "actors.flurmd.registrar:Registrar",
+            shutdown_ms=15_000,
+            description="registers this node with the controller",
+        ),
         Child("flurmd_handler_pool", "supervisors.flurmd_handler_pool:SPEC"),
     ),
 )

@@ -35,7 +35,7 @@ def command(config_path: Path | None, as_json: bool, watch: bool) -> None:
     """Show the controller's supervision tree.
 
     The tree lists each internal process (actor) under the supervisor that restarts it, with its uptime, restart count,
-    queued and handled messages, and memory use.
+    queued and handled messages, memory use, and what it does.
 
     \b
     Example:
@@ -108,7 +108,7 @@ def _build_tree(row: dict[str, Any], parent: Tree | None) -> Tree:
 
 
 def _format_process(row: dict[str, Any]) -> str:
-    """Format an actor's name, ID, uptime and statistics as one line of `flurm tree`."""
+    """Format an actor's name, ID, uptime, statistics and description as one line of `flurm tree`."""
     fields = [row["pid"]]
     if row["strategy"]:
         fields.append(row["strategy"])
@@ -119,5 +119,7 @@ def _format_process(row: dict[str, Any]) -> str:
     if row["kind"] == "worker":
         fields += [f"mailbox {row['mailbox']}", f"handled {row['handled']}"]
         fields += [f"{row['messages_per_s']:g}/s", format_bytes(row["memory"])]
+    if description := row.get("description"):  # An older controller sends none.
+        fields.append(f"[italic]({escape(description)})[/italic]")
     label = row["id"] if row["name"] in (None, row["id"]) else row["name"]
     return f"{label}  " + "  ".join(fields)

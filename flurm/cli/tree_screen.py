@@ -17,6 +17,7 @@ Row = dict[str, Any]
 _STATS_FORMAT = "{:>7} {:>8} {:>7} {:>7} {:>9}"
 _HEADING = _STATS_FORMAT.format("UP", "RESTARTS", "MAILBOX", "MSG/S", "MEMORY")
 _MAX_NAME_WIDTH = 50
+_MIN_DESCRIPTION_WIDTH = 20
 
 
 def render_screen(roots: list[Row], width: int, height: int) -> list[str]:
@@ -33,14 +34,15 @@ def render_screen(roots: list[Row], width: int, height: int) -> list[str]:
             break
         collapsed.add(id(row))
     name_width = max(min(width - len(_HEADING) - 1, _MAX_NAME_WIDTH), 8)
-    lines = [f"{'PROCESS':{name_width}} {_HEADING}"]
+    has_room = width - name_width - len(_HEADING) > _MIN_DESCRIPTION_WIDTH
+    lines = [f"{'PROCESS':{name_width}} {_HEADING}" + "  DESCRIPTION" * has_room]
     for prefix, row in _visible_rows(roots, collapsed):
         members = list(_walk(row)) if id(row) in collapsed else [row]
         suffix = (f" +{len(members) - 1}" if members[1:] else "") + (f" {row['status']}" * (row["status"] != "running"))
         name, max_length = prefix + (row["name"] or row["id"]), max(name_width - len(suffix), 1)
         lines.append(
             f"{(name if len(name) <= max_length else name[: max_length - 1] + '…') + suffix:{name_width}} "
-            f"{_format_totals(members)}"
+            f"{_format_totals(members)}" + f"  {row.get('description', '')}".rstrip() * has_room
         )
     return [line[:width] for line in lines[:height]]
 

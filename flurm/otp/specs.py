@@ -45,6 +45,7 @@ class Child(msgspec.Struct, frozen=True):
 
     `shutdown_ms` is the time between the exit signal and the kill: milliseconds, BRUTAL or INFINITY. It defaults to
     5,000 for a worker and INFINITY for a supervisor. If `type` is omitted, it is inferred from `start`.
+    `description` says in a few plain words what a worker does, for `flurm tree`.
     """
 
     id: str
@@ -54,6 +55,7 @@ class Child(msgspec.Struct, frozen=True):
     shutdown_ms: int | str | None = None
     type: str | None = None
     significant: bool = False
+    description: str = ""
 
     def __post_init__(self) -> None:
         """Raise SpecError if the options of this supervised child are invalid or contradict each other."""
@@ -97,7 +99,8 @@ class Child(msgspec.Struct, frozen=True):
 class Supervisor(msgspec.Struct, frozen=True):
     """The specification of a supervisor: its restart strategy and its children in start order.
 
-    The supervisor shuts down if more than `intensity` restarts occur within `period_s`.
+    The supervisor shuts down if more than `intensity` restarts occur within `period_s`. `description` says in a
+    few plain words what it supervises, for `flurm tree`.
     """
 
     strategy: str = ONE_FOR_ONE
@@ -105,6 +108,7 @@ class Supervisor(msgspec.Struct, frozen=True):
     period_s: float = 60
     children: tuple[Child, ...] = ()
     auto_shutdown: str = NEVER
+    description: str = ""
 
     def __post_init__(self) -> None:
         """Raise SpecError if the strategy, restart limit, auto_shutdown or list of children is invalid."""

@@ -388,6 +388,7 @@ def _describe_process(
         "pid": str(process.pid) if process is not None else None,
         "kind": SUPERVISOR if machine is not None else kind or WORKER,
         "strategy": machine.flags.strategy if machine is not None else None,
+        "description": machine.flags.description if machine is not None else "",
         "status": process.status if process is not None else "stopped",
         "restarts": restarts,
         "uptime_s": system.monotonic_s() - process.started_s if process is not None else 0.0,
@@ -408,6 +409,7 @@ def _describe_child(system: SystemPort[Any], thread_counts: ThreadCounts, child:
     """Return the supervision tree entry of a supervisor's child."""
     process = system.find(child.pid) if child.pid is not None else None
     node = _describe_process(system, thread_counts, child.id, process, child.name, child.restarts, child.spec.kind)
+    node["description"] = node["description"] or child.spec.description
     if child.restarting:
         node["status"] = "restarting"
     return node

@@ -31,6 +31,19 @@ def find_restart_reasons(release: Release, loader: Loader, helper_packages: Iter
             if module == launcher.__name__:
                 yield "the launcher has changed, which the daemon reads only at startup"
             yield from find_unconverted_state(module, old, new)
+            if module.startswith(f"{runtime_module_name('supervisors')}."):
+                yield from find_changed_children(module, old, new)
+
+
+def find_changed_children(module: str, old_source: str, new_source: str) -> Iterator[str]:
+    """Yield a reason if a supervisor gains or loses a child, which a hot upgrade would neither start nor stop."""
+    if changed := _child_ids(old_source) ^ _child_ids(new_source):
+        yield f"{module} adds or removes the supervised process {min(changed)}"
+
+
+def _child_ids(source: str) -> set[str]:
+    calls = (node for node in ast.walk(parse_source(source)) if isinstance(node, ast.Call) and node.args)
+    return {ast.unparse(call.args[0]) for call in calls if isinstance(call.func, ast.Name) and call.func.id == "Child"}
 
 
 def find_unconverted_state(module: str, old_source: str, new_source: str) -> Iterator[str]:

@@ -45,6 +45,7 @@ def test_tree_accounts_for_every_kernel_thread():
         assert threads["flurm_consensus"] == {"writes the Raft log": 1}
         assert root["threads"]["waits for a shutdown request"] == 1
         output = cluster.run("tree").stdout
+        assert "(supervises the controller)" in output and "(serves one client connection at a time)" in output
         assert "writes the Raft log" in output and "reads partially received requests" in output
 
 

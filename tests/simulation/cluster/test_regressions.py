@@ -254,7 +254,14 @@ def test_entries_covered_by_snapshot_are_not_reapplied():
 
 def test_leadership_lost_while_state_manager_was_down_is_cleared():
     published = {"members": Configuration(voters=("c1",)), "is_active_leader": True}
-    system = Simulation(make_controller_env(published, config=SimpleNamespace()))
+    system = Simulation(
+        make_controller_env(
+            published,
+            config=SimpleNamespace(
+                member_name="c1",
+            ),
+        )
+    )
     system.spawn(RecoveredConsensus, name="flurm_consensus")
     system.spawn(StateManager, name="flurm_state_manager")
     assert not system.env.published.is_active_leader
@@ -266,7 +273,14 @@ def test_snapshot_term_decides_active_leadership_without_later_entries(term, is_
         def handle_call(self, request, sender, messages):
             return Reply(Recovered(dump(World(nodes=1).cluster), 3, leading_term=4, term=term), messages)
 
-    system = Simulation(make_controller_env({"members": Configuration(voters=("c1",))}, config=SimpleNamespace()))
+    system = Simulation(
+        make_controller_env(
+            {"members": Configuration(voters=("c1",))},
+            config=SimpleNamespace(
+                member_name="c1",
+            ),
+        )
+    )
     system.spawn(LeaderConsensus, name="flurm_consensus")
     system.spawn(StateManager, name="flurm_state_manager")
     assert system.env.published.is_active_leader is is_active_leader
@@ -281,7 +295,15 @@ class BlobLosingStore:
 
 def test_state_manager_restarts_to_replay_log_when_blobs_are_lost():
     published = {"members": Configuration(voters=("c1",)), "log_writer": object()}
-    system = Simulation(make_controller_env(published, config=SimpleNamespace(), store=BlobLosingStore()))
+    system = Simulation(
+        make_controller_env(
+            published,
+            config=SimpleNamespace(
+                member_name="c1",
+            ),
+            store=BlobLosingStore(),
+        )
+    )
     system.spawn(RecoveredConsensus, name="flurm_consensus")
     manager = system.spawn(StateManager, name="flurm_state_manager")
     system.cast(manager, TakeSnapshot(3))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.upgrade.restart_reasons import find_unconverted_state
+from flurm.upgrade.restart_reasons import find_changed_children, find_unconverted_state
 
 SOURCE = """
 class State(msgspec.Struct):
@@ -29,3 +29,11 @@ NEW_ATTRIBUTE = SOURCE + "        self.hits = 0\n"
 )
 def test_state_without_conversion_needs_a_restart(new, reasons):
     assert list(find_unconverted_state("m", SOURCE, new)) == reasons
+
+
+def test_new_supervised_child_needs_a_restart_but_a_changed_one_does_not():
+    old = 'SPEC = Supervisor(children=(Child("a", "m:A"),))'
+    assert list(find_changed_children("sup", old, old.replace("m:A", "m:B"))) == []
+    assert list(find_changed_children("sup", old, old.replace("),)", '), Child("b", "m:B"))'))) == [
+        "sup adds or removes the supervised process 'b'"
+    ]
