@@ -24,7 +24,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.names import CONSENSUS
 from flurm.controller.rpc.acceptor import SERVE, Acceptor
 from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, OLD_VERSION, RATE_LIMITED, NotLeaderError, RpcService
-from flurm.controller.rpc.exchange import ReplyFrame, RequestRefusedError, RpcRequest
+from flurm.controller.rpc.exchange import SENT, ReplyFrame, RequestRefusedError, RpcRequest
 from flurm.controller.rpc.forwarding import ForwardedConnection
 from flurm.controller.rpc.manager_calls import ManagerCall, ManagerCoroutine
 from flurm.controller.rpc.sibling_auth import accept_sibling, is_sibling_handshake
@@ -222,6 +222,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
                 return
             if exchange is None:
                 exchange = context.service.decode_request(arrival.data, arrival.peer, arrival.forwarded)
+                exchange.connection = connection
                 if is_queued := not context.service.admit(arrival, exchange):
                     context.listener.set_queued(context.service.shares.queued.total)
                     return
@@ -232,7 +233,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
                 )
             reply = yield from self._build_reply(exchange, context)
             self.ensure_alive()
-            if reply is not None:
+            if reply is not None and reply is not SENT:
                 self._send(connection, reply)
             self._record_request(exchange, time.monotonic() - started_s, context)
         except DecodeError as error:

@@ -3,8 +3,9 @@
 Calls: Request from the scheduler engine and the application, which is proposed unchanged; Reload after a repair.
 Casts: Committed, ProposalRejected, LeadershipChanged, SnapshotInstalled and TakeSnapshot from consensus;
 DivergenceChanged.
-Effects: publishes each applied state, replies to proposers and queues accounting events. On the active leader, it also
-routes effects to the responsible actors and logs the nodes that leave or enter service.
+Effects: publishes each applied state, replies to proposers and queues accounting events, or leaves those to the read
+replica, to which it reports each batch. On the active leader, it also routes effects to the responsible actors and logs
+the nodes that leave or enter service.
 Errors: a command whose rule raises is logged and gets a reply, and the state stays intact.
 
 Readers use `system.env.published.cluster`, an immutable value that needs no lock or message.
@@ -13,12 +14,12 @@ Readers use `system.env.published.cluster`, an immutable value that needs no loc
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
 import structlog
 
-from flurm.accounting.events import events_for_change
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.names import (
@@ -32,6 +33,8 @@ from flurm.controller.names import (
 )
 from flurm.controller.node_log import log_service_changes
 from flurm.controller.published import PublishedState
+from flurm.controller.read_replica import history
+from flurm.controller.read_replica.messages import FEEDER, Applied, Batch, StateReplaced
 from flurm.controller.rpc.routing import LEADER_CHANGE_REASONS
 from flurm.controller.snapshots import write_snapshot
 from flurm.core import commands, snapshot, versions
@@ -131,6 +134,7 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _load(self, state: State) -> None:
         """Replace the state with the newest snapshot and the committed entries that follow it."""
+        self.system.env.deferred_history.derive_here()
         recovered: m.Recovered = self.call(CONSENSUS, m.Recover(), timeout_s=60)
         state.cluster = self._require_supported_version(
             lambda: snapshot.load(recovered.snapshot) if recovered.snapshot else Cluster()
@@ -144,6 +148,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         state.replay_s = self.monotonic_s() - started_s
         state.recovered_index = state.index
         self._publish(state)
+        self.cast(FEEDER, StateReplaced())
         self._fetch_missing_blobs()
         self._activate_if_ready(state)
         # A crashed predecessor may have left this set.
@@ -168,26 +173,26 @@ class StateManager(GenServer[ControllerEnvironment]):
                 state.cluster = self._switch_machine_version(state.cluster, entry)
 
     def _apply_command(
-        self, cluster: Cluster, command: commands.AnyCommand, index: int, *, is_new: bool = False
+        self, cluster: Cluster, command: commands.AnyCommand, index: int, *, is_new: bool = False, defers: bool = False
     ) -> Outcome:
-        """Apply a command and queue its accounting events. If `is_new`, also pass it to tracing and webhooks."""
+        """Apply a command and queue its accounting events, unless `defers` leaves them to the read replica.
+
+        If `is_new`, also pass the command to tracing and webhooks.
+        """
         env = self.system.env
-        if env.accounts is None and env.export is None and not env.config.webhooks:
+        accounts = None if defers else env.accounts
+        if accounts is None and env.export is None and not env.config.webhooks:
             return apply(cluster, command)
         change = apply_tracked(cluster, command)
         if is_new and env.export is not None:
             env.export.on_change(change)
         if is_new and env.config.webhooks:
             env.webhooks.on_change(change, index)
-        if env.accounts is None:
-            return change.outcome
-        try:
-            env.accounts.queue_events(index, command.now_s, list(events_for_change(change, env.store.blobs.get)))
-        except Exception as error:  # Otherwise this entry would crash every controller on every replay.
-            log.exception(
-                "cannot create accounting records for a state change; it will be missing from the history", index=index
+        if accounts is not None:
+            report = partial(env.failures.report, history.TASK)
+            accounts.queue_events(
+                index, command.now_s, history.derive_events(change, index, env.store.blobs.get, report)
             )
-            env.failures.report("creating accounting records", describe_error(error))
         return change.outcome
 
     def _skip_accounting_to_snapshot(self, state: State) -> None:
@@ -337,6 +342,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         if isinstance(request, m.Reload):
             self._deactivate(state)
             if self.system.env.accounts is not None:
+                self.system.env.deferred_history.derive_here()
                 self.system.env.accounts.discard_divergent_history(state.index)
             self._load(state)
             self.reply(sender, None)
@@ -353,6 +359,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         effects: list[Effect] = []
         replies: list[tuple[Sender, Reply]] = []
         configured, started_s = False, self.monotonic_s()
+        defers, previous_index = self.system.env.deferred_history.should_defer, state.index
         for entry, token in zip(entries, tokens, strict=True):
             # If the recovered snapshot was written after a restarted consensus read its storage, the snapshot's entries
             # are committed again.
@@ -379,7 +386,9 @@ class StateManager(GenServer[ControllerEnvironment]):
                 continue
             command = token.command if isinstance(token, m.Proposal) else self._decode_command(entry)
             self._store_blobs(command)
-            outcome = self._apply_command(cluster, command, entry.index, is_new=entry.index > published_index)
+            outcome = self._apply_command(
+                cluster, command, entry.index, is_new=entry.index > published_index, defers=defers
+            )
             cluster = outcome.cluster
             if verifier is not None:
                 verifier.observe(entry.index, command.now_s, cluster)
@@ -390,7 +399,7 @@ class StateManager(GenServer[ControllerEnvironment]):
                 replies.append((token.reply_to, outcome.reply))
         previous, state.cluster = state.cluster, cluster
         state.replay_s += self.monotonic_s() - started_s
-        self._publish(state)
+        self._publish_batch(state, previous, Batch(entries[len(entries) - (state.index - previous_index) :], defers))
         if state.is_active_leader and cluster.machine_version != previous.machine_version:
             self.cast(CONFIG_PROPOSER, m.MachineVersionChanged())
         for sender, reply in replies:
@@ -403,6 +412,16 @@ class StateManager(GenServer[ControllerEnvironment]):
         self._activate_if_ready(state)
         self._maybe_snapshot(state)
 
+    def _publish_batch(self, state: State, previous: Cluster, batch: Batch) -> None:
+        """Publish the state after a batch, and report the batch to the read replica before any reply is sent."""
+        env = self.system.env
+        if batch.entries and batch.is_deferred:
+            self.ensure_alive()
+            env.deferred_history.defer(previous, batch.entries)
+        self._publish(state)
+        if batch.entries and env.read_replica.is_attached:
+            self.cast(FEEDER, Applied(previous, state.cluster, batch))
+
     def _load_leader_snapshot(self, restored: m.SnapshotInstalled, state: State) -> None:
         """Load a snapshot from the leader, sent because this member fell behind the retained log."""
         if restored.index <= state.index:
@@ -413,8 +432,10 @@ class StateManager(GenServer[ControllerEnvironment]):
         state.cluster = self._require_supported_version(lambda: snapshot.load(newest.content))
         state.index, state.term, state.snapshot_index = newest.index, newest.term, newest.index
         state.configuration = newest.configuration or restored.configuration
+        self.system.env.deferred_history.derive_here()
         self._skip_accounting_to_snapshot(state)
         self._publish(state)
+        self.cast(FEEDER, StateReplaced())
         log.info("cluster state loaded from the leader's snapshot", index=state.index, jobs=len(state.cluster.jobs))
         self._fetch_missing_blobs()
         self._sync_configuration(state)

@@ -41,6 +41,9 @@ CONTROLLER = {
     "flurm_tracer": _AUXILIARY,
     "flurm_health_checker": StallRule(10, 20),
     "flurm_bookkeeper": _AUXILIARY,
+    "flurm_replica_feeder": StallRule(10, 20),
+    # The controller works without it. Its timeouts must allow for loading a snapshot.
+    "flurm_read_replica": StallRule(15, 20, affects_health=False),
     "flurm_federation_manager": _AUXILIARY,
     "flurm_replica_checker": _AUXILIARY,
     "flurm_storage_checker": _AUXILIARY,

@@ -162,5 +162,6 @@ nav:
           - decisions/036-joining-hosts.md
           - decisions/037-managed-configuration.md
           - decisions/038-proportional-defaults.md
+          - decisions/039-read-replica.md
           - decisions/040-warm-client.md
   - Changelog: changelog.md

@@ -98,7 +98,7 @@ class AccountingBackend(ABC):
         """Whether other controllers keep the same job and usage history in their own databases."""
         return False
 
-    def queue_events(self, index: int, time_s: int, events: list[AccountingEvent]) -> None:
+    def queue_events(self, index: int, time_s: int, events: Sequence[AccountingEvent]) -> None:
         """Queue the accounting events of one Raft log entry without blocking."""
         self.store.outbox.add(index, time_s, events)
 

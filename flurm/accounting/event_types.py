@@ -8,7 +8,7 @@ An event can safely be applied twice, provided that the events after it are also
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Any
 
@@ -21,6 +21,7 @@ __all__ = [
     "RECORD_TYPES",
     "AccountingEvent",
     "AuditRecord",
+    "EncodedEvents",
     "FlurmEventType",
     "JobAmendment",
     "JobText",
@@ -90,12 +91,31 @@ RECORD_TYPES: dict[int, type] = {
 _event_decoder = msgspec.msgpack.Decoder(list[tuple[int, msgspec.Raw]])
 
 
+class EncodedEvents(Sequence[AccountingEvent]):
+    """Events that another process has serialized. Counting them and serializing them again need no decoding."""
+
+    __slots__ = ("_count", "data")
+
+    def __init__(self, data: bytes, count: int) -> None:
+        """Hold the result of `encode_events` for `count` events."""
+        self.data, self._count = data, count
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[AccountingEvent]:
+        return iter(decode_events(self.data))
+
+    def __getitem__(self, index: Any) -> Any:
+        return decode_events(self.data)[index]
+
+
 def encode_events(events: Iterable[AccountingEvent]) -> bytes:
     """Serialize accounting events for the Raft log and the on-disk delivery queue.
 
     Fields are stored by name so that later releases can read them.
     """
-    return msgspec.msgpack.encode(list(events))
+    return events.data if isinstance(events, EncodedEvents) else msgspec.msgpack.encode(list(events))
 
 
 def decode_events(data: bytes) -> list[AccountingEvent]:

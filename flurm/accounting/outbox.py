@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import time
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -87,6 +87,8 @@ class Outbox:
         """The log indexes `(after, upto)` of the same batches."""
         self._needs_gap_check = False
         self.name = directory.name
+        self.catch_up: Callable[[], None] = lambda: None
+        """Callback that returns once the events of all applied entries have been added. No lock is held."""
         self._delivered_file = directory.with_suffix(".delivered")
         self.delivered_index = self._saved_index = self._read_delivered_index()
         """The last log index of the batch that was delivered most recently."""
@@ -114,7 +116,7 @@ class Outbox:
         """
         with self._lock:
             if index > self._open.upto:
-                self.seal_batch()
+                self._seal()
                 self._open.after = self._open.upto = index
                 self.request_gap_check()
 
@@ -147,7 +149,7 @@ class Outbox:
                     self._open.entries.append((index, time_s, events))
                     self._open.size += len(events)
                 if self._open.size >= BATCH_SIZE:
-                    self.seal_batch()
+                    self._seal()
 
     def add_durably(self, cluster: str, time_s: int, events: Sequence[AccountingEvent]) -> None:
         """Queue accounting events that are in no Raft log, saving them first. Raises StorageError."""
@@ -156,10 +158,12 @@ class Outbox:
             self._enqueue(None, len(events))
 
     def seal_batch(self) -> int:
-        """Close the batch of accounting events that is being filled, so that it can be delivered.
+        """Make the accounting events of all applied entries deliverable, and return the last batch's number."""
+        self.catch_up()
+        return self._seal()
 
-        Returns the sequence number of the last closed batch.
-        """
+    def _seal(self) -> int:
+        """Close the batch of accounting events that is being filled, and return the last closed batch's number."""
         with self._lock:
             if self._open.upto > self._open.after or self._needs_gap_check:
                 self._needs_gap_check = False
@@ -184,8 +188,9 @@ class Outbox:
 
         Raises StorageError.
         """
+        self.catch_up()
         self.add(index, 0, ())
-        self.seal_batch()
+        self._seal()
         with self._file_lock:
             for number, batch in self._closed.copy().items():
                 if batch is not None:

@@ -71,6 +71,9 @@ class AccountingStore:
         """Callback run before each write. It raises `AccountingUnavailableError` to forbid the write."""
         self.has_peers: Callable[[], bool] = lambda: False
         """Callback that returns whether there are other controllers from which a gap may be filled."""
+        self.write_elsewhere: Callable[[str, int, list[EventBatch]], bool] = lambda url, opening, batches: False
+        """Callback that may have another process write batches, and returns whether they are certainly stored."""
+        self._openings = 0
         self.is_closed = False
         self._gap_since_s: float | None = None
         self._corruption_on_open: str | None = None
@@ -248,11 +251,18 @@ class AccountingStore:
         """Open the database and load any chunks of job history that a backup restore left on disk."""
         from flurm.accounting.history.database import Database
 
-        url = self.url or f"sqlite:///{quote(str(make_directory(self.directory)))}/history.db"
-        database = Database(url, create=not self._cluster)  # only flurmdbd's store belongs to no cluster
+        if self.url is None:
+            make_directory(self.directory)
+        self._openings += 1
+        database = Database(self._database_url, create=not self._cluster)  # only flurmdbd's store belongs to no cluster
         if files := sorted(self._restore_dir.glob("*")):
             self._load_backup_pages(database, files)
         return database
+
+    @property
+    def _database_url(self) -> str:
+        """The URL of the configured or built-in database."""
+        return self.url or f"sqlite:///{quote(str(self.directory))}/history.db"
 
     def _load_backup_pages(self, database: Database, files: list[Path]) -> None:
         """Load a restored backup's chunks of table rows into the database, deleting each loaded file."""
@@ -344,11 +354,16 @@ class AccountingStore:
     def write(self, batches: Iterable[EventBatch]) -> None:
         """Write event batches to the database. Rejected events are saved to files and do not block the rest."""
         self.check_writable()
+        batches, is_stored = list(batches), False
         if self._writing_since_s is None:
             self._writing_since_s = time.monotonic()
+            is_stored = not self.database().corruption and self.write_elsewhere(
+                self._database_url, self._openings, batches
+            )
         else:
             self.database().ensure_schema()  # the database may have been recreated
-        self.write_batches(list(batches))
+        if not is_stored:
+            self.write_batches(batches)
         self._gap_since_s = self._writing_since_s = None
 
     def write_batches(self, batches: list[EventBatch]) -> None:

@@ -256,6 +256,7 @@ class Application:
         env.primary_programs = PrimaryPrograms(lambda: env.config, env.failures)
         if (backend := accounting_backend(self.config)) != "nobody":
             env.accounts = DbdAgent(system) if backend == "daemon" else EmbeddedBackend(system)
+            env.deferred_history.connect(env.accounts)
         env.scheduler_plugins = startup.discover_site_plugins(self.config)
         self._loader = startup.create_code_loader(env.scheduler_plugins)
         env.upgrader = Upgrader(system, self._loader, __version__, accept=self._check_machine_version)

@@ -1,12 +1,14 @@
 """Handlers for `sshare` and `scontrol show assoc_mgr`.
 
-Usage is current. Fair-share factors come from the last periodic recalculation, as job priorities do.
+Usage is current, except that `sshare` on a read replica may lack up to one PriorityCalcPeriod of the running jobs'
+usage, as in Slurm. Fair-share factors come from the last periodic recalculation, as job priorities do.
 """
 
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any
+from operator import attrgetter, is_
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -29,7 +31,7 @@ from flurm.sched.priority.fair_tree import ShareTree, raw_shares
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, MessageType, PrivateData
 
-__all__ = ["assoc_mgr_info", "share_info"]
+__all__ = ["assoc_mgr_info", "share_info", "warm_shares"]
 
 _ASSOCIATIONS, _USERS, _QOS = 1, 2, 4
 _MAX_WIRE_VALUE = 1 << 63
@@ -51,7 +53,11 @@ class _Accounts:
         )
 
 
-_ACCOUNTS_CACHE = StateCache[int, _Accounts]("registry accounting settings scheduling partitions machine_version", 2)
+_ACCOUNTS_INPUTS = "registry accounting settings scheduling partitions machine_version"
+_ACCOUNTS_CACHE = StateCache[int, _Accounts](_ACCOUNTS_INPUTS, 2)
+_SHARE_INPUTS = attrgetter(
+    "config", *(f"cluster.{name}" for name in (*_ACCOUNTS_INPUTS.split(), "active", "usage", "priority_state"))
+)
 
 
 class _ShareView:
@@ -158,10 +164,45 @@ def _parse_tres_limits(view: _ShareView, text: str | None) -> list[int]:
     return [amounts.get(tres_id, INFINITE64) for tres_id in view.tres]
 
 
+class _WarmShares(NamedTuple):
+    """The `sshare` records of all associations by ID, and what they were computed from."""
+
+    inputs: tuple[object, ...]
+    time_s: int
+    records: dict[int, wire.AssocSharesObject]
+
+
+def _warm_records(context: Context) -> dict[int, wire.AssocSharesObject] | None:
+    """Return the records that `warm_shares` has prepared, unless anything but the time has changed since."""
+    warm: _WarmShares | None = context.response_cache.shares
+    if warm is None or not all(map(is_, warm.inputs, _SHARE_INPUTS(context))):
+        return None
+    return warm.records if abs(context.now_s - warm.time_s) < context.cluster.scheduling.priorities.period_s else None
+
+
+def warm_shares(context: Context) -> bool:
+    """Compute the `sshare` records of all associations ahead of a request. Return False if they were still valid."""
+    if _warm_records(context) is not None:
+        return False
+    view = _ShareView(context)
+    records = {record.assoc_id: record for record in _share_records(view, [row for _, row in view.accounts.rows])}
+    context.response_cache.shares = _WarmShares(_SHARE_INPUTS(context), context.now_s, records)
+    return True
+
+
 def share_info(request: wire.SharesRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_SHARE_INFO (`sshare`)."""
-    view, records = _ShareView(context), []
+    view, warm = _ShareView(context), _warm_records(context)
     rows = view.visible_associations(request, PrivateData.USAGE)
+    records = _share_records(view, rows) if warm is None else [warm[row.id] for row in rows]
+    return MessageType.RESPONSE_SHARE_INFO, wire.SharesResponse(
+        [*view.tres.values()] * bool(view.accounts.rows), records or None
+    )
+
+
+def _share_records(view: _ShareView, rows: list[Association]) -> list[wire.AssocSharesObject]:
+    """Build the `sshare` records of some associations, charging the running jobs up to the present."""
+    context, records = view.context, []
     used, left_min = view.accounts.meter.measure(context.cluster, context.now_s, [row.id for row in rows], [*view.tres])
     view.shares = view.accounts.tree.with_usage(used)
     for row in rows:
@@ -189,9 +230,7 @@ def share_info(request: wire.SharesRequest, context: Context) -> RpcResponse:
                 user=int(bool(row.user)),
             )
         )
-    return MessageType.RESPONSE_SHARE_INFO, wire.SharesResponse(
-        [*view.tres.values()] * bool(view.accounts.rows), records or None
-    )
+    return records
 
 
 def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> RpcResponse:

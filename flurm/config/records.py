@@ -223,6 +223,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     """The retention period for each kind of record, encoded as in `flurm.config.purge_ages`."""
     accounting_archive_dir: str | None = None
 
+    read_replica: str = "auto"
     scheduler_plugin: str = "flurm_sched_backfill"
     schedule_interval: int = 1000
     scheduler_parameters: str | None = None

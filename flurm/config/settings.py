@@ -93,6 +93,7 @@ CLUSTER = (
     Key("raft_election_timeout", v.range_ms, restart=True),
     Key("raft_heartbeat_interval", POSITIVE, restart=True),
     Key("raft_snapshot_interval", POSITIVE),
+    Key("read_replica", v.one_of("auto", "always", "never")),
     Key("raft_clock_drift_bound", v.fraction, restart=True),
     Key("raft_bootstrap", v.flag, restart=True),
     Key("raft_ca", v.text, restart=True),

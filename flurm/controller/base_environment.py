@@ -20,6 +20,7 @@ from flurm.config import Config, ConfigFiles
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.controller.peers import Peers
 from flurm.controller.published import Published
+from flurm.controller.read_replica.client import ReplicaClient
 from flurm.controller.rpc.forwarding import Forwarder
 from flurm.core.effects import Reply
 from flurm.core.records.cluster import ConfigRevision
@@ -113,6 +114,8 @@ class BaseEnvironment(Environment):
     """The accounting backend, which stores events or sends them to an accounting daemon."""
     node_uids: dict[str, int]
     """The UID that each node's daemon was found to run as."""
+    read_replica: ReplicaClient
+    """Runs reads in the read replica, while there is one."""
 
     @cached_property
     def failures(self) -> FailureTracker:

@@ -19,6 +19,7 @@ from flurm.controller.ha.blob_sync import BlobSync
 from flurm.controller.mailbox_depth import OverloadCounter
 from flurm.controller.peers import Peers
 from flurm.controller.published import Published
+from flurm.controller.read_replica.client import ReplicaClient
 from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.rpc.forwarding import Forwarder
 from flurm.core.logins import is_login_revoked
@@ -67,6 +68,7 @@ def attach_environment(
         request_ids=request_ids,
         call_node=call_node,
         node_uids={},
+        read_replica=ReplicaClient(system),
         overloads=OverloadCounter(),
         scheduler_plugins={},
     )

@@ -22,6 +22,7 @@ from flurm.controller.ha.scrubber import Scrubber
 from flurm.controller.join.server import JoinServer
 from flurm.controller.launch_health import LaunchHealth
 from flurm.controller.mailbox_depth import OverloadCounter
+from flurm.controller.read_replica.history import DeferredHistory
 from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.rpc.dispatch import RpcService
 from flurm.controller.scripts.primary import PrimaryPrograms
@@ -94,6 +95,11 @@ class ControllerEnvironment(BaseEnvironment):
     def completions(self) -> JobCompWriter:
         """The service that reports finished jobs to the destination selected by JobCompType."""
         return JobCompWriter(lambda: self.config, self.failures)
+
+    @cached_property
+    def deferred_history(self) -> DeferredHistory:
+        """The applied entries whose accounting events the read replica has yet to derive."""
+        return DeferredHistory(self)
 
     @cached_property
     def launches(self) -> LaunchHealth:

@@ -11,13 +11,15 @@ import threading
 import time
 from http import HTTPStatus
 
-from flurm.bridge.info.metrics import PAGES, render_page
+from flurm.bridge.info.metrics import PAGES, SCHEDULER_PAGE, render_page
 from flurm.bridge.name_service import user_name
 from flurm.config.records import bracket_ipv6
 from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.read_replica.view import ReplicaView
 from flurm.core.outcome import is_super_user
 from flurm.net.server.slurm_port_http import respond
 from flurm.util.threads import background_thread
+from flurm.util.work_time import work_time_s
 from protocol.auth import CredentialError, Identity
 from protocol.versions import NEWEST
 
@@ -93,7 +95,13 @@ class MetricsEndpoint:
             return b""
         expiry_s, body = self._pages.get(path, (0.0, b""))
         if time.monotonic() >= expiry_s:
-            start_s = time.thread_time()
-            body = render_page(path, self._env.service.make_context(Identity(0, 0), NEWEST, ("", 0)))
-            self._pages[path] = time.monotonic() + REUSE_FACTOR * (time.thread_time() - start_s), body
+            start_s = work_time_s()
+            answer = self._env.read_replica.ask(_render_in_replica, path) if path != SCHEDULER_PAGE else None
+            if answer is None or (body := answer.value) is None:
+                body = render_page(path, self._env.service.make_context(Identity(0, 0), NEWEST, ("", 0)))
+            self._pages[path] = time.monotonic() + REUSE_FACTOR * (work_time_s() - start_s), body
         return body
+
+
+def _render_in_replica(view: ReplicaView, path: str) -> bytes:
+    return render_page(path, view.make_context(NEWEST, 0, 0, int(time.time())))

@@ -215,6 +215,10 @@ class SystemPort(Protocol[E_co]):
         """
         ...
 
+    def exit(self, target: Target, reason: Any) -> None:
+        """Send an exit signal to an actor."""
+        ...
+
     def kill(self, target: Target) -> bool:
         """Kill an actor immediately, without running its `terminate`; return False if it does not exist."""
         ...

@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from flurm.util.threads import blocking_section
 
-__all__ = ["LargeDict", "PauseTimer", "backing_off", "throttled", "yield_cpu", "yielding"]
+__all__ = ["LargeDict", "PauseTimer", "backing_off", "stop_backing_off", "throttled", "yield_cpu", "yielding"]
 
 SLICE_S = 0.002
 """The CPU time that a throttled thread may use between two pauses."""
@@ -149,7 +149,13 @@ class _QueryBudget:
         return total_s
 
 
-_query_budget = _QueryBudget()
+_query_budget: _QueryBudget | None = _QueryBudget()
+
+
+def stop_backing_off() -> None:
+    """Let long queries run at full speed, in a process that has no more urgent work."""
+    global _query_budget
+    _query_budget = None
 
 
 def backing_off(items: Iterable[T]) -> Iterator[T]:
@@ -160,7 +166,7 @@ def backing_off(items: Iterable[T]) -> Iterator[T]:
     """
     start_s, start_cpu_s = time.monotonic(), time.thread_time()
     for item in items:
-        if time.monotonic() - start_s >= BACKOFF_SLICE_S:
+        if _query_budget is not None and time.monotonic() - start_s >= BACKOFF_SLICE_S:
             # Replacing cache entries frees as many objects as it creates, so the collector would meet them all at once.
             if gc.isenabled():
                 gc.collect(0)

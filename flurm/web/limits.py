@@ -18,6 +18,7 @@ from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from flurm.net.server.http_callers import Caller
+from flurm.util.work_time import work_time_s
 
 __all__ = ["CallerLimiter", "CpuBudget", "RequestLimits"]
 
@@ -86,11 +87,11 @@ class CallerLimiter:
 
         def measure() -> _T:
             nonlocal cost_s
-            started_s = time.thread_time()
+            started_s = work_time_s()
             try:
                 return work()
             finally:
-                cost_s = time.thread_time() - started_s
+                cost_s = work_time_s() - started_s
 
         async with contextlib.AsyncExitStack() as held:
             # A group has larger limits than its members, so one member cannot exhaust them.

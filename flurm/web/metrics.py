@@ -63,7 +63,7 @@ class ControllerCollector(Collector):
         yield _family("flurm_consensus_is_behind", int(is_behind))
         # A lagging controller omits cluster metrics, because a `max` query would pick up its stale values.
         if not is_behind:
-            yield from _cluster_metrics(self._viewer, published)
+            yield from env.read_replica.run(_list_cluster_metrics, self._viewer.uid)
         yield from _job_event_metrics(published)
         yield from _scheduler_metrics(published)
         yield from _rpc_metrics(self._system.env)
@@ -93,6 +93,11 @@ def _alias(family: Metric) -> Metric:
     for sample in family.samples:
         plain.add_sample(family.name, sample.labels, sample.value)
     return plain
+
+
+def _list_cluster_metrics(system: ControllerSystem, uid: int) -> list[Metric]:
+    """Return the gauges that come from the cluster state. The read replica may run this."""
+    return list(_cluster_metrics(Viewer(system, uid), system.env.published))
 
 
 def _cluster_metrics(viewer: Viewer, published: Published) -> Iterator[Metric]:

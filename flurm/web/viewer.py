@@ -70,7 +70,7 @@ class Viewer:
     def __init__(self, system: ControllerSystem, uid: int) -> None:
         """Create a view of the controller's state that shows only what `uid` may see."""
         self._system = system
-        self._uid = uid
+        self.uid = uid
 
     @property
     def context(self) -> Context:
@@ -78,13 +78,13 @@ class Viewer:
         cluster = self._system.env.published.known_cluster or Cluster()
         env = self._system.env
         return Context(
-            cluster, NEWEST, self._uid, self._uid, int(time.time()), env.config, pending_reasons=env.published.verdicts
+            cluster, NEWEST, self.uid, self.uid, int(time.time()), env.config, pending_reasons=env.published.verdicts
         )
 
     @property
     def is_administrator(self) -> bool:
         """Whether this user has at least operator privileges and may see everything."""
-        return is_operator(self.context.cluster, self._uid)
+        return is_operator(self.context.cluster, self.uid)
 
     def can_see_nodes(self) -> bool:
         """Return whether PrivateData lets this user see nodes, including their number."""

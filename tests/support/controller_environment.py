@@ -3,6 +3,7 @@
 from flurm.bridge.info.stats import Counters
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.published import Published
+from flurm.controller.read_replica.client import ReplicaClient
 
 
 def make_controller_env(published=None, **fields):
@@ -12,6 +13,7 @@ def make_controller_env(published=None, **fields):
     """
     env = object.__new__(ControllerEnvironment)
     vars(env).update({"counters": Counters()}, published=Published(), **fields)
+    vars(env).setdefault("read_replica", ReplicaClient(None))
     for name, value in (published or {}).items():
         setattr(env.published, name, value)
     return env

@@ -191,10 +191,12 @@ def _scheduler(context: Context) -> Iterator[str]:
     return _gauges("slurm", " ".join(values), {"": Counter(values)})
 
 
+SCHEDULER_PAGE = "/metrics/scheduler"
+"""The only page that needs more than the cluster state."""
 PAGES = {
     "/metrics/jobs": _jobs,
     "/metrics/jobs-users-accts": _users_and_accounts,
     "/metrics/nodes": _nodes,
     "/metrics/partitions": _partitions,
-    "/metrics/scheduler": _scheduler,
+    SCHEDULER_PAGE: _scheduler,
 }

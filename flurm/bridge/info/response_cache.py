@@ -24,8 +24,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from io import BytesIO
 from itertools import count, filterfalse
+from math import inf
 from operator import attrgetter, is_
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from flurm.bridge.info.job_filter import is_revoked, without_hidden_jobs
 from flurm.bridge.info.job_pages import PAGE_SIZE, JobPage, JobPages
@@ -50,6 +51,7 @@ __all__ = ["ListingFilter", "ResponseCache"]
 
 MAX_VARIANTS = 8
 """The number of (version, flags) combinations to cache. The least recently used is evicted first."""
+MAX_WARM_VARIANTS = 2
 MAX_LISTINGS = 2048
 """Each user who polls with `squeue -u` has a listing."""
 MAX_RECORDS_PER_JOB = 4
@@ -130,9 +132,18 @@ class ResponseCache:
     Thread-safe: the job pages and each listing have their own lock, and every other access is one dict operation.
     """
 
-    def __init__(self, latest_state: Callable[[], Cluster | None] = lambda: None) -> None:
-        """Start with empty caches. `latest_state` returns the published state, for requests that had to wait."""
-        self._latest_state = latest_state
+    def __init__(
+        self, latest_state: Callable[[], Cluster | None] = lambda: None, *, tracks_changes: bool = True
+    ) -> None:
+        """Start with empty caches. `latest_state` returns the published state, for requests that had to wait.
+
+        Without `tracks_changes`, another process checks clients' timestamps, so every listing gets the present one.
+        """
+        self._latest_state, self._tracks_changes = latest_state, tracks_changes
+        self._requested: dict[tuple[int, int], int] = {}
+        """The sweeps since the last listing of all users' jobs, by version and show flags, the most recent last."""
+        self.shares: Any = None
+        """The records that `flurm.bridge.shares.warm_shares` has prepared."""
         self._pages = JobPages()
         self._variants: dict[tuple[int, int], JobRecords] = {}
         self._listings: dict[tuple[JobRecords, ListingFilter], _CachedListing] = {}
@@ -173,30 +184,52 @@ class ResponseCache:
 
         def build(cluster: Cluster) -> Body:
             """Update the cached listing to this state, and return its body."""
-            changed_s = self.job_changes.changed_s(cluster, now_s)
+            changed_s = self.job_changes.changed_s(cluster, now_s) if self._tracks_changes else inf
             variant = self._get_variant(cluster, version, show_flags)
-
-            def encode(jobs: list[Job]) -> Chunk:
-                """Return the records of the selected jobs of one page."""
-                return variant.encode(cluster, user_name, view.select(cluster, jobs, show_flags))
-
-            entry = self._listings.get((variant, view))
-            if entry is None or entry.table() is not cluster.jobs:
-                listing = build_listing(self.job_pages(cluster, view.user_id), encode, entry.listing if entry else None)
-                entry = _CachedListing(listing, weakref.ref(cluster.jobs), now_s, backfill_s)
-            elif entry.backfill_s != backfill_s or (entry.now_s <= changed_s and entry.now_s != now_s):
+            entry = self._update_listing(cluster, variant, show_flags, user_name, view, (now_s, backfill_s))
+            if entry.backfill_s != backfill_s or (entry.now_s <= changed_s and entry.now_s != now_s):
                 # A listing stamped in the second of the last change needs a newer time, or its client would refetch it
                 # forever.
-                entry = _CachedListing(entry.listing, entry.table, now_s, backfill_s)
-            body = entry.next_body(is_for_one_user=view.user_id is not None)
-            entry.idle_sweeps = self._pages_idle_sweeps = 0
-            is_new = self._listings.pop((variant, view), None) is None
-            self._listings[variant, view] = entry
-            if is_new:
-                self._evict(cluster)
-            return body
+                entry = self._listings[variant, view] = _CachedListing(entry.listing, entry.table, now_s, backfill_s)
+            return entry.next_body(is_for_one_user=view.user_id is not None)
 
+        if view.user_id is None:
+            self._requested.pop((version, show_flags), None)
+            self._requested = dict([*self._requested.copy().items(), ((version, show_flags), 0)][-MAX_WARM_VARIANTS:])
         return self._build_in_turn(MessageType.RESPONSE_JOB_INFO, (version, show_flags, view), cluster, build)
+
+    def requested_variants(self) -> list[tuple[int, int]]:
+        """Return the versions and show flags with which all users' jobs were listed most recently."""
+        return list(self._requested.copy())
+
+    def warm_jobs(self, cluster: Cluster, version: int, show_flags: int, user_name: UserNameLookup) -> None:
+        """Encode the changed jobs ahead of a request. A request for the same listing waits for this."""
+        queue = self._queue_for(MessageType.RESPONSE_JOB_INFO, (version, show_flags, _ALL_JOBS))
+        with queue.lock:
+            cluster = self._latest_state() or cluster
+            variant = self._get_variant(cluster, version, show_flags)
+            self._update_listing(cluster, variant, show_flags, user_name, _ALL_JOBS, (0, 0))
+
+    def _update_listing(
+        self, cluster: Cluster, variant: JobRecords, show_flags: int, user_name: UserNameLookup, view: ListingFilter,
+        times_s: tuple[int, int],
+    ) -> _CachedListing:  # fmt: skip
+        """Return the cached listing of this state. If any job has changed, it gets the header times `times_s`."""
+
+        def encode(jobs: list[Job]) -> Chunk:
+            """Return the records of the selected jobs of one page."""
+            return variant.encode(cluster, user_name, view.select(cluster, jobs, show_flags))
+
+        entry = self._listings.get((variant, view))
+        if entry is None or entry.table() is not cluster.jobs:
+            listing = build_listing(self.job_pages(cluster, view.user_id), encode, entry.listing if entry else None)
+            entry = _CachedListing(listing, weakref.ref(cluster.jobs), *times_s)
+        entry.idle_sweeps = self._pages_idle_sweeps = 0
+        is_new = self._listings.pop((variant, view), None) is None
+        self._listings[variant, view] = entry
+        if is_new:
+            self._evict(cluster)
+        return entry
 
     def encode_jobs(
         self, cluster: Cluster, jobs: list[Job], version: int, show_flags: int, now_s: int, backfill_s: int,
@@ -221,10 +254,14 @@ class ResponseCache:
 
         return self._build_in_turn(MessageType.RESPONSE_PRIORITY_FACTORS, version, cluster, build)
 
+    def _queue_for(self, msg_type: int, key: object) -> _BuildQueue:
+        """Return the queue of the requests for one listing."""
+        with self._queues_lock:
+            return self._queues.setdefault((msg_type, key), _BuildQueue())
+
     def _build_in_turn(self, msg_type: int, key: object, cluster: Cluster, build: Callable[[Cluster], Body]) -> Body:
         """Return a body for `cluster` or a later state, which concurrent requests with the same key may share."""
-        with self._queues_lock:
-            queue = self._queues.setdefault((msg_type, key), _BuildQueue())
+        queue = self._queue_for(msg_type, key)
         ticket = next(queue.tickets)
         with _holding(queue.lock) as has_waited:
             shared_ticket, rules, body = queue.shared
@@ -243,6 +280,7 @@ class ResponseCache:
     def sweep(self, cluster: Cluster) -> None:
         """Evict what is idle or mostly describes purged jobs, and drop cached user names."""
         max_jobs = 2 * len(cluster.jobs)
+        self._requested = {key: idle + 1 for key, idle in self._requested.copy().items() if idle < MAX_IDLE_SWEEPS}
         for key, entry in self._listings.copy().items():
             entry.idle_sweeps += 1
             if entry.idle_sweeps > MAX_IDLE_SWEEPS or max(entry.listing.job_count, key[0].size) > max_jobs:

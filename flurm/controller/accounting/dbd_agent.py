@@ -113,8 +113,9 @@ class DbdAgent(EmbeddedBackend):
             self._drain_old_batches(self._dbd_outbox.seal_batch(), lambda events: None)
             (self.store.directory / _RESTORE_MARKER_FILE).unlink(missing_ok=True)
 
-    def queue_events(self, index: int, time_s: int, events: list[AccountingEvent]) -> None:
+    def queue_events(self, index: int, time_s: int, events: Sequence[AccountingEvent]) -> None:
         """Queue the events of Raft entry `index`: audit events locally, and the others for the daemon."""
+        events = list(events)
         self.store.outbox.add(index, time_s, [event for event in events if event[0] == FlurmEventType.AUDIT])
         self._dbd_outbox.add(index, time_s, [event for event in events if event[0] != FlurmEventType.AUDIT])
 

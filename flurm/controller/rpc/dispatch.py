@@ -34,6 +34,7 @@ from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha.step_down import FailureStreak
 from flurm.controller.job_submit import SubmitPluginChain
 from flurm.controller.names import JOB_MANAGER
+from flurm.controller.read_replica.listings import is_listing, serve_from_replica
 from flurm.controller.rpc import routing
 from flurm.controller.rpc.admission_control import AdmissionControl
 from flurm.controller.rpc.burst_buffer_script import BurstBufferScript, needs_burst_buffer_script
@@ -338,7 +339,10 @@ class RpcService:
         ):
             # Do not validate a duplicate: its own job may have used up a limit.
             return (yield from self._reply_to_command(previous_reply, rpc_request, context, system))
-        call = self._intercept(rpc_request, context, system) or self._translate(rpc_request, spec, context, system)
+        early = self._intercept(rpc_request, context, system)
+        if early is None and not spec.is_fast and (listing := self._ask_read_replica(rpc_request, context)):
+            return listing
+        call = early or self._translate(rpc_request, spec, context, system)
         if isinstance(call, _FINAL_REPLIES):
             return self._encode_reply(call, rpc_request, context)
         if isinstance(call, leases.LeaseRequest):
@@ -359,6 +363,13 @@ class RpcService:
                 frame, *replies.to_wire(spec.form, self.env.control.handle_admin_request(call), context)
             )
         return (yield from self._execute_command(call, rpc_request, context, system))
+
+    def _ask_read_replica(self, rpc_request: RpcRequest, context: Context) -> ReplyFrame | None:
+        """Return the read replica's reply to an authorized request, or None if it must be answered here."""
+        replica = self.env.read_replica
+        if not (is_listing(rpc_request) and replica.is_available()):
+            return None
+        return serve_from_replica(replica, rpc_request, context, self._framer)
 
     def _intercept(
         self, rpc_request: RpcRequest, context: Context, system: SystemPort[object]

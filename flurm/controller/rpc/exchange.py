@@ -6,6 +6,8 @@ error, and other errors close the connection.
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from flurm.bridge.jobs.fault_tolerance import with_script_warnings
@@ -22,12 +24,14 @@ from protocol.messages import ReturnCode
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
-__all__ = ["ReplyFrame", "ReplyFramer", "RequestRefusedError", "RpcRequest"]
+__all__ = ["SENT", "ReplyFrame", "ReplyFramer", "RequestRefusedError", "RpcRequest"]
 
 _NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
 
 ReplyFrame = tuple[bytes, Body]
 """An encoded reply as (header and credential, body)."""
+SENT: ReplyFrame = b"", b""
+"""Stands for a reply that the read replica has written to the client."""
 
 
 class RequestRefusedError(Exception):
@@ -72,6 +76,8 @@ class RpcRequest(msgspec.Struct):
     """Whether the request counts against its user's share of the handlers (`flurm.controller.rpc.request_shares`)."""
     is_from_http: bool = False
     """Whether this controller's own HTTP server made the request, so that the reply stays in this process."""
+    connection: Any = None
+    """The client's connection, to which the read replica may write a long reply."""
 
     @property
     def name(self) -> str:

@@ -36,10 +36,10 @@ def can_serve_on_follower(msg_type: int, route: ServedBy, cluster: Cluster) -> b
 
 def _refers_to_unknown_job(record: Record | None, cluster: Cluster) -> bool:
     """Return whether the request asks about a job or array ID that the cluster state does not have."""
-    return any(job_id not in cluster.jobs and job_id not in cluster.arrays for job_id in _queried_job_ids(record))
+    return any(job_id not in cluster.jobs and job_id not in cluster.arrays for job_id in queried_job_ids(record))
 
 
-def _queried_job_ids(record: Record | None) -> list[int]:
+def queried_job_ids(record: Record | None) -> list[int]:
     """Return the job IDs that a query names. A query for all jobs names none."""
     match record:
         case JobIdRequest():

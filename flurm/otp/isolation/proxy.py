@@ -148,7 +148,8 @@ class IsolatedServer(GenServer[Any]):
     def system_code_change(self, old_vsn: Any, state: OsProcess, extra: Any) -> OsProcess:
         """Return a new child with the state that the newer code's `code_change` builds, if the actor has one."""
         # A dry run is a fork, which shares the sockets of the real process and must not use them.
-        if self._class.code_change is GenServer.code_change or current_actor() is not self._process:
+        is_dry_run = current_actor() is None
+        if is_dry_run or self._class.code_change is GenServer.code_change:
             return state
         if isinstance(old_vsn, Downgrade):
             return self._move(state.run("migrate", old_vsn, extra))

@@ -46,13 +46,14 @@ METRICS_SPEC = msgspec.structs.replace(
     flurm_metrics_sup.SPEC,
     children=tuple(child for child in flurm_metrics_sup.SPEC.children if child.id != "flurm_prometheus_exporter"),
 )
+SITE_CHILDREN = ("flurm_accounting_sup", "flurm_read_sup")
+"""The subtrees that only the simulated site has."""
 TREE_SPEC = msgspec.structs.replace(
     flurm_sup.SPEC,
     children=tuple(
         Child(child.id, METRICS_SPEC) if child.id == "flurm_metrics_sup" else child
         for child in flurm_sup.SPEC.children
-        if child.id
-        not in ("flurm_accounting_sup", "flurm_federation_sup", "flurm_replica_checker", "flurm_storage_checker")
+        if child.id not in (*SITE_CHILDREN, "flurm_federation_sup", "flurm_replica_checker", "flurm_storage_checker")
     ),
 )
 """The controller's supervision tree without HTTP, accounting and federation, which need sockets or a database.

@@ -27,6 +27,8 @@ KILLABLE_ACTORS = (
     "flurm_consensus", "flurm_state_manager", "flurm_job_manager", "flurm_node_manager", "flurm_queue_manager",
     "flurm_scheduler_engine", "flurm_node_agent", "flurm_config_proposer", "flurm_hook_runner", "flurm_lease_manager",
 )  # fmt: skip
+READ_REPLICA_ACTORS = ("flurm_read_replica", "flurm_replica_feeder")
+"""Further actors that are killed in a simulated site."""
 
 
 class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -141,6 +143,10 @@ def generate_site_plan(seed: int, controllers: int = 3, seconds: float = 300.0) 
     mean_interval_s, at_s = rng.choice((4.0, 8.0, 20.0)), 3.0
     while (at_s := at_s + rng.expovariate(1 / mean_interval_s)) < seconds - 6:
         faults.append(_random_fault(rng, rng.choices([*FAULT_WEIGHTS], [*FAULT_WEIGHTS.values()])[0], at_s, names))
+    kills = random.Random(f"replica/{seed}")
+    for _ in range(int(kills.random() * seconds / 10)):
+        fault = _random_fault(kills, "process", kills.uniform(3, seconds - 6), names)
+        faults.append(msgspec.structs.replace(fault, other=kills.choice(READ_REPLICA_ACTORS)))
     faults.sort(key=lambda fault: fault.at_s)
     programs, shared_database = rng.random() < 0.2, rng.random() < 0.5
     return Plan(seed, controllers, seconds, tuple(faults), programs, site=True, shared_database=shared_database)

@@ -8,6 +8,7 @@ document, and then as a stream of changed blocks to the script in `static/`.
     handlers, live          responses for pages, files and forms; live updates
     render, filters         templates and static files; value formatting
     render_queue            fair, CPU-limited scheduling of rendering
+    from_replica            rendering in the read replica
     sessions                login cookies, local users and the same-origin check
     oidc_login              login through an OpenID Connect provider
     job_groups, queue       grouping, filtering and sorting of jobs

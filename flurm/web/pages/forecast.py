@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import anyio.to_thread
 
@@ -21,6 +21,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.sched.diagnostics.what_if import WhatIfSimulation
+from flurm.util.work_time import work_time_s
 
 __all__ = ["Forecast", "ForecastCache"]
 
@@ -70,26 +71,38 @@ class ForecastCache:
 
         Then block further simulations for a multiple of the CPU time that this one took.
         """
-        started_s = time.thread_time()
+        started_s = work_time_s()
         try:
-            finished, simulated, until_s = self._simulate(cluster, now_s, started_s + MAX_COMPUTE_S)
-            runs = [*finished, *map(simulated.jobs.__getitem__, simulated.active)]
-            runs += _backfill_runs(cluster, simulated, until_s) if until_s < now_s + HORIZON_S else ()
-            self._last = Forecast(sorted(runs, key=lambda job: (job.start_s, job.id)), until_s, now_s, cluster.version)
+            answer = self._env.read_replica.ask(_forecast_in_replica, now_s)
+            self._last = (answer and answer.value) or _forecast(self._env, cluster, now_s)
         finally:
-            self._cooldown_until_s = time.monotonic() + COOLDOWN_FACTOR * (time.thread_time() - started_s)
+            self._cooldown_until_s = time.monotonic() + COOLDOWN_FACTOR * (work_time_s() - started_s)
 
-    def _simulate(self, cluster: Cluster, now_s: int, cpu_deadline_s: float) -> tuple[list[Job], Cluster, int]:
-        """Return the finished runs, the last state and the time that the simulation has reached."""
-        if len(cluster.pending) > MAX_SIMULATED_PENDING or len(cluster.planned) > MAX_SIMULATED_PLANNED:
-            return [], cluster, now_s
-        env = self._env
-        policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)
-        replay = WhatIfSimulation(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
-        for time_s in replay.iter_event_times(until_s=now_s + HORIZON_S):
-            if time.thread_time() > cpu_deadline_s:
-                return replay.runs, replay.cluster, time_s
-        return replay.runs, replay.cluster, now_s + HORIZON_S
+
+def _forecast_in_replica(view: Any, now_s: int) -> Forecast:
+    return _forecast(view.env, view.cluster, now_s)
+
+
+def _forecast(env: ControllerEnvironment, cluster: Cluster, now_s: int) -> Forecast:
+    """Predict the job runs of a state, as far as a simulation gets within its CPU time limit."""
+    finished, simulated, until_s = _simulate(env, cluster, now_s, time.thread_time() + MAX_COMPUTE_S)
+    runs = [*finished, *map(simulated.jobs.__getitem__, simulated.active)]
+    runs += _backfill_runs(cluster, simulated, until_s) if until_s < now_s + HORIZON_S else ()
+    return Forecast(sorted(runs, key=lambda job: (job.start_s, job.id)), until_s, now_s, cluster.version)
+
+
+def _simulate(
+    env: ControllerEnvironment, cluster: Cluster, now_s: int, cpu_deadline_s: float
+) -> tuple[list[Job], Cluster, int]:
+    """Return the finished runs, the last state and the time that the simulation has reached."""
+    if len(cluster.pending) > MAX_SIMULATED_PENDING or len(cluster.planned) > MAX_SIMULATED_PLANNED:
+        return [], cluster, now_s
+    policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)
+    replay = WhatIfSimulation(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
+    for time_s in replay.iter_event_times(until_s=now_s + HORIZON_S):
+        if time.thread_time() > cpu_deadline_s:
+            return replay.runs, replay.cluster, time_s
+    return replay.runs, replay.cluster, now_s + HORIZON_S
 
 
 def _backfill_runs(cluster: Cluster, simulated: Cluster, after_s: int) -> Iterator[Job]:

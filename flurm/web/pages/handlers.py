@@ -14,6 +14,7 @@ from starlette.responses import Response
 from flurm.otp.specs import resolve_start
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import live, render, sessions
+from flurm.web.pages.from_replica import render_anywhere
 from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.pages.site import Site
 
@@ -35,7 +36,7 @@ async def serve_page(site: Site, request: Request, name: str) -> Response:
         if request.method == "GET" and request.headers.get("accept") == live.MEDIA_TYPE:
             return live.PageEventStream(page, name)
         await render.gather(page, name)
-        return await page.compute(lambda: render.render_page(page, name, render.view_values(page, name)))
+        return await page.compute(lambda: render_anywhere(render.render_document, page, name))
 
     return await _respond(site, request, render_or_stream)
 

@@ -10,6 +10,8 @@ from flurm.web.pages.request import PageRequest
 
 __all__ = ["view"]
 
+SHOWS_ONLY_STATE = True
+
 
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the job list. Raises PageError for an unknown state or sort key."""

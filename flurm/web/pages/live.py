@@ -21,6 +21,7 @@ from starlette.types import Message, Send
 from flurm.core import pools
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import render
+from flurm.web.pages.from_replica import render_anywhere
 from flurm.web.pages.request import PageError, PageRequest
 
 __all__ = ["MEDIA_TYPE", "PageEventStream"]
@@ -82,7 +83,7 @@ class PageEventStream(StreamingResponse):
             page.refresh_context()
             try:
                 await render.gather(page, self._name)
-                blocks = await page.compute(lambda: render.render_blocks(page, self._name))
+                blocks = await page.compute(lambda: render_anywhere(render.render_blocks, page, self._name))
             except PageError as error:
                 if error.status != HTTPStatus.SERVICE_UNAVAILABLE:  # After a temporary failure, the browser reconnects.
                     yield _format_event("gone", error.heading)

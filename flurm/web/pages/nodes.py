@@ -15,6 +15,8 @@ from flurm.web.pages.request import PageRequest
 
 __all__ = ["NodeView", "Utilization", "view"]
 
+SHOWS_ONLY_STATE = True
+
 MAX_CARDS, PAGE_SIZE, MAX_REASONS = 200, 2500, 200
 STATE_GROUPS = {"idle": "good", "mixed": "runs", "allocated": "runs", "drained": "waits", "down": "bad"}
 """The allowed values of the `state` query parameter, with their CSS classes."""

@@ -12,6 +12,8 @@ from flurm.web.pages.request import PageRequest
 
 __all__ = ["view"]
 
+SHOWS_ONLY_STATE = True
+
 
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the partitions page, counting only visible nodes and jobs."""

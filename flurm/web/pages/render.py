@@ -23,8 +23,10 @@ __all__ = [
     "gather",
     "login_name",
     "render_blocks",
+    "render_document",
     "render_page",
     "should_always_refresh",
+    "shows_only_state",
     "static_file",
     "view_values",
 ]
@@ -52,6 +54,16 @@ def view_values(page: PageRequest, name: str) -> dict[str, Any]:
 def should_always_refresh(name: str) -> bool:
     """Return whether a page can change while the cluster state stays the same."""
     return getattr(_page_module(name), "ALWAYS_REFRESH", False)
+
+
+def shows_only_state(name: str) -> bool:
+    """Return whether a page needs nothing but the cluster state, so that the read replica can render it."""
+    return getattr(_page_module(name), "SHOWS_ONLY_STATE", False)
+
+
+def render_document(page: PageRequest, name: str) -> Response:
+    """Render the web UI page `name` as a complete HTML response. Raises PageError."""
+    return render_page(page, name, view_values(page, name))
 
 
 def render_page(page: PageRequest, name: str, values: dict[str, Any], status: int = 200) -> Response:

@@ -1,8 +1,9 @@
 """Fair, CPU-limited scheduling of page rendering.
 
-Pages are rendered in the interpreter that also runs the cluster, so they run one at a time, alternate between callers
-and are throttled. Anonymous visitors take turns among themselves, so together they delay a logged-in user by only one
-page. A caller may use the whole long-term share, but only part of the burst, which leaves the rest to the others.
+Pages are rendered in the interpreter that also runs the cluster or serves its listings, so they run one at a time,
+alternate between callers and are throttled. Anonymous visitors take turns among themselves, so together they delay a
+logged-in user by only one page. A caller may use the whole long-term share, but only part of the burst, which leaves
+the rest to the others.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import anyio
 import anyio.to_thread
 
 from flurm.net.server.http_callers import MAX_LEVELS, Caller, groups_of
+from flurm.util.work_time import work_time_s
 from flurm.web.limits import CpuBudget
 
 __all__ = ["RenderQueue"]
@@ -49,11 +51,11 @@ class RenderQueue:
 
         def measure() -> _T:
             nonlocal cost_s
-            started_s = time.thread_time()
+            started_s = work_time_s()
             try:
                 return compute()
             finally:
-                cost_s = time.thread_time() - started_s
+                cost_s = work_time_s() - started_s
 
         async with contextlib.AsyncExitStack() as held:
             for level, group in enumerate(groups):

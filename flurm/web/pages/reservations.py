@@ -9,6 +9,8 @@ from flurm.web.pages.request import PageRequest
 
 __all__ = ["view"]
 
+SHOWS_ONLY_STATE = True
+
 
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values: each visible reservation with the nodes that the user may see."""

@@ -16,6 +16,8 @@ from protocol.messages import AssocSharesObject, SharesRequest
 
 __all__ = ["view"]
 
+SHOWS_ONLY_STATE = True
+
 MAX_ROWS = 500
 
 

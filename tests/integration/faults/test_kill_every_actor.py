@@ -111,7 +111,7 @@ VICTIM_STRIDE = 1 if THOROUGH else 4
 
 @pytest.mark.parametrize("mode", ["kill", pytest.param("crash", marks=thorough_only)])
 def test_killing_each_actor_loses_and_repeats_no_job(mode):
-    with Daemons() as cluster:
+    with Daemons(read_replica="never") as cluster:  # Its start would look like a restart.
         cluster.wait_for_node()
         load, killer, restarts = SubmitLoad(cluster), ActorKiller(cluster, mode), supervision_tree.RestartCounts()
         load.start()

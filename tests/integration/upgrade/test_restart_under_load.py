@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import sys
 
@@ -84,7 +85,7 @@ def releases(cluster):
 def test_upgrade_with_changed_record_and_moved_module_fails_no_request(tmp_path, members):
     release = make_release(tmp_path, "9.0", CHANGED_RECORD, NEXT_MACHINE_VERSION, moved=MOVED_MODULES)
     scope = "--cluster" if len(members) > 1 else ""
-    with HaCluster(members, http_port=9090, min_job_age=3600) as cluster:
+    with HaCluster(members, http_port=9090, min_job_age=3600, read_replica="always") as cluster:
         pids = {name: cluster.pid_of(name) for name in cluster.daemons}
         with continuous_load(cluster):
             output = upgrade(cluster, f"{scope} {release}")
@@ -97,6 +98,47 @@ def test_upgrade_with_changed_record_and_moved_module_fails_no_request(tmp_path,
         assert [(row["state"], row["version"]) for row in rows] == [("runs", "9.0"), ("before", flurm.__version__)]
         assert "this release supports only versions" in upgrade(cluster, f"{scope} --rollback", status=1)
         cluster.wait_until("all controllers still run the new release", lambda: releases(cluster) == {"9.0"})
+
+
+def replica_pid(cluster, name):
+    """Wait until a controller's read replica serves, and return its PID inside the sandbox."""
+    source = "system.find('flurm_read_replica').state.pid if system.env.read_replica.is_ready else 0"
+    return cluster.wait_until("the read replica serves", lambda: cluster.evaluate(name, source))
+
+
+def test_hot_upgrade_and_rollback_replace_the_read_replica_and_fail_no_request(tmp_path):
+    edit = {"flurm/bridge/info/jobs.py": (("\ndef job_info(", "\nUPGRADED = True\n\n\ndef job_info("),)}
+    release = make_release(tmp_path, "9.0", edit)
+    with HaCluster(("c1",), http_port=9090, min_job_age=3600, read_replica="always") as cluster:
+        with continuous_load(cluster):
+            for arguments in (release, "--rollback"):
+                before = replica_pid(cluster, "c1")
+                assert "restart in place" not in upgrade(cluster, arguments)
+                cluster.wait_until("a new replica serves", lambda: replica_pid(cluster, "c1") != before)  # noqa: B023
+        assert recorded_jobs(cluster) == sorted(cluster.job_ids())
+
+
+def recorded_jobs(cluster):
+    return sorted(
+        map(
+            int,
+            cluster.command(
+                f"FLURM_CONFIG={cluster.config_path('c1')} {BIN_DIR}/flurm sacct -aXnP -o JobIDRaw"
+            ).split(),
+        )
+    )
+
+
+def test_killed_and_frozen_read_replicas_lose_nothing_and_cause_no_election():
+    with HaCluster(http_port=9090, min_job_age=3600, read_replica="always") as cluster:
+        leader, term = cluster.wait_for_leader(), cluster.status("c1")["term"]
+        with continuous_load(cluster):
+            for name, signal in itertools.product(cluster.members, ("KILL", "STOP")):
+                before = replica_pid(cluster, name)
+                cluster.command(f"kill -{signal} {before}")
+                cluster.wait_until("a new replica serves", lambda: replica_pid(cluster, name) != before)  # noqa: B023
+        assert (cluster.wait_for_leader(), cluster.status("c1")["term"]) == (leader, term)
+        assert recorded_jobs(cluster) == sorted(cluster.job_ids())
 
 
 def test_unhealthy_last_controller_rolls_all_back_without_activating_the_machine_version(tmp_path):

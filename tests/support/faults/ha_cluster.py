@@ -223,13 +223,15 @@ class HaCluster:
 
     def status(self, name: str) -> dict[str, Any]:
         """Return the Raft cluster status as a controller sees it, or an empty dict if it does not respond."""
+        return self.evaluate(name, "consensus.cluster_status()") or {}
+
+    def evaluate(self, name: str, source: str) -> Any:
+        """Return the value of an expression in a controller's console, or None if there is none."""
         connection = ControlConnection(self.sandbox.host_path(f"{CLUSTER_DIR}/{name}/state/flurm.sock"))
         with contextlib.closing(connection), contextlib.suppress(OSError, ValueError, http.client.HTTPException):
-            connection.request(
-                "POST", "/control/eval", json.dumps({"source": "consensus.cluster_status()", "json": True})
-            )
-            return json.load(connection.getresponse()).get("value") or {}
-        return {}
+            connection.request("POST", "/control/eval", json.dumps({"source": source, "json": True}))
+            return json.load(connection.getresponse()).get("value")
+        return None
 
     def is_serving(self, name: str) -> bool:
         """Return whether a controller accepts client connections."""

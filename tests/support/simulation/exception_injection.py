@@ -71,6 +71,7 @@ NOT_SIMULATED = {
     "flurm_replica_checker",
     "flurm_storage_checker",
     *supervision_tree.walk_subtree("flurm_accounting_sup"),
+    *supervision_tree.walk_subtree("flurm_read_sup"),
     *supervision_tree.walk_subtree("flurm_federation_sup"),
 }
 REQUIRED_PROCESSES = (

@@ -79,6 +79,7 @@ class SiteConfig:
             state_dir=str(self._directory / basic.member_name),
             accounting_url=SHARED_URL if self._plan.shared_database else None,
             raft_snapshot_interval=30,
+            read_replica="always" if revision % 4 else "never",
             heartbeat_interval=HEARTBEAT_TIMEOUT_S * 1000 // 3,
             heartbeat_timeout=HEARTBEAT_TIMEOUT_S * 1000,
             min_job_age=2,

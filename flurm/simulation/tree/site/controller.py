@@ -27,7 +27,7 @@ from flurm.controller.rpc import forwarding
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.cluster import ConfigRevision
 from flurm.otp.runtime.sim import Simulation
-from flurm.simulation.tree.controller import TREE_SPEC, SimController, SimPeerResponder
+from flurm.simulation.tree.controller import SITE_CHILDREN, TREE_SPEC, SimController, SimPeerResponder
 from flurm.simulation.tree.disk import SimStore
 from flurm.simulation.tree.network import SimExchange, SimNetwork, SimPeers
 from supervisors import flurm_sup
@@ -75,7 +75,7 @@ class SiteController(SimController):
 
     tree_spec = replace(
         TREE_SPEC,
-        children=(*TREE_SPEC.children, *(c for c in flurm_sup.SPEC.children if c.id == "flurm_accounting_sup")),
+        children=(*TREE_SPEC.children, *(c for c in flurm_sup.SPEC.children if c.id in SITE_CHILDREN)),
     )
     peers_class = SitePeers
 
@@ -118,6 +118,7 @@ class SiteController(SimController):
         system.env.listener.refuse()
         system.env.reading = configure.prepare_config(self.config)
         system.env.accounts = EmbeddedBackend(system)
+        system.env.deferred_history.connect(system.env.accounts)
         self._reloader = ConfigReloader(system, self.load_config, self._commit_configuration, lambda config: None)
         system.beside(lambda: self._run_monitors(system))
 

@@ -1,0 +1,151 @@
+"""Serving the RPCs that list jobs, steps, nodes, priorities and shares from the read replica.
+
+The controller authenticates the request and signs the reply, so the replica needs no key. A short body comes back as
+bytes. The replica keeps a long one and returns only its size and digest. It then gets the signed header and the
+client's socket, so the body never passes through the controller. Until then, the controller can still answer instead.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import socket
+import time
+from itertools import chain
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from flurm.bridge.context import Context
+from flurm.bridge.replies import NO_CHANGE, is_unchanged
+from flurm.bridge.requests import authorize_rpc, lookup_rpc
+from flurm.controller.read_replica.client import ReplicaClient
+from flurm.controller.read_replica.view import ReplicaView
+from flurm.controller.rpc.exchange import SENT, ReplyFrame, ReplyFramer, RpcRequest
+from flurm.controller.rpc.routing import queried_job_ids
+from flurm.net.server.sockets import send_blocks
+from protocol.auth.identity import TokenIdentity
+from protocol.auth.k12 import MIN_LARGE_BYTES, body_digest
+from protocol.chunked_body import Body, ChunkedBody, iter_blocks
+from protocol.codec import encode_body
+from protocol.constants import MessageType
+from protocol.exchange import is_signed_reply
+from protocol.schema import Record
+
+__all__ = ["LISTINGS", "is_listing", "serve_from_replica"]
+
+_JOB_CHANGES = attrgetter("job_changes")
+LISTINGS: Final = {
+    MessageType.REQUEST_JOB_INFO: _JOB_CHANGES,
+    MessageType.REQUEST_JOB_USER_INFO: _JOB_CHANGES,
+    MessageType.REQUEST_JOB_STEP_INFO: _JOB_CHANGES,
+    MessageType.REQUEST_NODE_INFO: attrgetter("node_changes"),
+    MessageType.REQUEST_JOB_STATE: None,
+    MessageType.REQUEST_PRIORITY_FACTORS: None,
+    MessageType.REQUEST_SHARE_INFO: None,
+    MessageType.REQUEST_ASSOC_MGR_INFO: None,
+}
+"""The requests that the replica serves, each with the tracker of changes since a client's `last_update`, if any."""
+KEEP_S = 30.0
+
+
+class _Query(NamedTuple):
+    """An authenticated listing request."""
+
+    msg_type: int
+    record: Record | None
+    version: int
+    uid: int
+    gid: int
+    now_s: int
+    client_identity: TokenIdentity | None
+    accepts_job_export: bool
+    has_socket: bool
+
+
+class _KeptBody(NamedTuple):
+    """A body that waits in the replica for its socket."""
+
+    token: str
+    size: int
+    digest: bytes
+
+
+def is_listing(request: RpcRequest) -> bool:
+    """Return whether a request's cost grows with the cluster. One that names its jobs is cheaper than a round trip."""
+    record = request.record
+    return request.frame.msg_type in LISTINGS and not (queried_job_ids(record) or getattr(record, "job_ids", None))
+
+
+def serve_from_replica(
+    replica: ReplicaClient, request: RpcRequest, context: Context, framer: ReplyFramer
+) -> ReplyFrame | None:
+    """Return the replica's reply to an authorized listing request, or SENT, or None if the controller must answer."""
+    frame, connection = request.frame, request.connection
+    # The controller tracks the changes, so that a client gets the same verdict whoever has served it before.
+    if (get_tracker := LISTINGS[MessageType(frame.msg_type)]) is not None:
+        changed_s = get_tracker(context.response_cache).changed_s(context.cluster, context.now_s)
+        if is_unchanged(getattr(request.record, "last_update", 0), changed_s, context.now_s):
+            return framer.reply(frame, *NO_CHANGE)
+    query = _Query(
+        frame.msg_type, request.record, context.version, context.uid, context.gid, context.now_s,
+        context.client_identity, context.accepts_job_export, type(connection) is socket.socket,
+    )  # fmt: skip
+    if (answer := replica.ask(build_reply, query)) is None or answer.value is None:
+        return None
+    msg_type, body = answer.value
+    if not isinstance(body, _KeptBody):
+        return framer.reply(frame, msg_type, body)
+    stand_in = ChunkedBody((), (body.size,))
+    stand_in.digests[msg_type] = body.digest
+    head, _ = framer.reply(frame, msg_type, stand_in)
+    return SENT if _lend_socket(replica, connection, body.token, head, context.config.message_timeout) else None
+
+
+def _lend_socket(replica: ReplicaClient, connection: socket.socket, token: str, head: bytes, timeout_s: float) -> bool:
+    """Let the replica send a kept body. Return False if it has written nothing and never will."""
+    duplicate = connection.dup()
+    answer = replica.ask(send_reply, token, head, duplicate, timeout_s)
+    if answer is not None and answer.has_failed:
+        # The message may still be in a mailbox, so its descriptor must stay valid until the message is freed.
+        with contextlib.suppress(OSError):
+            connection.shutdown(socket.SHUT_RDWR)
+        return True
+    duplicate.close()
+    return answer is not None and bool(answer.value)
+
+
+def build_reply(view: ReplicaView, query: _Query) -> tuple[int, bytes | _KeptBody] | None:
+    """Run a listing's handler in the replica. Return None for anything but a response."""
+    context = view.make_context(
+        query.version, query.uid, query.gid, query.now_s, client_identity=query.client_identity,
+        accepts_job_export=query.accepts_job_export,
+    )  # fmt: skip
+    record = query.record
+    if record is not None and hasattr(record, "last_update"):
+        record = msgspec.structs.replace(record, last_update=0)
+    response: Any = authorize_rpc(query.msg_type, context) or lookup_rpc(query.msg_type).handler(record, context)
+    if type(response) is not tuple:
+        return None
+    msg_type, content = response
+    body = content if isinstance(content, Body) else encode_body(msg_type, content, query.version)
+    if not query.has_socket or len(body) < MIN_LARGE_BYTES:
+        return msg_type, bytes(body)
+    digest = body_digest(msg_type, body) if is_signed_reply(msg_type, query.version) else b""
+    bodies, now_s = view.kept.setdefault(send_reply, {}), time.monotonic()
+    for token, (_, kept_s) in bodies.copy().items():
+        if now_s > kept_s + KEEP_S:
+            bodies.pop(token, None)
+    bodies[token := secrets.token_hex(8)] = body, now_s
+    return msg_type, _KeptBody(token, len(body), digest)
+
+
+def send_reply(view: ReplicaView, token: str, head: bytes, connection: socket.socket, timeout_s: float) -> bool:
+    """Write a kept body to its client, in the replica. Return False if this replica does not have it."""
+    with connection:
+        body, _ = view.kept.get(send_reply, {}).pop(token, (None, 0.0))
+        if body is not None:
+            with contextlib.suppress(OSError):  # The client has left or does not read.
+                send_blocks(connection, chain((head,), iter_blocks(body)), timeout_s)
+    return body is not None
