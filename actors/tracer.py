@@ -1,7 +1,7 @@
 """The tracer actor, which keeps recent spans for `flurm trace` and the web UI's supervision tree page.
 
 Calls: GetRecentSpans -> spans, newest first; "status" -> dict.
-Casts: SpanBatch from connection handlers (requests), the scheduler engine (cycles) and the node manager (node RPCs).
+Casts: SpanBatch from connection handlers (requests), the scheduler engine (cycles) and the node agent (node RPCs).
 Effects: passes spans to the trace exporter, if there is one. A ring buffer keeps the newest MAX_SPANS.
 """
 

@@ -22,7 +22,7 @@ class LaunchFailure(NamedTuple):
 
 
 class LaunchHealth:
-    """The batch launches that have failed since the last successful one. The node manager is the only writer."""
+    """The batch launches that have failed since the last successful one. The node agent is the only writer."""
 
     def __init__(self) -> None:
         """Start with no failures."""

@@ -1,4 +1,4 @@
-"""Runs the programs listed in `Cluster.programs` on behalf of the job manager.
+"""Runs the programs listed in `Cluster.programs` on behalf of the hook runner actor.
 
 `ProgramRunner.reconcile` compares that table with the running programs. It starts new entries in order, up to
 `MAX_RUNNING_PER_KIND`, and kills those that were removed. Each exit is reported as a `ProgramResult`, which the job

@@ -1,4 +1,4 @@
-"""Find the time-driven work that is due. The job manager calls this pure code once a second."""
+"""Find the time-driven work that is due. The leader calls this pure code once a second."""
 
 from collections.abc import Container, Iterator
 from itertools import islice
