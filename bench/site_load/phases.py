@@ -13,7 +13,7 @@ from bench.site_load.driver import Driver
 from bench.site_load.isolation import without_delayed_acks
 from bench.site_load.load import FULL_PARTITION_JOBS, SteadyLoad
 from bench.site_load.processes import SiteError, as_user, memory_mib, run, threads_cpu_s, total_cpu_s, total_pss_mib
-from bench.site_load.queries import REST_QUERY
+from bench.site_load.queries import QUERIES, REST_QUERY
 from bench.site_load.site import CORES
 from bench.site_load.workload import Job, generate_batches, running_jobs
 
@@ -142,6 +142,7 @@ async def _multiply_backlog(driver: Driver) -> None:
     await side.start_controllers()
     with driver.timed("first backfill cycle"):
         await side.retry("""sh -c 'sdiag | grep -q "Last cycle when: .*[0-9]"'""", interval_s=2)
+    driver.record("scheduler threads' CPU", threads_cpu_s(side.pid, await side.scheduler_threads()), "s")
 
 
 async def idle(driver: Driver) -> None:
@@ -203,6 +204,10 @@ async def churn(driver: Driver) -> None:
 async def busy(driver: Driver) -> None:
     """Submit and end jobs at a steady rate while steps run and users poll."""
     side, memory_samples_mib = driver.side, list[float]()
+    for name in driver.query_names():  # The load finds the same caches, whichever phases have run before.
+        if QUERIES[name].lists_all_jobs and name != REST_QUERY:
+            outcome = await driver.query(name)
+            driver.record(f"{name}, before the load", outcome.seconds * 1000, "ms", outcome.error)
     load = asyncio.create_task(SteadyLoad(driver, driver.options.seconds, is_busy=True).run())
     while not load.done():  # A child may exit before its peak could be read.
         memory_samples_mib.append(await asyncio.to_thread(side.controller_memory_mib))

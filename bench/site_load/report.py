@@ -129,9 +129,10 @@ def large_site_table(default: Sequence[RunResults], large: Sequence[RunResults])
         met = "failed" if _has_failed([*(run for run in default if run.side == "flurm"), *large], row) else met
         figures = format_cell([before]), format_cell([after]), format_number(ratio)
         lines.append([f"{label}, p50", *figures, f"≤ {LARGE_SITE_LIMIT}", met])
-    before, after = (median_of(runs, "flurm", "busy: squeue, p99") for runs in (default, large))
-    met = "yes" if after and not after.error else "no"
-    lines.append(["Slowest `squeue`", format_cell([before]), format_cell([after]), "", "answers", met])
+    for label, row in (("First `squeue`", "before the load"), ("Slowest `squeue` under load", "p99")):
+        before, after = (median_of(runs, "flurm", f"busy: squeue, {row}") for runs in (default, large))
+        met = "yes" if after and not after.error else "no"
+        lines.append([label, format_cell([before]), format_cell([after]), "", "answers", met])
     return _table(["Measurement", "Default site", "Large site", "Ratio", "Target", "Met"], lines)
 
 

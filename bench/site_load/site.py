@@ -13,7 +13,10 @@ CORES, MEMORY_MIB, GPUS, NODES_PER_SWITCH = 64, 256_000, 8, 32
 FIRST_UID, USERS_GID, USERS_PER_GROUP = 20_000, 20_000, 50
 MAX_MINUTES = {"cpu": 2880, "short": 240, "gpu": 2880}
 """MaxTime of the partitions that the workload uses."""
-_HIGH_THROUGHPUT_KEYS = "MinJobAge=10 SlurmctldDebug=error"
+_SITE_POLICY = """TopologyPlugin=topology/tree PriorityType=priority/multifactor PriorityWeightFairShare=100000
+    PriorityWeightAge=10000 PriorityWeightJobSize=10000"""
+_THROUGHPUT_POLICY = "TopologyPlugin=topology/none PriorityType=priority/basic MinJobAge=10 SlurmctldDebug=error"
+"""The settings with which slurmctld runs short jobs fastest, except that accounting stays on."""
 
 
 class Site:
@@ -41,20 +44,17 @@ class Site:
     def slurm_conf(self, directory: Path, controllers: int, accounting_port: int, sched_min_interval: int) -> str:
         """Return the contents of slurm.conf."""
         lines = [f"SlurmctldHost=ctl{n}(127.0.0.{n})" for n in range(1, controllers + 1)]
-        scheduler = f"{self.options.scheduler},sched_min_interval={sched_min_interval}"
+        policy, scheduler = _SITE_POLICY, f"{self.options.scheduler},sched_min_interval={sched_min_interval}"
         if self._stage == "throughput":
-            scheduler = self.options.throughput_scheduler
-            lines += _HIGH_THROUGHPUT_KEYS.split()
+            policy, scheduler = _THROUGHPUT_POLICY, self.options.throughput_scheduler
         lines += f"""
             ClusterName=site SlurmUser=root SlurmctldPort={CONTROLLER_PORT} SlurmdPort={NODE_PORT}
             StateSaveLocation={directory}/state SlurmdSpoolDir={directory}/spool MailProg=/bin/true MpiDefault=none
             ProctrackType=proctrack/linuxproc TaskPlugin=task/none JobAcctGatherType=jobacct_gather/linux
             SlurmdParameters=config_overrides ReturnToService=2 MaxJobCount={max(500_000, 2 * self.options.jobs)}
             SelectType=select/cons_tres SelectTypeParameters=CR_Core_Memory DefMemPerCPU=2000 GresTypes=gpu
-            TopologyPlugin=topology/tree SchedulerType=sched/backfill
-            SchedulerParameters={scheduler}
-            PriorityType=priority/multifactor PriorityWeightFairShare=100000 PriorityWeightAge=10000
-            PriorityWeightJobSize=10000 AccountingStorageType=accounting_storage/slurmdbd
+            SchedulerType=sched/backfill SchedulerParameters={scheduler} {policy}
+            AccountingStorageType=accounting_storage/slurmdbd
             AccountingStorageHost=127.0.0.1 AccountingStoragePort={accounting_port} AccountingStorageTRES=gres/gpu
             AccountingStorageEnforce=associations,limits,qos""".split()
         lines += [

@@ -84,7 +84,9 @@ def test_large_site_is_compared_with_the_default_site(latency_ms, error, expecte
 
     report = format_report([busy_run(Options(), 10), busy_run(Options(**LARGE_SITE), latency_ms, error)])
     assert f"| Submission to start, p50 | 10 ms | {latency_ms} ms | {latency_ms / 10:g} | ≤ 3 | {expected} |" in report
-    assert f"| answers | {expected} |" in report
+    assert (
+        f"| Slowest `squeue` under load | 9 ms | 9 ms{' (failed)' * bool(error)} |  | answers | {expected} |" in report
+    )
 
 
 def test_stages_of_one_run_count_as_one_run():
